@@ -85,7 +85,7 @@ impl SharedPool {
     /// construction).
     async fn unpack(&self, register_name: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
         let backend = &*self.backend;
-        // A `Scratch` is a temporary working area on this host; `export` gives the local paths in it.
+        // A `Scratch` is a temporary working area on this host; `export` returns its local paths.
         let scratch = Scratch::new(self);
         let staging_directory = scratch.export().volume_directory;
         make_empty_directory(backend, &staging_directory).await?;
