@@ -48,6 +48,7 @@ impl std::fmt::Debug for Screen {
 
 impl Screen {
     pub(crate) async fn attach(client: Client, operation: &Operation) -> Result<Self> {
+        // The operation has two streams: `0` for the data, and `control`, which lasts as long as the session.
         let path = socket_path(operation, "0")?;
         let control = client.transport.open_websocket(&socket_path(operation, "control")?).await?;
         Ok(Self { client, path, control })

@@ -39,6 +39,7 @@ pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Rou
 }
 
 /// Serves the requests of members with standby copies to take the snapshots of an instance group that this member owns.
+/// `agent` returns this member's agent, or `None` before it has started.
 pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn capture(
         State((agent, supervisor)): State<(AgentSource, Supervisor)>,

@@ -22,6 +22,7 @@ impl Streams for ZfsStore {
         _progress: &Progress,
     ) -> Result<Attached, Error> {
         let dataset = match self.prepare_destination(new_volume).await? {
+            // The new volume already exists and is complete.
             Destination::Taken(attached) => return Ok(attached),
             Destination::Free(dataset) => dataset,
         };
@@ -53,6 +54,7 @@ impl ZfsStore {
         new_volume: &NewVolume,
         dataset: &Dataset,
     ) -> Result<(), Error> {
+        // Keeps the datasets that are cloned here from being moved or removed.
         let _origins_guard = self.origins_lock.read().await;
         let stamps = self.new_stamps(new_volume);
         let mut properties = stamps.properties();
@@ -64,6 +66,7 @@ impl ZfsStore {
             let branch = self.names.branch(new_volume.id, number);
             let name = names::user_snapshot(&branch.name, *new_id);
             let guid = source.guid.to_string();
+            // A branch gets only the first two properties: the volume's id and its epoch.
             let clone = argv::clone_unmounted(&source.name(), &branch.name, &properties[..2]);
             self.zfs.run("clone snapshot", clone).await?;
             if source.has_zvol {

@@ -36,6 +36,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 async fn get(call: HttpCall, fingerprint: String) -> Reply {
     let image = call.find_readable_image(&fingerprint)?;
+    // Fails for a private image that the caller's project only shares.
     call.check_download(&image)?;
     let response = download(&call.api, &image).await?;
     if !image.public && !call.caller.is_trusted() {
@@ -96,8 +97,8 @@ fn set_header(response: &mut Response, name: HeaderName, value: &str) -> Result<
     Ok(())
 }
 
-/// Returns the response with the file of a unified image. The file is named after the fingerprint, as scripts expect,
-/// not after the uploaded file.
+/// Returns the response with the only file of a unified image, which is `files.metadata`. The file is named after the
+/// fingerprint, as scripts expect, not after the uploaded file.
 async fn unified_image_response(fingerprint: &Fingerprint, files: &ImageFiles) -> Reply {
     let ImageFile { file, size, extension } = open(&files.metadata).await?;
     let mut response = Response::new(Body::from_stream(file_stream(file)));

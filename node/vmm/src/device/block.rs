@@ -16,6 +16,7 @@ use crate::layout::PAGE_BYTES;
 pub(crate) use disk::Disk;
 use disk::{Direction, DiskShrunkError};
 
+// Feature bits.
 const HAS_SIZE_MAX: u64 = 1 << 1;
 const HAS_SEG_MAX: u64 = 1 << 2;
 const READ_ONLY: u64 = 1 << 5;
@@ -43,6 +44,7 @@ const BURST_WINDOW: Duration = Duration::from_millis(100);
 
 pub(crate) struct Block {
     disk: Arc<Disk>,
+    /// Space for one segment, and a spare page so that the segment can be page-aligned.
     buffer: Vec<u8>,
     /// When the limits allow the next request of each direction.
     next_allowed_at: [Instant; 2],

@@ -67,6 +67,7 @@ impl<'a> ExtentMap<'a> {
             ChangeDetection::Extents(extents) => {
                 extents.content_identity(piece.clone())?.map(|identity| piece_checksum(&identity))
             }
+            // `state` is a hash that identifies the content of the snapshot's disk.
             ChangeDetection::Changes(changes) => Some(changes.state),
         };
         let Some(extents_hash) = extents_hash else { return compute() };

@@ -131,6 +131,7 @@ fn render_snapshot(parent: &wire::Volume, name: &str, created_at: Timestamp) -> 
 fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
+    // A volume that holds its name is visible to users. The target of a move is hidden until it is complete.
     let is_listed = |volume: &&CustomVolume| {
         volume.pool == pool.name
             && volume.holds_name()
@@ -155,6 +156,7 @@ fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire:
 }
 
 fn render_root_volume(call: &HttpCall, instance: &Instance) -> wire::Volume {
+    // `notes` are the description and the `user.*` keys of a root volume, which its instance stores.
     let (description, config) = notes::read(instance);
     wire::Volume {
         description,
