@@ -1,5 +1,5 @@
 //! The target side of a VM's live migration: checks that the VM can run here, and receives its memory state. The target
-//! opens one connection to the source, called a line, for each stream.
+//! opens one connection to the source, called a line, for each stream. `ctx.vms` sends the requests to the source.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,6 +97,7 @@ pub(super) async fn receive_vm(
     let plan = &current_move.plan;
     let spec =
         Spec { devices: plan.spec.devices.clone(), profiles: plan.spec.profiles.clone(), ..instance.spec.clone() };
+    // A bound device depends on the instance's current member.
     if let Some(device) = view.bound_device(&plan.project, &spec) {
         // This member may have another disk under the same name.
         return Err(StepError::Refused(format!("device {device} exists only on the source member")));

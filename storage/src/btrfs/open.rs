@@ -122,6 +122,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 
 /// The configuration of one pool, with the steps that create, mount and remove its file system.
 struct PoolSetup {
+    /// Where the pool is stored: a loop file, a device, or a directory that the operator has mounted.
     source: Source,
     /// The mount point, unless the source is a directory that the operator has mounted.
     directory: PathBuf,
@@ -156,6 +157,7 @@ impl PoolSetup {
         result.map(|_| ()).map_err(|error| Error::exec(&self.error_context, step, error))
     }
 
+    /// Describes the pool's directory to the `dir` driver, on which this driver is built.
     fn base(&self) -> PoolBase {
         let (path, is_default_file) = match &self.source {
             Source::Directory(path) => (path, false),

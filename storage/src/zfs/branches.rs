@@ -1,7 +1,9 @@
 //! Manages the datasets of a volume, and deleted datasets that clones of other volumes still need.
 //!
 //! A branch is a former dataset of a volume that is kept for its snapshots, after a restore to an older snapshot. The
-//! next branch is a dataset that is about to replace the volume's current dataset.
+//! next branch is a dataset that is about to replace the volume's current dataset. A hidden snapshot is one that users
+//! no longer see, and that is kept for its clones or as a backup base. `EPOCH`, `GUID` and `BASE` are ZFS user
+//! properties.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,6 +171,7 @@ impl ZfsStore {
                 let dataset = name.split('@').next()?.to_owned();
                 let is_on_volume = name.starts_with(&format!("{volume}@"));
                 let is_newest = is_on_volume && Some(creation_txg(properties)) == newest_txg;
+                // The same snapshot of the volume's zvol, if it has one.
                 let disk = datasets.get(&names::disk(name));
                 let used_bytes: u64 = [Some(properties), disk]
                     .into_iter()

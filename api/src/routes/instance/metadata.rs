@@ -1,4 +1,4 @@
-//! Image metadata and templates of an instance.
+//! Image metadata and templates of an instance. The port `image_parts` reads and writes the template files.
 
 use basalt_port::parts::{MAX_TEMPLATE_SIZE, is_template_name};
 use basalt_service::instance::metadata::{get, patch, put};
@@ -88,6 +88,7 @@ async fn get_templates(mut call: HttpCall, name: String) -> Reply {
 async fn set_template(mut call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance_or_forward(&name).await?;
     let template = template_name(&call)?;
+    // The permit counts the buffered body against a memory limit, until it is dropped.
     let _reservation = call.buffer_body().await?;
     let content = read_bytes(call.request.take()?.into_body(), MAX_TEMPLATE_SIZE).await?;
     call.ports.image_parts.set_template(instance.id, &template, content).await?;

@@ -68,7 +68,8 @@ pub(crate) fn assign_guest_names(
 }
 
 /// Removes from `devices` each interface whose configured name is the generated name of another interface, which the
-/// running instance would briefly lose. The next start generates a different name.
+/// running instance would briefly lose. The next start generates a different name. Returns the removed devices, each
+/// with the reason.
 pub(super) fn remove_name_conflicts(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
     let generated_name = |(device, parsed_device): &(String, Device)| {
         let name = instance.spec.config.get(&keys::guest_name_key(device))?;
@@ -101,6 +102,7 @@ pub(super) async fn build(
     let logical_port = port::logical_ports_of(view, instance).into_iter().find(|port| port.device == name);
     let (attachment, network_mtu) = match (logical_port, &nic.parent) {
         (Some(port), _) => {
+            // The overlay is this host's switch for logical networks.
             let overlay = ctx.overlay.as_ref();
             let no_switch_message =
                 "this member has no switch for logical networks (Open vSwitch; [ovn] in basaltd.toml)";
