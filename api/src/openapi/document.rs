@@ -167,6 +167,7 @@ fn refusal_response() -> Value {
     })
 }
 
+/// Returns the OpenAPI operation object of a route.
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let mut operation = json!({
         "operationId": operation_id(route),

@@ -62,7 +62,7 @@ impl Failover {
 }
 
 impl Instance {
-    /// Whether the owner terminates the guest when its lease ends.
+    /// Whether the owner terminates the guest when the owner's failover lease ends.
     pub fn is_guarded(&self) -> bool {
         self.placement.owner().is_some_and(|(_, epoch)| self.pending.guarded == Some(epoch))
     }
@@ -72,6 +72,7 @@ impl Instance {
         let evacuation = self.pending.evacuation.as_ref();
         match self.run.intent {
             Intent::Running | Intent::Frozen => true,
+            // `starts` means that the evacuation starts the instance again at its end.
             Intent::Stopped => evacuation.is_some_and(|evacuation| evacuation.starts && evacuation.moves_away()),
             Intent::Deleted => false,
         }
@@ -105,7 +106,7 @@ impl ClusterState {
         are_copies_outdated.then(|| "its standby copies are missing or too old: see `basalt warning list`".to_owned())
     }
 
-    /// Whether a member has reported that its copy is older than [`Self::max_copy_age`].
+    /// Whether a member has reported that its standby copy is older than [`Self::max_copy_age`].
     fn has_outdated_copy(&self, node: NodeId, instance: &Instance) -> bool {
         let cause = Cause {
             kind: Kind::StandbyCopy,

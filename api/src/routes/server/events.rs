@@ -55,8 +55,8 @@ impl EventFilter {
         is_project_visible && self.kinds.contains(&event.kind)
     }
 
-    /// Whether one of the listener's projects uses an object of the default project. Events of such images and networks
-    /// name no project.
+    /// Whether one of the listener's projects uses the object of the default project whose URL is `source`. Events of
+    /// such images and networks name no project.
     fn uses_shared_object(&self, view: &StateView, source: &str) -> bool {
         let mut projects = self.projects.iter().flatten();
         if source.starts_with("/1.0/images") {
@@ -132,7 +132,9 @@ async fn listen(call: HttpCall) -> Reply {
     // response only after the subscriptions are up.
     let from_all_members = !call.caller.is_from_member;
     let events = call.tasks.events.subscribe(from_all_members);
+    // While the guard exists, this member receives the events of the other members.
     let relay_guard = if from_all_members { Some(call.api.event_relay.listen().await) } else { None };
+    // A member that was cut off asks for the final events of recent operations, for which its clients may still wait.
     let missed_events =
         if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
     let api = call.api.clone();

@@ -1,5 +1,5 @@
 //! Writes the share for the guest agent: the directory that a VM mounts as `config`, laid out as images for Incus and
-//! LXD expect it.
+//! LXD expect it. In this file, "the agent" is always the guest agent.
 //!
 //! ```text
 //!   incus-agent, lxd-agent         the guest agent from the host's package, and a link to it with the other name

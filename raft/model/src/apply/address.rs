@@ -1,8 +1,9 @@
 //! Assignment of IP addresses to the network interfaces of instances. Addresses on logical networks and on bridges that
 //! span the cluster are stored in the cluster state, and released together with their instance.
-//! \n A `Port` is an interface together with its network. A fixed address is one that the user configured;
-//! `Port::fixed` holds the fixed IPv4 and IPv6 addresses, in that order.
+//! A `Port` is an interface together with its network. A fixed address is one that the user configured; `Port::fixed`
+//! holds the fixed IPv4 and IPv6 addresses, in that order.
 
+// Addresses on bridges that span the cluster.
 pub(super) mod span;
 
 use std::collections::BTreeMap;
@@ -73,6 +74,7 @@ fn store_addresses(
     }
     for (id, ip) in last_assigned {
         if let Some(network) = state.networks.get_mut(&id) {
+            // The search for the next free address starts after this one.
             network.given = Some(ip);
         }
     }

@@ -8,7 +8,14 @@ use crate::{AclKey, AclName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AclCommand {
-    Put { acl: Box<Acl>, expect: Expect },
-    Rename { name: AclKey, to: AclName },
+    /// Creates or replaces a list. `expect` says whether it must exist, and with which generation.
+    Put {
+        acl: Box<Acl>,
+        expect: Expect,
+    },
+    Rename {
+        name: AclKey,
+        to: AclName,
+    },
     Remove(AclKey),
 }

@@ -45,6 +45,7 @@ pub(crate) struct Resources {
     pub(crate) projects: Vec<Project>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) certificates: Vec<CertificatePost>,
+    /// Groups of members.
     pub(crate) groups: Vec<Group>,
 }
 
