@@ -258,6 +258,7 @@ pub async fn thaw_containers(ctx: &Context) {
     let view = ctx.cluster.view();
     for id in marked_guests(ctx) {
         let Some(guest) = view.instances.get(&id).filter(|guest| guest.spec.kind == Kind::Container) else { continue };
+        // A guarded guest is one with failover, which is terminated when this member's lease ends.
         let may_run = !guest.is_guarded() && !view.is_fenced(ctx.me) && guest.run.intent != Intent::Frozen;
         let _lock = ctx.paused.lock(id).await;
         if may_run
@@ -300,7 +301,8 @@ async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
 async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let may_resume_here = |guest: &&Instance| {
-        // A container that is being moved has to run in order to shut down.
+        // During a move, the owner supervises the guest only in the precopy. But a container that is being moved has to
+        // run in order to shut down.
         let may_run = guest.placement.is_supervised() || guest.spec.kind == Kind::Container;
         may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
     };

@@ -70,8 +70,8 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let registry = prometheus::Registry::new();
     let clock = Clock::default();
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
-    // Must run before anything is written to the state directory: an empty directory is named differently from one left by an
-    // older release.
+    // Must run before anything is written to the state directory. It assigns the directory a name, which is chosen
+    // differently for an empty directory and for one left by an older release.
     let storage = StorageHost::open(&config.state_dir, runner.clone())?;
     let raft = RaftCluster::open(raft_options(config), &supervisor, &registry)
         .await
@@ -101,6 +101,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &capabilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
+    // The API uses a view of the cluster that is corrected to show the actual phase of this member's guests.
     let corrector = Arc::new(CorrectedCluster::new(cluster.clone()));
     let watch_task = corrector.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
     supervisor.spawn("own guests", basalt_runtime::OnPanic::Fatal, watch_task);
@@ -148,6 +149,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         telemetry,
         peers,
         supervisor,
+        // Stops the writer of volume records, which outlasts the other tasks.
         records_shutdown: Shutdown::new(),
         clock,
         boot: engine.boot,
@@ -162,7 +164,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     Ok(BuiltNode { raft, api, services, identity })
 }
 
-/// Starts the API's background tasks.
+/// Starts the API's background tasks. They wait while the cluster's feature level is too low for this release.
 fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     let spawner = &api.tasks.spawner;
     let backup_verifications = basalt_service::backup_target::verify_schedule::run(api.service());
@@ -305,6 +307,7 @@ fn volume_sender(
         pools,
         drivers: drivers.clone(),
         supervisor: supervisor.clone(),
+        // The agent sets this later; it pauses the guests that write to a volume.
         freezer: Default::default(),
     })
 }

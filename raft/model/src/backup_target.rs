@@ -216,6 +216,7 @@ impl ClusterState {
     /// Whether a backup is being sent to a target. Such a backup is hidden from users.
     pub fn is_in_transit_to_target(&self, backup: &Backup) -> bool {
         let key = (backup.volume, backup.id);
+        // The backup of a storage volume may be part of an instance's backup, whose root volume then has the series.
         let (volume, id) = self.group_root(key).unwrap_or(key);
         self.series_of(volume).any(|(_, series)| series.current == Some(id))
     }
@@ -256,6 +257,7 @@ impl ClusterState {
         let profiles = self.profiles.values().filter(|profile| names_target(&profile.config));
         let profiles =
             profiles.map(|profile| format!("/1.0/profiles/{}{}", profile.name, profile.project.query_suffix()));
+        // A volume holds its name as long as users see it.
         let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names_target(&volume.config));
         instances.chain(profiles).chain(volumes.map(crate::volume::CustomVolume::url)).collect()
     }

@@ -26,6 +26,7 @@ const MAX_ANCESTORS: u32 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Ceph {
+    /// The connection to the storage: whether it is reachable, and the limits on concurrent calls.
     link: StorageLink,
     settings: Settings,
     /// The text in the pool's marker, which names the cluster and pool that own the OSD pool.
@@ -124,6 +125,7 @@ impl Backend for Ceph {
         self.run("create image", command.args(self.new_image_options())).await.map(drop)
     }
 
+    /// Clones a snapshot of the image of `parent`. Returns the number of ancestors of the clone.
     async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
         let from = format!("{}@{snapshot}", parent.image);
         let to = format!("{}/{image}", self.settings.osd_pool);

@@ -60,6 +60,7 @@ struct Filesystem {
     rest: [u64; 124],
 }
 
+/// x
 /// `struct btrfs_ioctl_search_args`.
 #[repr(C)]
 struct SearchArgs {
@@ -282,6 +283,7 @@ pub fn number(content: &[u8], offset: usize) -> Option<u64> {
 
 /// Enables space accounting for subvolumes, and waits for the initial scan, which may take minutes.
 pub fn enable_quotas(pool: impl AsFd) -> io::Result<()> {
+    // The command is `BTRFS_QUOTA_CTL_ENABLE`.
     let mut control = QuotaControl { command: 1, status: 0 };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_quota_ctl_args`.
     unsafe { ioctl::ioctl(&pool, Updater::<CONTROL_QUOTAS, QuotaControl>::new(&mut control))? };
@@ -306,6 +308,7 @@ pub struct Limit {
 pub fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
     // `u64::MAX` removes a limit.
     let [referenced, exclusive] = [limit.referenced, limit.exclusive].map(|bytes| bytes.unwrap_or(u64::MAX));
+    // The flags select both limits: `BTRFS_QGROUP_LIMIT_MAX_RFER` and `BTRFS_QGROUP_LIMIT_MAX_EXCL`.
     let mut limit = QuotaLimit { id: subvolume, flags: 3, referenced, exclusive, rest: [0; 2] };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_limit_args`.
     unsafe { ioctl::ioctl(pool, Updater::<SET_LIMIT, QuotaLimit>::new(&mut limit)) }.map_err(io::Error::from)

@@ -18,8 +18,10 @@ use crate::routes::backup::several;
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     let target = new_instance::allowed_target(&call, &project)?;
+    // The lengths of the files, if the body has several: that of the instance, and those of its storage volumes.
     let file_lengths = call.query("files").map(several::parse_lengths).transpose()?;
     let without_volumes = call.flag("without-volumes");
+    // If the import is part of a move: the keys, devices and profiles that the move changes.
     let changes = call.query("move").map(serde_json::from_str::<Put>).transpose();
     let changes = changes.map_err(|why| Error::invalid("move", why))?;
     let volume_member = match target {
@@ -29,6 +31,7 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
     let owner = owner::choose(&call, &project, &volume_member.map_or_else(|| target.clone(), Target::Member))?;
     call.forward_unless_local(owner)?;
     let options = {
+        // Clients prefix these headers with `X-LXD-` or `X-Incus-`.
         let header_text = |name: &str| prefixed_utf8_header(&call.headers, name).map(str::to_owned);
         let purpose = if changes.is_some() { Purpose::Move } else { Purpose::Restore };
         let share_disks = call.flag("share-disks");

@@ -1,4 +1,5 @@
-//! Restores a volume from a backup file. The file has one state for each snapshot, and one for the volume itself.
+//! Restores a volume from a backup file. The file has one state (a version of the volume's content) for each snapshot,
+//! and one for the volume itself.
 //!
 //! ```text
 //!  file:    index | snapshots/a/... | snapshots/b/... | container/...
@@ -82,6 +83,7 @@ impl BackupFile {
         });
         let build_result = tokio::select! {
             result = build_states(&mut *build, reader, job, contents) => result,
+            // Feeds the input to the blocking reader. It never returns: errors reach the reader too.
             never = feed::pump(&mut *input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
         build_result?;
@@ -125,6 +127,7 @@ async fn build_states(
                     return Err(Error::invalid(ERROR_SUBJECT, format!("holds snapshot {name} twice")));
                 }
                 missing_snapshots.retain(|missing_name| *missing_name != name.as_str());
+                // The snapshot's id also serves as its guid, which identifies its content in all copies.
                 build.snapshot(*id, (*id).into()).await?;
             }
             State::Main => break,
@@ -169,7 +172,7 @@ impl Job {
         }
     }
 
-    /// Fills a new state from the next members of the archive.
+    /// Fills a new state from the next members (entries) of the tar archive.
     fn fill_state(
         &self,
         state: State,
@@ -200,6 +203,7 @@ impl Job {
         let ids = self.id_map(state);
         let mut unpacker = Unpacker::new(tree, ERROR_SUBJECT, &self.error_context, FULL_FIDELITY);
         if self.progress.is_move() {
+            // The original is deleted after a move, so losing a file attribute is an error.
             unpacker.mark_as_move();
         }
         while let Some(mut member) = reader.next_member()? {
@@ -220,12 +224,15 @@ impl Job {
             let action = action.map_err(|reason| refused_member_error(&member, reason))?;
             member.uid = ids.user(member.uid);
             member.gid = ids.group(member.gid);
+            // A hard link to a skipped device node has no target.
             if let Action::HardLink { existing: link_target, .. } = &action
                 && unpacker.has_skipped_devices()
                 && !tree.exists(link_target).unwrap_or(false)
             {
                 continue;
             }
+            // The archive is in depth-first order, so directories that do not contain this entry get their final
+            // attributes.
             if let Action::Device(path) = &action {
                 unpacker.complete_directories_outside(path)?;
             }
@@ -235,6 +242,7 @@ impl Job {
             let mut data = Data { reader: &mut reader.tar, member: &member };
             unpacker.create_member(&action, &member, &mut data).map_err(blame_invalid_input)?;
         }
+        // Report how many Btrfs subvolumes have become plain directories.
         self.progress.record_flattened(unpacker.flattened());
         unpacker.finish().map_err(blame_invalid_input)
     }
@@ -274,6 +282,7 @@ impl Job {
         })
     }
 
+    /// Fills a new state from a Btrfs send stream.
     fn apply_stream(
         &self,
         state: State,

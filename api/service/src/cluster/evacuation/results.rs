@@ -1,4 +1,4 @@
-//! What an evacuation or a restore has done to each instance.
+//! What the evacuation of a member, or its restore afterwards, has done to each instance.
 
 use basalt_model::StateView;
 use basalt_model::instance::Phase;
@@ -7,8 +7,8 @@ use basalt_types::migration::{Guest, Plan};
 
 use crate::render;
 
-/// Compares the instances of a `forecast` before and after the evacuation or restore. Instances that were deleted
-/// meanwhile are left out.
+/// Compares the instances of a `forecast` before and after the evacuation or restore, and returns the results in the
+/// same form as a plan. Instances that were deleted meanwhile are left out.
 pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, new_view: &StateView) -> Vec<Plan> {
     let compare_instance = |forecast: Forecast| {
         let old_instance = old_view.instances.get(&forecast.id)?;
@@ -16,6 +16,7 @@ pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, n
         let (source, _) = old_instance.placement.owner()?;
         let (target, _) = new_instance.placement.owner()?;
         let guest_effect = match (old_instance.runs(), new_instance.runs()) {
+            // `run.start` counts the requests that need a fresh guest.
             (true, true) if old_instance.run.start == new_instance.run.start => Guest::Runs,
             (_, true) => Guest::Restarts,
             (true, false) => Guest::Stops,
