@@ -6,7 +6,7 @@ use std::fmt;
 /// Why a request failed.
 #[derive(thiserror::Error, Debug, Clone, PartialEq, Eq)]
 pub enum Error {
-    /// A remote, certificate or option is invalid.
+    /// A remote (the address of a database server), certificate or option is invalid.
     #[error("{what}: {mistake}")]
     Invalid {
         /// The invalid item.

@@ -16,10 +16,11 @@ pub(crate) fn default_name(member: &MemberName, pool: &PoolName) -> String {
     format!("basalt-{member}-{pool}")
 }
 
-/// The pools whose zpools are on the default files in a state directory.
+/// The pools whose zpools are on loop files at their default paths in a state directory.
 pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut pools = Vec::new();
     for (pool, path) in loop_file::list_files(state_dir, "img")? {
+        // `name_on` reads the name of the zpool from the label on a file or device.
         pools.extend(name_on(&path)?.map(|_| pool));
     }
     Ok(pools)
@@ -38,6 +39,7 @@ pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
     for entry in disks {
         let path = entry?.path();
         let (Some(pool), Some(extension)) = (path.file_stem(), path.extension()) else { continue };
+        // `POOL.import` is a directory whose entry `vdev` links to the pool's device, or to its file at another path.
         let vdev = if extension == "import" { path.join("vdev") } else { path.clone() };
         let zpool = name_on(&vdev).unwrap_or_else(|error| {
             tracing::error!(vdev = %vdev.display(), %error, "cannot determine which zpool this belongs to");

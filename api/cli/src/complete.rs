@@ -69,16 +69,17 @@ pub(crate) fn command() -> Command {
 /// Adds key completion to the command with the full name `path`, and to its subcommands. `parent_kinds` are the object
 /// kinds of its parent command.
 fn add_key_completion(command: Command, path: &str, parent_kinds: Option<&[String]>) -> Command {
-    let listed_kinds = COMMANDS.iter().find(|(name, _)| *name == path).map(|(_, objects)| to_strings(objects));
+    let listed_kinds =
+        COMMANDS.iter().find(|(name, _)| *name == path).map(|(_, object_kinds)| to_strings(object_kinds));
     if command.has_subcommands() {
-        let objects = listed_kinds.unwrap_or_else(|| vec![path.replace([' ', '-'], "_")]);
+        let object_kinds = listed_kinds.unwrap_or_else(|| vec![path.replace([' ', '-'], "_")]);
         return command.mut_subcommands(|command| {
             let path = format!("{path} {}", command.get_name());
-            add_key_completion(command, &path, Some(&objects))
+            add_key_completion(command, &path, Some(&object_kinds))
         });
     }
-    let Some(objects) =
-        listed_kinds.or_else(|| parent_kinds.map(<[String]>::to_vec)).filter(|objects| !objects.is_empty())
+    let Some(object_kinds) =
+        listed_kinds.or_else(|| parent_kinds.map(<[String]>::to_vec)).filter(|object_kinds| !object_kinds.is_empty())
     else {
         return command;
     };
@@ -87,7 +88,7 @@ fn add_key_completion(command: Command, path: &str, parent_kinds: Option<&[Strin
         if KEY_ARGUMENTS.contains(&argument.get_id().as_str()) {
             let suffix = if takes_values(&argument) { "=" } else { "" };
             argument.add(ArgValueCompleter::new(KeyCompleter {
-                objects: objects.clone(),
+                objects: object_kinds.clone(),
                 command: name.clone(),
                 suffix,
             }))
@@ -97,8 +98,8 @@ fn add_key_completion(command: Command, path: &str, parent_kinds: Option<&[Strin
     })
 }
 
-fn to_strings(objects: ObjectKinds) -> Vec<String> {
-    objects.iter().map(|object| (*object).to_owned()).collect()
+fn to_strings(object_kinds: ObjectKinds) -> Vec<String> {
+    object_kinds.iter().map(|kind| (*kind).to_owned()).collect()
 }
 
 fn takes_values(argument: &Arg) -> bool {
@@ -107,6 +108,7 @@ fn takes_values(argument: &Arg) -> bool {
 
 /// Completes the configuration keys of some kinds of objects.
 struct KeyCompleter {
+    /// The kinds of objects whose keys are offered, such as `server` or `device-disk`.
     objects: Vec<String>,
     /// Name of the command that takes the keys.
     command: String,

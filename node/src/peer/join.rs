@@ -111,6 +111,7 @@ impl Admission {
         // Every join changes the id counter, so concurrent joins conflict; a few retries resolve this.
         for _ in 0..8 {
             let view = self.cluster.linearizable().await.map_err(unavailable)?;
+            // `redeemed` is the hash of the token that a member has joined with, so this is a repeated request.
             if let Some(member) = view.members.values().find(|m| m.redeemed.as_ref() == Some(&secret_hash)) {
                 return if member.name == request.name && is_same_key(&member.certificate_pem, &request.csr) {
                     Ok(join_reply(&view, member))
@@ -149,8 +150,10 @@ impl Admission {
             certificate_pem,
             joined_at: self.clock.now(),
             redeemed: Some(secret_hash.clone()),
+            // The member is admitted, but has not responded yet.
             awaited: true,
             duty: Duty::Active,
+            // No evacuation is in progress or planned.
             order: None,
             planned: Default::default(),
             health: Health::Online,
@@ -215,6 +218,7 @@ pub async fn request_admission(
                     key: attempt.key,
                     certificate: reply.certificate,
                     ca_certificate: reply.ca_certificate,
+                    // Only set during a rotation of the CA.
                     next: None,
                 });
             }

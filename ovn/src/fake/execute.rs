@@ -10,6 +10,8 @@ use crate::nb::{Kind, Table};
 use crate::ovsdb::op::{Condition, Function, Mutation, Mutator, OpResult, Operation, Until};
 use crate::ovsdb::value::{Atom, Datum, Row};
 
+/// Returns the result of each operation, or the first error. `last_uuid` is the counter from which new rows get their
+/// UUIDs.
 pub(super) fn run(
     tables: &mut Tables,
     last_uuid: &mut u128,

@@ -11,17 +11,21 @@ mod backup_target;
 mod ca_rotation;
 mod cluster;
 mod copy;
+// Protects the source of an unfinished copy or refresh.
 mod copy_source;
 mod create;
 mod evacuation;
+// The configuration key that names the member from which an instance was evacuated.
 mod evacuation_mark;
 mod failover;
 mod group_move;
 mod identity;
 mod image;
 mod instance;
+// The disks of instances that were deleted while their member was fenced.
 mod leftover;
 mod limits;
+// Network forwards, load balancers and peerings.
 mod listen;
 mod lookup;
 mod member;
@@ -31,10 +35,13 @@ mod profile;
 mod project;
 mod rebuild;
 mod refresh;
+// Moves of instances to another member, pool or project.
 mod relocate;
 mod removal;
+// Updates the records that refer to a renamed object.
 mod renamed;
 mod restore;
+// Requests to start and stop guests, and their owners' reports.
 mod run;
 mod snapshot;
 mod snapshot_group;
@@ -64,9 +71,11 @@ impl ClusterState {
         let old_state = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
         self.apply_change(command)?;
         if let Some(old_state) = old_state {
+            // A volume in a shared pool follows the instances that use it to their member.
             volume::shared::assign_to_instance_members(self, &old_state)
                 .inspect_err(|_| self.clone_from(&old_state))?;
         }
+        // The snapshots of storage volumes that belong to an instance's snapshot follow that snapshot's stage.
         snapshot_group::propagate_stages(self);
         Ok(())
     }
@@ -77,12 +86,14 @@ impl ClusterState {
             return Err(Rejected::FeatureLevel { needs: command.feature_level(), at: self.feature_level });
         }
         let change = command.change();
+        // The scope names the projects whose limits the command could violate.
         match change.scope(self) {
             Scope::Nothing => change.apply(self),
             scope => {
                 // Limits apply to the state after the change; a refused change must be undone completely.
                 let old_state = self.clone();
                 let outcome = change.apply(self).and_then(|()| {
+                    // Running VMs still occupy the resources that the change has taken from their configuration.
                     limits::record_retained(&old_state, self, &scope);
                     limits::check(&old_state, self, &scope)
                 });

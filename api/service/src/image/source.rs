@@ -30,6 +30,7 @@ pub async fn post(call: Call, post: Post) -> Outcome {
         "image" | "" => match source.mode.as_str() {
             // Automatic updates will need the server's address, so with `auto_update` the image is always downloaded,
             // which checks the address.
+            // `here` handles a source server that is this cluster itself.
             "pull" | "" => match here::find_local_source(&call, source) {
                 Some(image) if !post.auto_update => here::copy_to_project(call, &post, &source.secret, image),
                 Some(_) | None => {
@@ -68,7 +69,8 @@ pub(crate) fn parse_instance_source(call: &Call, source: &Source, kind: &str) ->
     parse_server_source(call, &source).map(Some)
 }
 
-/// Returns the options of an image that is downloaded for an instance, or for a caller that may only cache.
+/// Returns the options of an image that is downloaded for an instance, or for a caller that may only cache images
+/// because its project shares those of the default project.
 pub(crate) fn cache_options(call: &Call, remote_image: &RemoteImage) -> Result<ImageOptions, Error> {
     let updates_cached = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
     Ok(ImageOptions {

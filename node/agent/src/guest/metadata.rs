@@ -1,5 +1,5 @@
 //! An instance's copy of its image's metadata: `metadata.yaml` and `templates/`, in the volume's directory beside the
-//! root.
+//! root file system.
 //!
 //! Guests cannot access this directory. Files are replaced atomically: after a crash, either the old or the new one
 //! exists.

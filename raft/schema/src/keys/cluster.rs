@@ -1,4 +1,8 @@
 //! Cluster-wide keys (`GET /1.0`).
+//!
+//! Each entry has the constant and its type, the key's name, the check of its values, its default, and its description.
+//! `live` means that a change takes effect without a restart, and `since` gives the feature level that introduced the
+//! key.
 
 use std::net::IpAddr;
 

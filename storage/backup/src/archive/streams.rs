@@ -49,10 +49,10 @@ impl Streams {
         let mut lengths = Vec::new();
         let mut base = None;
         for part in parts {
-            let Point::Snapshot(point) = part.point else { return Ok(None) };
-            let Some(length) = read(native, (volume, base, point), stream_length).await? else { return Ok(None) };
+            let Point::Snapshot(snapshot) = part.point else { return Ok(None) };
+            let Some(length) = read(native, (volume, base, snapshot), stream_length).await? else { return Ok(None) };
             lengths.push(length);
-            base = Some(point);
+            base = Some(snapshot);
         }
         Ok(Some(Streams { lengths }))
     }
@@ -82,6 +82,8 @@ impl Streams {
         progress.add(length);
         read(native, (volume, base, snapshot), move |mut feed| {
             archive.append_file(&entry, &dense_layout(length + config.len() as u64), &mut |out| {
+                // The commands for the configuration go before the stream's last command, `End`, which is only a
+                // header.
                 let head_bytes =
                     io::copy(&mut (&mut feed).take(length.saturating_sub(COMMAND_HEADER_BYTES as u64)), out)?;
                 out.write_all(&config)?;

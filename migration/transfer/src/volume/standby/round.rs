@@ -34,6 +34,7 @@ impl RoundState {
         SnapshotId(Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid())
     }
 
+    /// Whether a snapshot id was made by `new_id`.
     pub(super) fn is_round_state(state: SnapshotId) -> bool {
         state.0.get_version() == Some(Version::Custom)
     }
