@@ -39,6 +39,7 @@ impl Timeline {
     }
 }
 
+// `Downtimes` holds the timeline of each guest that is being moved to this member.
 impl Downtimes {
     /// Records that the source is about to stop or pause the guest.
     pub(super) fn begin(&self, id: InstanceId) {

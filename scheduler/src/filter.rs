@@ -132,6 +132,7 @@ pub(crate) const MAX_LOAD_AGE: std::time::Duration = std::time::Duration::from_s
 /// Checks whether the member can take `request`.
 pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     check_target(candidate.member, request)?;
+    // `request.groups` are the only cluster groups that the project may use.
     if let Some(groups) = &request.groups
         && groups.is_disjoint(&candidate.member.groups)
     {
@@ -191,6 +192,7 @@ fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
     if !request.may_restart {
         check_vm_can_resume(member, request)?;
     }
+    // `offer` is the member's VM capabilities.
     if request.nested && member.announced.offer.is_some_and(|offer| !offer.nested) {
         return Err(Reason::NotNested);
     }
@@ -244,6 +246,8 @@ fn check_pool(
         // The space is the same from every member, and a move needs none. The pool refuses new volumes when it is full.
         return Ok(());
     }
+    // `candidate.disk` is the committed size by pool. `batch_disk` is the part of it that this batch of placements has
+    // added, which the measured load does not include yet.
     let uncommitted_bytes = total_bytes.saturating_sub(candidate.disk.get(name).copied().unwrap_or(0));
     let measured_free = candidate.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
     let measured_free =
@@ -268,6 +272,7 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
             check_volume_can_move(view, candidate, volume)?;
             continue;
         }
+        // A shared volume can change its owner unless an instance uses it on that owner.
         let can_change_owner =
             |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_on_holder(volume).is_none();
         if let Some(volume) = view.volumes_named(pool, &request.project, name).find(can_change_owner) {
@@ -333,8 +338,10 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
 fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     let needed_bytes = candidate.memory_of(request.memory);
     let total_bytes = candidate.overcommitted(candidate.member.announced.memory);
+    // `candidate.memory` is the committed memory. `batch_memory` is the part of it that this batch of placements has
+    // added.
     let uncommitted_bytes = total_bytes.saturating_sub(candidate.memory);
-    // The measured load includes memory that is committed but not used yet, so the lower of both figures counts.
+    // The measured free memory includes memory that is committed but not used yet, so the lower of both figures counts.
     let available_bytes =
         |load: &Load| candidate.overcommitted(load.memory_available).saturating_sub(candidate.batch_memory);
     // The kernel does not count huge pages as available.

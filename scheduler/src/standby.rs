@@ -65,6 +65,7 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
     let plans = instances.into_iter().map(|(instance, (owner, copy_count))| {
         let group = view.group_of(instance);
         let mut request = Request {
+            // A target that names one member is widened to any member.
             target: target_elsewhere(&instance.target),
             excluded_member: Some(owner),
             // A standby copy needs no memory.
@@ -135,6 +136,7 @@ impl Planner<'_> {
         })
     }
 
+    /// Returns the index of a member's failure domain.
     fn domain(&self, node: NodeId) -> Option<usize> {
         self.capacity.candidates.iter().find(|candidate| candidate.member.id == node).map(|candidate| candidate.domain)
     }

@@ -18,6 +18,7 @@ const MAPPINGS_KEY: &str = "ovn-bridge-mappings";
 pub(super) struct Binding<'a> {
     pub(super) bridge: &'a str,
     pub(super) interface: &'a str,
+    /// The name of the logical port in OVN.
     pub(super) iface_id: &'a str,
 }
 
@@ -41,6 +42,7 @@ fn mappings(text: &str) -> BTreeMap<String, String> {
     pairs.map(|(uplink, bridge)| (uplink.to_owned(), bridge.to_owned())).collect()
 }
 
+/// Reads the host's OVN settings from the root row; `None` if the database has no root row.
 pub(super) fn facts(tables: &Tables) -> Option<SwitchSettings> {
     let (_, row) = root(tables).ok()?;
     let external_ids = string_map(row.get("external_ids"));
@@ -57,7 +59,7 @@ pub(super) fn facts(tables: &Tables) -> Option<SwitchSettings> {
     })
 }
 
-/// The ports that Basalt created.
+/// The ports that Basalt created. Their interfaces have the key `PORT_TAG` in `external_ids`.
 pub fn ports(tables: &Tables) -> Vec<BoundPort> {
     bound_ports(tables, |external_ids| external_ids.get(PORT_TAG).is_some())
 }

@@ -35,6 +35,7 @@ const OUTAGE: Outage = Outage {
 
 #[derive(Debug)]
 pub(crate) struct Directory {
+    /// Tracks whether the file server is reachable, and limits concurrent calls.
     link: StorageLink,
     /// An absolute path.
     source: String,
@@ -141,6 +142,7 @@ impl Backend for Directory {
     async fn space(&self) -> Result<Space, Error> {
         let step = "measure pool";
         let output =
+            // A probe runs even while the server is marked unreachable, and a response clears that mark.
             self.run_as_probe(step, self.pool_command("stat --file-system --format '%S %b %a' .", &[])).await?;
         let [block_bytes, total_blocks, free_blocks] = self.parse_numbers(step, &output.unwrap_or_default())?;
         // Check the mount last, because this check can succeed without the server.
@@ -193,6 +195,8 @@ impl Backend for Directory {
             .map(drop)
     }
 
+    /// Copies a snapshot to a new image. Returns the number of the image's ancestors, which is 0 for an independent
+    /// copy.
     async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
         self.run("copy image", self.copy_command(&image_path(&parent.image, Some(snapshot)), &image_path(image, None)))
             .await

@@ -125,6 +125,7 @@ pub(super) async fn unpack(
     };
     let measurement: MeasureOutput = serde_json::from_slice(&output.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
+    // The disk counts as one archive entry of that size.
     rules.count_member(measurement.required).map_err(error::refusal_error)?;
     match runner.run(convert_command(source, target, header.size)).await {
         Ok(_) => Ok(()),

@@ -1,5 +1,5 @@
-//! The process that serves one proxy device: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`. It receives its listening
-//! sockets on stdin.
+//! The process that serves one proxy device: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`. `INIT` is the guest's init
+//! process and `SETTINGS` the parsed device, both as JSON. It receives its listening sockets on stdin.
 //!
 //! To connect in the guest, it enters the guest's network namespace. That keeps the guest's interfaces alive, so it
 //! must exit as soon as the guest does. It has at most the rights of the guest's root, so an attacker who takes it over
@@ -69,8 +69,10 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
     let own_process =
         Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not belong to this host"))?;
     let recorded_proxy = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
+    // The record in the directory identifies this process, the init and the proxy that it serves.
     Record::new(own_process, init, recorded_proxy)?.write(directory)?;
 
+    // `bind` is the side that listens.
     let connects_in_guest = proxy.bind == Side::Member;
     if connects_in_guest {
         setns(&network_namespace, CloneFlags::CLONE_NEWNET)?;
@@ -79,13 +81,14 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
         setns(&mount_namespace, CloneFlags::CLONE_NEWNS)?;
     }
     setgroups(&[])?;
-    let is_mapped = connects_in_guest && user_namespace.metadata()?.ino() != own_user_namespace.metadata()?.ino();
-    if is_mapped {
+    let enters_user_namespace =
+        connects_in_guest && user_namespace.metadata()?.ino() != own_user_namespace.metadata()?.ino();
+    if enters_user_namespace {
         setns(&user_namespace, CloneFlags::CLONE_NEWUSER)?;
     }
     // Unix socket servers may accept only root. In all other cases without a user namespace, root would be the host's
     // root, so `nobody` is used.
-    let default_id = if is_mapped || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
+    let default_id = if enters_user_namespace || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
     let uid = proxy.connects_as.0.unwrap_or(default_id);
     let gid = proxy.connects_as.1.unwrap_or(default_id);
     let set_id_error =

@@ -38,7 +38,9 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
 /// State of the confinement rules on this host.
 #[derive(Debug)]
 pub(super) struct Enforcement {
+    /// Brings the firewall to the policy.
     confiner: Confiner,
+    /// Derives the policy, which says what each guest may reach, from the cluster state.
     planner: Planner,
     /// Bridges whose DHCP servers do not have the reserved addresses yet.
     outdated_bridges: BTreeSet<NetworkName>,
@@ -57,6 +59,7 @@ pub(crate) struct Upkeep {
     /// Notified when the name servers differ from the policy.
     resolvers_outdated: Notify,
     is_firewall_watched: AtomicBool,
+    /// Whether another program has, or may have, changed the firewall tables since the last repair.
     firewall_change: parking_lot::Mutex<Option<ForeignChange>>,
 }
 
@@ -92,7 +95,8 @@ impl Upkeep {
 }
 
 impl Networks {
-    /// Brings the confinement of all guests here to the latest state.
+    /// Brings the confinement of all guests here to the latest state. With `CheckScope::Everything`, also inspects the
+    /// host and repairs the tables; with `CheckScope::Changes`, assumes that the host is as the last pass left it.
     pub(crate) async fn confine_all(&self, ctx: &Context, scope: CheckScope) {
         if ctx.cluster.view().feature_level < LEVEL_11 {
             return;
@@ -153,6 +157,7 @@ impl Networks {
                 () = ctx.supervisor.shutdown().cancelled() => return,
                 () = self.confinement_upkeep.resolvers_outdated.notified() => {}
             }
+            // Change nothing while guests run that the cluster state does not know.
             if self.unknown_guests.require_none(ctx).await.is_ok() {
                 self.update_name_servers(ctx, CheckScope::Changes).await;
             }
