@@ -60,7 +60,6 @@ struct Filesystem {
     rest: [u64; 124],
 }
 
-/// x
 /// `struct btrfs_ioctl_search_args`.
 #[repr(C)]
 struct SearchArgs {
