@@ -69,6 +69,8 @@ impl Credentials {
         if rotation.common_stage(view.members.keys()) != Some(progress.stage) {
             return Ok(());
         }
+        // `Prepared`: this member trusts both CAs. `Informed`: it knows the new certificates of all members.
+        // `Switched`: it presents its new certificate. `Retired`: it trusts only the new CA.
         let stage = match progress.stage {
             Stage::Prepared => Stage::Informed,
             Stage::Informed => {

@@ -274,9 +274,12 @@ impl Switch {
             if operations.is_empty() {
                 return Ok(None);
             }
+            // `increment_next_cfg` appends two operations. The second reads the new number back.
             let select_index = operations.len() + 1;
             operations.extend(plan::increment_next_cfg(&tables)?);
             attempts += 1;
+            // `epoch` is the number of the database connection that the tables came from. No other connection sends the
+            // change.
             match self.session.transact_on_link(tables.epoch(), operations).await {
                 Ok(results) => return Ok(Some(next_cfg_of(&results, select_index))),
                 // The update with the other client's change arrives before this refusal, so the tables are current.

@@ -30,9 +30,12 @@
 //! **Out of scope.** The meaning of commands, and the listener: `basaltd` serves [`RaftCluster::service`] and
 //! [`RaftCluster::serve_frames`] on its own listener.
 
+// The running consensus engine with its log, connections and status.
 mod core;
 mod error;
+// `RaftCluster`, and the life cycle of this member in the Raft group.
 mod handle;
+// Isolates a cluster that was recovered by force from members that still have its earlier history.
 mod history;
 mod identity;
 mod leader;

@@ -24,20 +24,25 @@ pub(crate) async fn seed_from_copy(
 ) -> Result<bool, StepError> {
     // A running update of the standby copy ends when the move begins, and releases this lock.
     let _lock = ctx.pools.lock(VolumeId::standby(new_volume.id, ctx.me)).read().await;
-    let is_lost = instance.placement.moving().and_then(|current_move| current_move.stage()) == Some(LiveStage::Lost);
-    if is_lost && ctx.pools.copies.is_replaced(instance) {
+    let is_owner_lost =
+        instance.placement.moving().and_then(|current_move| current_move.stage()) == Some(LiveStage::Lost);
+    if is_owner_lost && ctx.pools.copies.is_replaced(instance) {
         return Err("its disk was replaced after the standby copy on this member was made".into());
     }
+    // The instances and storage volumes that move together with this instance.
     let group = view.moving_group(instance);
     let copies = &ctx.pools.copies;
     let mut round_snapshot = None;
-    if is_lost && !group.volumes.is_empty() {
+    if is_owner_lost && !group.volumes.is_empty() {
         // The last complete update of all standby copies of the group.
         let round = copies.valid_round(&group);
         let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
         if group.needs_atomic_copy() {
+            // `state` is the snapshot of this copy that is consistent with the copies of the other volumes.
             round_snapshot = round.get(&new_volume.id).and_then(|copied_volume| copied_volume.state);
         }
+    // A storage volume's copy is useless if a rebuild, refresh or restore has replaced its content (`DiskGeneration`)
+    // since.
     } else if let Some(volume) = view.volumes.get(&new_volume.id)
         && copies
             .last_copied(new_volume.id)
@@ -45,11 +50,11 @@ pub(crate) async fn seed_from_copy(
     {
         return Ok(false);
     }
-    let error = match copy_state(ctx, view, round_snapshot, is_lost, store, pool, new_volume).await {
+    let error = match copy_state(ctx, view, round_snapshot, is_owner_lost, store, pool, new_volume).await {
         Ok(has_copy) => return Ok(has_copy),
         Err(error) => error,
     };
-    if is_lost {
+    if is_owner_lost {
         return Err(error.into());
     }
     let error = chain(&error);
@@ -63,7 +68,7 @@ async fn copy_state(
     ctx: &Context,
     view: &ClusterState,
     round_snapshot: Option<SnapshotId>,
-    is_lost: bool,
+    is_owner_lost: bool,
     store: &Store,
     pool: &PoolName,
     new_volume: &NewVolume,
@@ -88,7 +93,7 @@ async fn copy_state(
     let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, new_volume.id);
     snapshots.retain(|(snapshot, _)| existing_snapshots.contains(snapshot));
     let selection = Selection { point, snapshots };
-    if is_lost {
+    if is_owner_lost {
         store.copy_for_recovery(id, &selection, new_volume).await?;
     } else {
         store.streams.copy(id, &selection, new_volume, &Progress::new()).await?;

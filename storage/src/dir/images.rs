@@ -24,6 +24,7 @@ impl Images for DirStore {
         let error_context = self.inner.error_context();
         let make_temp_directory = |inner: &Inner| -> Result<PathBuf, Error> {
             let temp = inner.temp_path();
+            // Creates the directory, or the subvolume, into which the image is unpacked.
             inner.capabilities.trees.make(&temp).map_err(|error| inner.io_error("prepare image", error))?;
             Ok(temp)
         };
@@ -58,6 +59,7 @@ impl Inner {
         self.base.join("images").join(fingerprint.as_str())
     }
 
+    /// Returns the limits for unpacking an image: it must fit into the pool without using the reserve of free space.
     fn unpack_limits(&self) -> Result<Limits, Error> {
         let bytes =
             image::reserve::spare_bytes_blocking(&self.base).map_err(|error| self.io_error("measure", error))?;

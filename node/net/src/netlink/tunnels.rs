@@ -14,7 +14,8 @@ use crate::IfName;
 /// How often packets of a tunnel over IPv6 may be further encapsulated in transit, as `ip link` sets it (RFC 2473).
 const ENCAPSULATION_LIMIT: u8 = 4;
 
-/// The request for a tunnel. Packets leave by the interface `link`, or as the host routes them.
+/// Returns the netlink request that creates a tunnel. Packets leave by the interface with the index `link`, or as the
+/// host routes them.
 pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> LinkMessage {
     let Tunnel { protocol, local, remote, ttl } = tunnel;
     let (local4, local6) = match local {

@@ -30,7 +30,8 @@ const MEMORY_STATISTICS: [(&str, &str); 10] = [
 ];
 
 impl Agent {
-    /// The interfaces of the guest, and what is measured inside. `None` if the agent does not answer in time.
+    /// Returns the guest's network interfaces (`Links`), its number of processes, and its metrics. `None` if the guest
+    /// agent is absent or does not answer in time.
     pub async fn report(&self) -> Result<Option<Links>, basalt_driver::Error> {
         // Old agents have no metrics.
         let query = async { Ok((self.state().await?, self.metrics().await.ok())) };

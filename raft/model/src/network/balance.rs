@@ -216,7 +216,8 @@ fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: 
     }
 }
 
-/// Validates a forward for the network, apart from its listen address. An error names the invalid field.
+/// Validates a forward for the network, apart from its listen address. `level` is the cluster's feature level. An error
+/// names the invalid field.
 pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result<(), InvalidKey> {
     keys::validate(keys::forward::TABLE, &forward.config, level).map_err(|errors| {
         errors
@@ -244,7 +245,8 @@ pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result
     Ok(())
 }
 
-/// Validates a load balancer for the network, apart from its listen address. An error names the invalid field.
+/// Validates a load balancer for the network, apart from its listen address. `level` is the cluster's feature level. An
+/// error names the invalid field.
 pub fn check_balancer(network: &Network, balancer: &Balancer, level: u32) -> Result<(), InvalidKey> {
     keys::validate(balancer::TABLE, &balancer.config, level).map_err(|errors| {
         errors

@@ -31,6 +31,7 @@ impl Repository {
     /// Returns those of a series' `backups` that were found damaged, or depend on a backup that is damaged or missing.
     pub async fn list_damaged(&self, series: VolumeId, backups: &[BackupEntry]) -> Result<BTreeSet<Guid>, Error> {
         let marked_guids = self.list_damage_marks(series).await?;
+        // `chain` is the backup and all the backups that it is based on.
         let is_good = |guid| {
             chain(backups, guid).is_ok_and(|chain| chain.iter().all(|backup| !marked_guids.contains(&backup.guid)))
         };
@@ -41,6 +42,7 @@ impl Repository {
     /// read-only.
     pub(super) async fn mark_damaged(&self, series: VolumeId, guid: Guid) {
         let name = format!("{}/{guid}", marks_directory(series));
+        // `seal` encrypts the object, which is empty.
         let write_mark = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
         if let Err(error) = write_mark.await {
             let error = basalt_runtime::chain(&error);
