@@ -124,6 +124,7 @@ pub fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKin
     let mut pools = Vec::new();
     for (name, _) in dir::pools_in_state_dir(state_dir)? {
         // A mounted Btrfs pool looks like a `dir` pool.
+        // `memory` holds the records of where each pool was created.
         if !btrfs_pools.contains(&name) && !memory::is_mount_point_only(state_dir, &name)? {
             pools.push((name, PoolKind::Dir));
         }

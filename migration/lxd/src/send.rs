@@ -37,7 +37,8 @@ const BUFFER_SIZE: usize = 1 << 20;
 /// The files of an instance that are sent along with its root.
 const METADATA_FILES: [&str; 2] = ["metadata.yaml", "templates"];
 
-/// Sends a volume. Notifies the other side on failure.
+/// Sends a volume. Notifies the other side on failure. The `control` socket carries the headers and the verdict, and
+/// the `files` socket carries the data.
 pub(super) async fn send(
     node: &NodeMigrations,
     sockets: Sockets,
@@ -69,6 +70,7 @@ impl Source<'_> {
         let Payload { payload_kind, volume, source_snapshot: point, .. } = self.payload;
         let (epoch, store, volume_lock) =
             self.node.sender.start_export(*volume, *point).await.map_err(from_step_error)?;
+        // The form is either a tree of files, sent with rsync, or a raw disk image.
         let form = transfer_form(*payload_kind);
         let offer = self.build_offer(&store, form, epoch).await?;
         header::send(control, &offer).await.map_err(connection_error)?;
@@ -81,6 +83,7 @@ impl Source<'_> {
             let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(connection_error)?;
             index::Receipt::check(&receipt)?;
         }
+        // An answer has a `session` if the other server is Basalt and has accepted the offered transfer session.
         match answer.session {
             Some(_) => {
                 // The session locks the volume itself.
@@ -215,6 +218,7 @@ impl Source<'_> {
         }
     }
 
+    /// Sends one state of the volume: a snapshot, or the current content.
     async fn send_state(
         &self,
         view: &TreeView,
@@ -361,6 +365,7 @@ fn from_instance_snapshot(snapshot: &instance::Snapshot) -> Snapshot {
 }
 
 fn from_volume_snapshot(snapshot: &volume::Snapshot) -> Snapshot {
+    // The protocol has nanoseconds here for volumes, but seconds for instances.
     let created = Some(parse_micros(&snapshot.created_at).saturating_mul(1000));
     Snapshot { name: snapshot.name.clone(), config: config_entries(&snapshot.config), created, ..Snapshot::default() }
 }

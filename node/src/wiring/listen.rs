@@ -62,6 +62,7 @@ pub(super) async fn open(
     block_in_place(|| nix::unistd::chown(&socket, None, config.socket_group))
         .with_context(|| format!("cannot set the group of {}", socket.display()))?;
     fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
+    // The guard refuses requests while this member is held back: see `level_guard`.
     let guard = RequestGuard::new(services.cluster.clone());
     let routes = guard.protect(basalt_api::router(api));
     let router = routes.clone().merge(guard.protect(control::routes(services)));

@@ -172,6 +172,7 @@ impl Inner {
         self.sweep_snapshots(Some(new_volume.id))?;
         let number = self.list_snapshot_stamps(new_volume.id)?.last().map_or(0, |newest| newest.number);
         let staged = StagedVolume { last_snapshot_number: number, refreshed_stamp: Some(stamp), ..self.stage()? };
+        // An idle volume is not in use yet, so the refresh may take its current content instead of copying it.
         let is_in_place = new_volume.is_idle && point == Point::Now;
         if layered {
             if !(is_in_place && self.move_out_as_raw(new_volume.id, &staged.volume_path())?) {
@@ -267,6 +268,7 @@ impl Inner {
                     // The volume may have been deleted during the build.
                     self.require_volume(new_volume.id)?;
                 }
+                // `refresh` is an id in the name of the directory that receives the added snapshots.
                 VolumeStamp { refresh: if has_snapshots { Some(Uuid::new_v4()) } else { stamp.refresh }, ..stamp }
             }
         };

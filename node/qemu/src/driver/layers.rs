@@ -69,10 +69,12 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
     let layers = chain.layers();
     let cache = drive.cache();
     let open_nodes = remove_unused_layer_nodes(qmp).await?;
+    // `top_name` is the name of a layer's node while the layer is writable.
     let writable_index = layers.iter().rposition(|layer| open_nodes.contains(&layer.top_name()));
     let writable_index = writable_index.ok_or("the VM writes to none of the layers of its root disk: restart it")?;
     let writes_to_top = writable_index == chain.lower.len();
     match qmp.run(&QueryStatus {}).await?.status {
+        // The guest's memory was saved, so it cannot switch layers until it resumes.
         RunState::Postmigrate if writes_to_top => return Ok(LayerSwitch::Suspended),
         RunState::Postmigrate | RunState::FinishMigrate | RunState::Inmigrate => {
             return Err("the VM is being migrated: try again afterwards".into());
