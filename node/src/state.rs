@@ -13,6 +13,7 @@
 
 mod credentials;
 mod file;
+// Drops all instances and volumes from a restored state.
 mod forget;
 mod grants;
 mod members;
@@ -65,6 +66,7 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
         replica.state.feature_level >= LEVEL_9,
         "some members run an earlier release, with which a backup could not be restored: upgrade them first"
     );
+    // The member name under which this host's pools were created.
     let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;
     Backup { replica, storage }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(format!("{message} to {}. The file contains the cluster's private keys.", path.display()))
@@ -122,6 +124,7 @@ fn local_member_record(replica: &Replica) -> anyhow::Result<&Member> {
     let local_member = replica.identity.node_id;
     match replica.state.members.get(&local_member) {
         Some(member) => Ok(member),
+        // Ids are assigned in ascending order, so this id was in use once.
         None if local_member.0 < replica.state.next_node => {
             bail!("this member was removed from its cluster: use another one")
         }

@@ -62,6 +62,7 @@ pub struct Settings {
 /// The agent's orders, one JSON object per line.
 type Orders = Lines<BufReader<pipe::Receiver>>;
 
+/// One message of the agent. It replaces the previous one.
 #[derive(Debug, Serialize, Deserialize)]
 struct Order {
     /// Host uptime at which the guests are killed, in milliseconds.

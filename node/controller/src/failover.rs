@@ -15,6 +15,7 @@
 
 mod attempts;
 mod old_copies;
+// Warnings about instances that stay down on a lost member. `Stranded` holds their messages by cause.
 mod stranded;
 mod takeovers;
 
@@ -57,7 +58,9 @@ pub struct Failover {
     pub round: Round,
     /// Whether `round` has been committed, so that decisions may be made in it.
     pub has_begun: bool,
+    /// Recent failover attempts, which delay retries.
     pub attempts: Attempts,
+    /// The instances that have been taken over, until they run on their new owners.
     pub takeovers: Takeovers,
 }
 
@@ -114,6 +117,7 @@ impl Failover {
     /// Begins a failover round if due; leases are granted only afterwards. Returns whether decisions can be made.
     pub async fn begin_round_if_due(&mut self) -> bool {
         let term = self.round.term;
+        // The longest lease length, if it has changed and so must be recorded in the state by a new round.
         let lease_to_record = self.leases.grants().length_to_record(term, Instant::now());
         if self.has_begun && lease_to_record.is_none() {
             return true;
@@ -168,8 +172,11 @@ impl Failover {
         let mut copies = self.find_copies(view, &instances).await;
         let mut old_copy_warnings = Stranded::new();
         for instance in &instances {
-            let reason = old_copies::remove(view, instance, self.silence_of_owner(view, instance), &mut copies);
-            old_copy_warnings.extend(reason.map(|reason| (failover_cause(instance), reason)));
+            // Discard the copies that are too old. There is a warning if that removes the instance's last copy.
+            let warning_message =
+                old_copies::remove(view, instance, self.silence_of_owner(view, instance), &mut copies);
+            old_copy_warnings
+                .extend(warning_message.map(|warning_message| (failover_cause(instance), warning_message)));
         }
         self.attempts.drop_failing_copies(&mut copies, Instant::now());
         let (decisions, undecided_warnings) = self.decide(view, &instances, &copies);

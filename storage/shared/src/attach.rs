@@ -71,6 +71,7 @@ impl LockedVolume<'_> {
         if manifest.is_disk() {
             self.unpack_files(&manifest.current).await?;
         }
+        // QEMU opens a remote image with its own client, so no export is needed.
         if manifest.remote {
             return export.attached_disk(self.write_remote_disk_file(&manifest.current).await?, manifest.current.size);
         }
@@ -83,6 +84,7 @@ impl LockedVolume<'_> {
         if !export.is_mounted() {
             export.mount(manifest.is_writable()).await?;
         }
+        // A snapshot may have left the file system frozen.
         self.thaw().await;
         export.attached_files().await
     }
@@ -149,6 +151,7 @@ impl LockedVolume<'_> {
         let record = self.record();
         let directory = self.export().volume_directory;
         let saved_archive = record.manifest.and_then(|manifest| manifest.current.files);
+        // A joined volume is open only for an incoming live migration, and is not claimed yet.
         if record.is_joined || saved_archive.is_none() || saved_archive != record.unpacked {
             return Ok(None);
         }

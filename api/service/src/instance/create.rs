@@ -41,12 +41,13 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     let dropped_failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
     omissions.extend(omission_warnings(Vec::from_iter(dropped_failover)));
     check_project_requirements(&call, &instance)?;
-    let mut volumes = VolumeCopies::plan(&call, &mut instance, &body)?;
+    let mut volume_copies = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
-    let view = volumes.as_ref().map_or(&call.view, |volumes| &volumes.preview);
+    // `preview` is a simulated state in which the new volumes already exist.
+    let view = volume_copies.as_ref().map_or(&call.view, |volume_copies| &volume_copies.preview);
     let mut warnings = spec::warnings(view, &instance.project, &instance.spec, None);
     warnings.extend(omissions.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
-    warnings.extend(volumes.iter_mut().flat_map(|volumes| volumes.warnings.drain(..)));
+    warnings.extend(volume_copies.iter_mut().flat_map(|volume_copies| volume_copies.warnings.drain(..)));
     if let Origin::Copy(copy) = &instance.spec.origin
         && let Some(source) = call.view.instances.get(&copy.source)
     {
@@ -55,8 +56,8 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     let id = instance.id;
     let name = instance.name.clone();
     let project = instance.project.clone();
-    let pending_copy = match volumes.filter(|volumes| !volumes.is_empty()) {
-        Some(volumes) => Some((volumes, instance)),
+    let pending_copy = match volume_copies.filter(|volume_copies| !volume_copies.is_empty()) {
+        Some(volume_copies) => Some((volume_copies, instance)),
         None => {
             // Create the record before responding, so that the client gets a refusal as the response to its request.
             call.propose(create_command(&call, instance)).await?;
@@ -209,6 +210,7 @@ fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Opt
         Some(profiles) => profiles.iter().map(ToString::to_string).collect(),
     };
     let mut config = spec::validate_config(&call.view, body.config.clone())?;
+    // Refuse keys that Basalt manages.
     volatile::check_patch(&Default::default(), &config)?;
     config.retain(|key, _| keys::instance::is_editable(key));
     if let Some(image) = image {
@@ -228,6 +230,7 @@ fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Opt
         devices: spec::validate_edited_devices(&call.view, body.devices.clone(), &Default::default())?,
         profiles: spec::resolve_profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default_profiles))?,
     };
+    // Refuse settings that would not take effect as written.
     spec::unfulfilled::check(&call.view, project, &spec, None)?;
     spec::complete(&call.view, project, spec, None)
 }

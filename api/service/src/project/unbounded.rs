@@ -7,7 +7,7 @@ use basalt_model::quota::missing_count_limits;
 use crate::error::Error;
 
 /// Refuses a project that lacks a count limit for a resource whose data `limits.disk` does not count, unless
-/// `current_project` lacks that limit too.
+/// `current_project`, the project before the change, lacks that limit too.
 pub(super) fn check(project: &Project, current_project: Option<&Project>) -> Result<(), Error> {
     let already_unbounded = current_project.map(missing_count_limits).unwrap_or_default();
     let Some(resource) =

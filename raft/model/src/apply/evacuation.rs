@@ -38,6 +38,9 @@ pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, ordered_at: T
     Ok(())
 }
 
+/// Applies one step of an instance's evacuation. `step.expect` is the evacuation state that the step was planned for,
+/// `step.to` is the state after it, and `step.run` is a start or stop request. An evacuation refers to its order by the
+/// order's time.
 pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &EvacuationStep) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
     if old_instance.pending.evacuation != step.expect {

@@ -16,7 +16,8 @@ pub(super) fn check_name_free(state: &ClusterState, volume: VolumeId, name: &Sna
     }
 }
 
-/// Records the owner's result for a requested snapshot or backup, unless it was marked for deletion meanwhile.
+/// Records the owner's result for a requested snapshot or backup, unless it was marked for deletion meanwhile. `key`
+/// consists of the ids of the volume and the snapshot.
 pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: Stage, size: u64) {
     if !backup::record_result(state, key, &stage)
         && let Some(snapshot) = state.snapshot_mut(key).filter(|snapshot| snapshot.stage == Stage::Pending)
@@ -62,6 +63,7 @@ fn remove(state: &mut ClusterState, key: Key) {
     if !state.snapshots.remove(&(InstanceId(volume.0), id)) {
         state.volume_snapshots.remove(&(volume, id));
     }
+    // `snapshots_removed` counts all removals, and so numbers the tombstones.
     add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, id);
 }
 
@@ -84,7 +86,7 @@ pub(super) fn update_stages(
     }
 }
 
-/// Marks the snapshots that a refresh removes if it succeeds, which frees their names.
+/// Marks the snapshots that a refresh removes if it succeeds, which frees their names. Their stage becomes `Former`.
 pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete_snapshots: &[SnapshotId]) {
     update_stages(state, volume, |id, stage| {
         Some(if stage == Stage::Ready && obsolete_snapshots.contains(&id) { Stage::Former } else { stage })
@@ -112,7 +114,7 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
         let name = &snapshot.name;
         let is_found = state
             .snapshot((snapshot.volume, snapshot.id))
-            .is_some_and(|indexed_snapshot| std::ptr::addr_eq(indexed_snapshot, snapshot));
+            .is_some_and(|found_snapshot| std::ptr::addr_eq(found_snapshot, snapshot));
         if !is_found || state.snapshot_tombstones.contains_key(&snapshot.id) {
             violations.push(format!("snapshot {name} is stored under another id, or has a tombstone"));
         }

@@ -51,6 +51,7 @@ impl Unpacker<'_> {
         let open_result = if node.attributes().links > 1 {
             self.replace_by_copy(name, &node)
         } else {
+            // Open the file for writing only.
             node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)))
         };
         self.entry_context(name, open_result)
@@ -75,6 +76,7 @@ impl Unpacker<'_> {
         let directory = self.current_directory();
         let name = OsStr::from_bytes(name);
         let size = node.attributes().size;
+        // Open the file for reading only.
         let from = node.reopen(true, false, false)?;
         // The removal clears the inode's protection flags, which the other hard links must keep.
         let flags = node.flags()?;

@@ -5,7 +5,8 @@ use crate::apply::{Outcome, snapshot_stage};
 use crate::volume::{Report, Stage};
 use crate::{ClusterState, Epoch, Rejected, VolumeId, snapshot as stages};
 
-/// Accepts a report. A duplicate or late report changes nothing.
+/// Accepts a report. A duplicate or late report changes nothing. `Ready`, `Failed` and `Gone` are about the creation
+/// and removal of the volume, `Ended` is about a job, and the others are about snapshots.
 pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, report: &Report) -> Outcome {
     if *report == Report::Gone && state.volume_tombstones.contains_key(&id) {
         return Ok(());
@@ -16,6 +17,7 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
     }
     match report {
         Report::Ready if volume.stage == Stage::Pending => {
+            // Work on a copy, because `complete` may leave the state half changed if it fails.
             let mut new_state = state.clone();
             match copy::complete(&mut new_state, id) {
                 Ok(()) => *state = new_state,
