@@ -47,6 +47,8 @@ impl Extent {
     fn parse(Item { offset, content }: &Item) -> Option<Self> {
         const REGULAR: u8 = 1;
         const PREALLOCATED: u8 = 2;
+        // The fields of `struct btrfs_file_extent_item`: the type at byte 20, and 64-bit numbers at the other offsets.
+        // An address of 0 is a hole.
         match (content.get(20).copied(), [0, 21, 37, 45].map(|field_offset| number(content, field_offset))) {
             (Some(PREALLOCATED), _) | (Some(REGULAR), [_, Some(0), ..]) => None,
             (Some(REGULAR), [Some(transaction), Some(address), Some(extent_offset), Some(length)]) => Some(Extent {

@@ -89,8 +89,7 @@ pub(super) fn check(
 }
 
 /// Checks the containers that use a profile, which is about to become `new_profile`. `can_see_project` indicates
-/// whether the caller
-/// may see those in a project.
+/// whether the caller may see the containers of a project.
 ///
 /// # Errors
 /// Names a limit, and the first container that would newly have it.

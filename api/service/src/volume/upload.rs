@@ -73,6 +73,7 @@ async fn receive<E>(
         if received_bytes > next_check_length {
             let mut volume_with_size = volume.clone();
             volume_with_size.config.insert(SIZE.to_string(), received_bytes.max(announced_length).to_string());
+            // Tries the command on a copy of the state, which checks the quota.
             ClusterState::clone(&call.latest_view()).apply(&create_command(volume_with_size))?;
             next_check_length = received_bytes + QUOTA_CHECK_BYTES;
         }

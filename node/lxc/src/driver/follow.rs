@@ -191,6 +191,8 @@ impl DeviceReconciler<'_> {
         failure.or_else(|| Some(Failure::for_failed_plug(&new_entry.device, no_retry_device?.why.clone())))
     }
 
+    /// Detects the usual mistakes in a new interface. Its `link` is the host's bridge, parent interface or physical
+    /// interface. `is_start_only` means that it cannot be hot-plugged.
     fn predict_interface_failure(
         &self,
         new_interface: &Interface,

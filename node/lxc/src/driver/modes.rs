@@ -13,6 +13,7 @@ use crate::device::{ConfigParts, Device, DeviceEntry};
 #[derive(Debug)]
 struct IpvlanInterface {
     device: String,
+    /// The parent interface on the host.
     link: String,
     mode: String,
 }

@@ -25,14 +25,14 @@ pub(super) fn read(
     let mut confinements = BTreeMap::new();
     let mut common_parts = None;
     for (number, net) in networks {
-        let Some(network) = state.networks.get(&net.name) else { continue };
-        let mut network_confinement = tenant_confinement(state, network, net, networks, projects_by_port);
+        let Some(stored_network) = state.networks.get(&net.name) else { continue };
+        let mut network_confinement = tenant_confinement(state, stored_network, net, networks, projects_by_port);
         if network_confinement.tenants.is_empty() {
             continue;
         }
         let common_parts = common_parts.get_or_insert_with(|| cluster_confinement(state));
         let mut protected_subnets =
-            [common_parts.protected.clone(), confinement::subnets_protected_by(network)].concat();
+            [common_parts.protected.clone(), confinement::subnets_protected_by(stored_network)].concat();
         protected_subnets.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
         network_confinement.protected = IpNet::aggregate(&protected_subnets);
         network_confinement.router_listeners.clone_from(&common_parts.router_listeners);
@@ -56,6 +56,8 @@ fn cluster_confinement(state: &ClusterState) -> Confinement {
     }
 }
 
+/// Returns the parts of the confinement that are specific to one network. `network` is its record in the replicated
+/// state, and `net` is the same network as the topology describes it.
 fn tenant_confinement(
     state: &ClusterState,
     network: &model::Network,
@@ -70,6 +72,7 @@ fn tenant_confinement(
     let mut projects_visible_to_all: BTreeSet<&ProjectName> = local_ports.keys().copied().collect();
     for (project, ports) in &local_ports {
         let Some(project_confinement) = confinement::of(state, project) else { continue };
+        // `projects` are the project itself and those that it may reach.
         projects_visible_to_all.retain(|other_project| project_confinement.projects.contains(*other_project));
         let mut reachable_subnets = project_confinement.subnets;
         for other_project in &project_confinement.projects {

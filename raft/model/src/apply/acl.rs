@@ -26,6 +26,7 @@ impl Change for AclCommand {
                 }
                 state.acls.remove(name);
                 state.acls.insert(new_key, Acl { name: to.clone(), generation: acl.generation.next(), ..acl });
+                // Updates the name in saved configurations.
                 super::renamed::acl(state, name, to);
                 Ok(())
             }
@@ -60,6 +61,7 @@ impl Change for AclCommand {
             if *id != acl.id() {
                 violations.push(format!("network ACL {} is kept under another name", acl.name));
             }
+            // `acls_numbered` is the last number that was given to a list.
             if acl.number == 0 || acl.number > state.acls_numbered {
                 violations.push(format!("network ACL {} has a number that was not given out", acl.name));
             }
@@ -140,6 +142,7 @@ fn check(state: &ClusterState, acl: &Acl) -> Outcome {
     Ok(())
 }
 
+/// Checks that the object exists to which `subject`, a source or destination of a rule, refers.
 fn check_subject_exists(state: &ClusterState, acl: &Acl, subject: &Subject) -> Result<(), String> {
     let id = acl.id();
     match subject {

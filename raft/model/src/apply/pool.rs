@@ -63,6 +63,7 @@ impl Change for PoolCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
+            // The feature level that introduced the pool's driver.
             PoolCommand::Add(pool) => pool.kind.since(),
             PoolCommand::Update { .. }
             | PoolCommand::SetMemberConfig { .. }

@@ -77,19 +77,21 @@ fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
         vm.memory = Some(DEFAULT_MEMORY_MIB << 20);
         return;
     };
+    // A value without a name is the option `current`.
     let mut options = Options::parse(memory, "current");
     vm.memory = options.take_as("current", |mib| mib.parse::<u64>().ok()?.checked_mul(1 << 20));
     options.report_as_omitted(vm, "memory");
 }
 
 /// Puts the VM's boot disk first. `boot` is a list such as `order=ide2;scsi0;net0`. In old files it is letters such as
-/// `cdn` (disk, CD, network), and `bootdisk` names the disk.
-fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, bootdisk: Option<&str>) {
+/// `cdn` (disk, CD, network), and `disk` names the disk.
+fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
+    // A value without a name is the option `legacy`.
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
     let order = options.take("order");
     let legacy_letters = options.take("legacy");
-    let order: Vec<&str> = order.or(bootdisk).unwrap_or_default().split(';').collect();
-    let disk_index = |id: &str| vm.disks.iter().position(|bootdisk| bootdisk.id == id);
+    let order: Vec<&str> = order.or(disk).unwrap_or_default().split(';').collect();
+    let disk_index = |id: &str| vm.disks.iter().position(|disk| disk.id == id);
     let mut entries_before_disk = order.iter().take_while(|id| disk_index(id).is_none());
     let tries_network = entries_before_disk.any(|id| id.starts_with("net"))
         || legacy_letters
