@@ -61,7 +61,9 @@ pub struct Log {
     pub(crate) tasks: Arc<TaskContext>,
     pub(crate) directory: PathBuf,
     pub(crate) scan_permits: Arc<Semaphore>,
+    /// Requests and ends of operations that wait for their counterpart.
     operations: Mutex<Operations>,
+    /// Counts repeated refusals, for summary records.
     refusals: Mutex<Refusals>,
     rate: Mutex<RateLimiter>,
     queue: Mutex<Queue>,
@@ -86,6 +88,7 @@ impl Log {
         });
         let (health, health_receiver) = watch::channel(LogHealth::default());
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
+        // `false` subscribes only to the events of this member.
         tasks.spawner.spawn("audit events", record_events(log.clone(), tasks.events.subscribe(false)));
         tasks.spawner.spawn("audit traces", record_traces(log.clone(), tasks.events.subscribe_to_traces()));
         tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), health_receiver));
@@ -116,6 +119,7 @@ impl Log {
     fn append(&self, record: Record) {
         let view = self.tasks.view();
         let this_member = self.tasks.cluster.raft_status().me;
+        // A request that failed at a project limit gets a second record.
         let quota_record = quota::record_for_refusal(&record);
         for record in std::iter::once(record).chain(quota_record) {
             let record = with_common_fields(record, &view, this_member);
@@ -179,6 +183,7 @@ impl Log {
             let write_result = log.write();
             let mut writer = log.writer.lock();
             let failure = write_result.and(writer.sync()).err().map(|error| error.to_string());
+            // If the log is full, `full_since` is the time of its oldest record.
             LogHealth { failure, full_since: writer.full_since }
         });
         write_task.await.unwrap_or_else(|error| LogHealth { failure: Some(error.to_string()), full_since: None })

@@ -60,8 +60,9 @@ pub enum StreamFormat {
     Changes,
 }
 
-/// Creates or refreshes a volume from one on another member or in another pool. Idempotent: a complete volume with this
-/// epoch is kept, unless a refresh is requested. Atomic. `progress` counts bytes of the volume, sent or not.
+/// Creates or refreshes a volume from one on another member or in another pool, to which `link` opens connections.
+/// Idempotent: a complete volume with this epoch is kept, unless a refresh is requested. Atomic. `progress` counts
+/// bytes of the volume, sent or not.
 pub async fn fetch(
     link: &dyn Link,
     target: Target<'_>,
@@ -105,6 +106,7 @@ async fn receive_with_retries(
                 tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
             }
             (Err(_), Some(SessionLoss::Peer(error))) => return Err(Error::PeerUnreachable(error.to_string())),
+            // `passes` means that the cause of the refusal is temporary.
             (Err(Error::Refused(refusal)), None) if refusal.passes => {
                 tracing::info!(why = refusal.why, "the sender of a volume is not ready: retrying");
                 last_error = Some(Error::Refused(refusal));
@@ -137,6 +139,7 @@ async fn attempt(
     let window = session.window.clone();
     let receive = async {
         let receive_result = incoming_volume.receive(&mut input, &mut output, progress).await;
+        // The session needs no more data, so its connection can end.
         window.mark_done();
         receive_result
     };

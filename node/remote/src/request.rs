@@ -26,6 +26,7 @@ impl Https for NodeRemotes {
         let url = Url::parse(&request.uri().to_string())?;
         request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
         let exchange = async {
+            // Without a pinned certificate, any certificate of a trusted authority is accepted.
             let access = self.access("", &ServerPolicy::default()).await?;
             let (status, mut open_response) =
                 self.fetcher.send_without_redirects(&access, &url, request.map(Body::from)).await?;

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use super::{Step, Transaction};
 
-/// Returns one transaction for each unit, or for each set of units that cannot be separated. Transactions that only
-/// delete come first, because they may free a name that another row needs.
+/// Returns one transaction for each unit, or for each set of units that cannot be separated. A step holds the
+/// operations for one row. Transactions that only delete come first, because they may free a name that another row
+/// needs.
 pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
     let mut parents: BTreeMap<&str, &str> = BTreeMap::new();
     for step in &steps {

@@ -62,6 +62,7 @@ fn project_receiving_snapshots<'a>(state: &'a ClusterState, command: &'a Command
                 if copy.moves && state.owning_project(copy.source) == Some(&volume.project));
             (&volume.project, if stays_in_project { 0 } else { snapshots.len() })
         }
+        // A job that replaces the volume's content, such as a refresh.
         Command::Volume(VolumeCommand::Begin { id, snapshots, .. }) => (state.owning_project(*id)?, snapshots.len()),
         _ => return None,
     };

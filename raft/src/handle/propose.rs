@@ -113,6 +113,8 @@ impl RaftCluster {
                 return AttemptOutcome::NotExecuted("too many changes are waiting for a snapshot or a majority".into());
             }
         }
+        // If the request removes a member, that member first loses its vote, and cannot regain it while the guard is
+        // held.
         let _demotion_guard = match self.demote_removed_member(core, &request).await {
             Ok(guard) => guard,
             Err(attempt) => return attempt,

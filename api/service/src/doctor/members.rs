@@ -68,6 +68,7 @@ fn describe_instances(state: &ClusterState, node: NodeId) -> String {
     let was_taken_over = |instance: &&Instance| {
         instance
             .pending
+            // `placed` records why the instance is on its member.
             .placed
             .as_ref()
             .is_some_and(|placement| placement.cause == Cause::Failover && placement.from == Some(node))
@@ -90,6 +91,7 @@ fn join_names<'a>(instances: impl Iterator<Item = &'a Instance>) -> Option<Strin
 
 /// Adds the differences between members.
 pub(crate) fn compare(state: &ClusterState, responses: &HostCheckResponses, combined_checkup: &mut Checkup) {
+    // Record that this check has run. Its findings come from `merge_host_checkups`.
     combined_checkup.add("members", []);
     combined_checkup.add("releases", check_releases(state));
     if state.members.len() > 1 {
@@ -106,6 +108,7 @@ pub(crate) fn compare(state: &ClusterState, responses: &HostCheckResponses, comb
 
 fn check_releases(state: &ClusterState) -> Option<Finding> {
     let mut releases: BTreeMap<(&str, u32), Vec<&str>> = BTreeMap::new();
+    // An awaited member was admitted, but has not responded yet.
     for member in state.members.values().filter(|member| !member.awaited) {
         let release = (member.announced.version.as_str(), member.announced.feature_level);
         releases.entry(release).or_default().push(member.name.as_str());
@@ -123,6 +126,7 @@ fn check_releases(state: &ClusterState) -> Option<Finding> {
 fn check_clock_skew(response: &HostCheckResponse) -> Option<Finding> {
     let HostCheckResponse::Checked { checkup, sent: sent_at, received: received_at } = response else { return None };
     let host = checkup.hosts.values().next()?;
+    // `began` and `ended` are readings of the checked member's clock, before and after its checks.
     let micros_ahead = host.ended.saturating_sub(received_at.0);
     let micros_behind = sent_at.0.saturating_sub(host.began);
     let (skew_micros, direction) =

@@ -13,11 +13,13 @@ use super::virtio::{Device, DeviceKind, Wait, little_endian_number};
 use crate::jail::Role;
 
 const PORT_NAMES: [&str; 2] = ["org.linuxcontainers.incus", "org.linuxcontainers.lxd"];
+/// The feature bit `VIRTIO_CONSOLE_F_MULTIPORT`.
 const MULTIPORT: u64 = 1 << 1;
 const CONTROL_TO_GUEST_QUEUE: usize = 2;
 const CONTROL_FROM_GUEST_QUEUE: usize = 3;
 /// The queues on which the guest writes to the ports.
 const OUTPUT_QUEUES: [usize; 2] = [1, 5];
+// The events of control messages.
 const DEVICE_READY: u16 = 0;
 const DEVICE_ADD: u16 = 1;
 const PORT_READY: u16 = 3;
@@ -72,6 +74,7 @@ impl Device for Console {
         MULTIPORT
     }
 
+    /// Returns the configuration space: the columns and rows, which are zero, and the number of ports.
     fn config(&self) -> Vec<u8> {
         [0, PORT_NAMES.len() as u32].into_iter().flat_map(u32::to_le_bytes).collect()
     }
