@@ -17,6 +17,7 @@
 //! owner is offline.
 
 pub mod access;
+// Delays a response until the members have applied the change.
 pub mod await_applied;
 pub mod backup;
 pub mod backup_target;
@@ -32,15 +33,21 @@ mod error;
 pub mod etag;
 pub mod event;
 pub mod filter;
+// Changes that a guest may make to its own instance.
 pub mod guest;
+// Keeps users with a role on a project from gaining access to the host.
 mod host_access;
 pub mod identity;
 pub mod image;
 pub mod image_quota;
+// Keeps a client from deleting an original of which another server has an incomplete copy.
 mod incomplete_copies;
 pub mod instance;
+// How operations refer to an instance.
 mod instance_resource;
+// Placement requests that only the leader can answer.
 mod leader;
+// Hides the load of members from callers that may not inspect it.
 pub mod load;
 pub mod members;
 mod migration;
@@ -49,27 +56,35 @@ pub mod network;
 mod object_lock;
 pub mod operation;
 pub mod outcome;
+// Two-step creation of pools and networks, for LXD and Incus clients.
 mod pending;
 pub mod pool;
 pub mod profile;
 pub mod project;
+// Assesses the failover, standby copies and backups of instances.
 pub mod protection;
+// Downloads images from other servers.
 pub mod pull;
 pub mod redact;
 pub mod render;
 mod root_size;
+// Which disks of an instance its backups and snapshots include.
 mod saved_disks;
+// Single-use secrets for downloads and uploads of images.
 mod secret;
 pub mod server;
 mod service;
 pub mod snapshot;
+// Matches the snapshots of a copy with those of its source.
 mod snapshot_identity;
 mod spawner;
 pub mod spec;
 pub mod token;
 pub mod token_operation;
+// Audit records for a request's effects on other objects.
 mod trace;
 pub mod volume;
+// How responses, operations and events refer to a volume.
 pub mod volume_resource;
 pub mod wait;
 

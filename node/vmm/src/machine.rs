@@ -1,6 +1,8 @@
 //! A VM, assembled from its memory, processors and devices.
 
+// Boot, pause, resume, reboot and power-off.
 mod life;
+// Save, restore and live migration.
 mod transfer;
 
 use std::fs::Permissions;
@@ -37,6 +39,7 @@ pub(crate) struct Machine {
     vm: Vm,
     bus: Arc<Bus>,
     loader: Loader,
+    /// The VM generation ID. A guest whose memory was saved with a different one is notified.
     generation_id: [u8; 16],
     disks: Vec<Arc<Disk>>,
     taps: Vec<Arc<Tap>>,

@@ -1,5 +1,6 @@
-//! Scratch space: temporary exports (local devices), for images that are being built or viewed. Closing an export is
-//! asynchronous and cannot run in `Drop`, so dropped exports are closed by the next call of `sweep_scratch`.
+//! Scratch space: temporary exports (local devices), for images that are being built or viewed. An image here is the
+//! block image that holds a volume in the shared pool. Closing an export is asynchronous and cannot run in `Drop`, so
+//! dropped exports are closed by the next call of `sweep_scratch`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -32,6 +33,7 @@ impl ScratchRegistry {
     }
 }
 
+/// A directory for one temporary export, and the images that are being built through it.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     pub(crate) pool: Arc<SharedPool>,

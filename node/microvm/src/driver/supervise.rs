@@ -91,11 +91,13 @@ impl RunningGuests {
 
 /// Updates a resumed guest's identity, clock and guest API settings.
 async fn update_resumed_guest(host: &Host, id: InstanceId, process: Process) {
+    // A fork (a copy that resumes with the memory of its source) gets its own identity, or else is killed.
     identity::renew_or_kill(host, id, process).await;
     let clock_marker = host.directory(id).file(CLOCK_BEHIND_MARKER);
     if fs::exists(&clock_marker) {
         set_clock(id, || host.guest_agent(id).ok()).await;
-        // The guest agent has not reread its configuration share since the memory was saved.
+        // The guest agent has not reread its configuration share since the memory was saved. `record.state` is the VM's
+        // state directory.
         let api_access = host.read_record(id).ok().and_then(|record| read_access(&record.state.join("config")));
         if let Some((agent, api_access)) = host.guest_agent(id).ok().zip(api_access)
             && let Err(error) = agent.set_access(&api_access).await
@@ -130,6 +132,7 @@ async fn update_share(host: &Host, id: InstanceId, has_agent_started: bool) -> R
     let record = host.read_record(id)?;
     let config_share = record.state.join("config");
     run_blocking(move || mark_templates_written(&config_share, has_agent_started).map_err(io::Error::other)).await?;
+    // The guest agent's CD, if the VM has one, holds a copy of the share.
     if record.hardware.disks.iter().any(|disk| disk.path == cd::image_path(&record.state)) {
         cd::write(&*host.runner, &record.state).await
     } else {

@@ -56,12 +56,14 @@ impl QemuDriver {
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let record = VmRecord { usb: usb_filters(guest.vm()?), ..self.host.read_vm_record(id)? };
+        // The CD with the guest agent is written only while the running VM does not have it.
         if record.agent_cd().is_none() {
             share::write_cd(&*self.host.runner, guest).await?;
         }
         let mut desired_devices = Vec::new();
         let mut unavailable_names = BTreeSet::new();
         let mut errors = Vec::new();
+        // The version of the VM's hardware layout.
         let revision = record.devices.as_ref().map_or(0, |devices| devices.revision);
         for (name, device) in Device::list_for_guest(guest, revision) {
             let device_check = async {
@@ -169,6 +171,7 @@ struct DeviceChanger<'a> {
     /// Deadline for the guest to release devices.
     release_deadline: Instant,
     record: VmRecord,
+    /// The VM's current devices. Its list `refused` has the replacements that QEMU refused to hot-plug.
     devices: Devices,
 }
 

@@ -117,10 +117,12 @@ impl Bus {
     fn function_at_address(&self, address: u64) -> Option<(&Arc<PciFunction>, u64)> {
         self.functions.iter().find_map(|function| {
             let offset = address.checked_sub(function.slot.bar_address().into())?;
+            // `DEVICE_WINDOW` is the size of a BAR.
             (offset < DEVICE_WINDOW.into()).then_some((function, offset))
         })
     }
 
+    /// Handles an MMIO read.
     pub(crate) fn read(&self, address: u64, data: &mut [u8]) {
         match self.function_at_address(address) {
             Some((function, offset)) => function.read(offset, data),
@@ -128,6 +130,7 @@ impl Bus {
         }
     }
 
+    /// Handles an MMIO write.
     pub(crate) fn write(&self, address: u64, data: &[u8]) {
         if let Some(Err(error)) =
             self.function_at_address(address).map(|(function, offset)| function.write(offset, data))

@@ -1,4 +1,7 @@
 //! Applies the commands for projects.
+//! A `FEATURE` is the key that gives a project its own objects of one kind, instead of those of the default project;
+//! `own::FEATURE` is the one for networks. A crossing is the monthly traffic total with which a project has reached its
+//! limit. A `Section` is a category of a project's objects, such as its DNS zones.
 
 use std::collections::BTreeSet;
 
@@ -96,6 +99,7 @@ impl Change for ProjectCommand {
         }
     }
 
+    /// Returns the projects whose limits the command could violate.
     fn scope(&self, _: &ClusterState) -> Scope {
         match self {
             ProjectCommand::Add(Project { name, .. }) | ProjectCommand::Update { name, .. } => {
@@ -219,8 +223,8 @@ fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
 /// Reason for refusing to rename or remove a project.
 const NOT_EMPTY_ERROR: &str = "only empty projects can be renamed or removed";
 
-/// Checks that a project may be renamed: it must not be the default one, and must contain nothing but its default
-/// profile and images. Images may stay because hosts do not identify them by project.
+/// Checks that a project may be renamed or removed: it must not be the default one, and must contain nothing but its
+/// default profile and images. Images may stay through a rename because hosts do not identify them by project.
 fn check_empty(state: &ClusterState, name: &ProjectName) -> Outcome {
     if *name == ProjectName::default_project() {
         return Err(Rejected::Busy("the default project cannot be renamed or deleted".into()));

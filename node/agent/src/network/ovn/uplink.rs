@@ -43,7 +43,7 @@ enum Uplink {
 
 impl Overlay {
     /// Creates the needed uplink bridges, and removes the agent's unused ones. An error for one uplink does not stop
-    /// the others.
+    /// the others. `self.switch` is this host's Open vSwitch, and `self.host` changes its Linux interfaces (links).
     pub(super) async fn reconcile_uplinks(&self, ctx: &Context, view: &StateView) -> Result<(), String> {
         let needed_uplinks = uplink_networks(view);
         let settings = match self.switch.facts().await {
