@@ -12,6 +12,7 @@
 
 mod host;
 mod kernel;
+// Tests the network path to another member.
 mod link;
 mod software;
 mod system;

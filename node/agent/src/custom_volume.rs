@@ -37,6 +37,7 @@ use crate::volume::plan::snapshot_requests;
 /// What this agent knows of the volumes on its host.
 #[derive(Debug, Default)]
 pub(super) struct CustomVolumes {
+    /// The tasks of the volumes.
     tasks: Tasks<VolumeId>,
     sizes: AppliedSizes,
     /// Volumes that the cluster does not know. The value is `true` once the warning has been logged.
@@ -73,7 +74,8 @@ impl AppliedSizes {
     }
 }
 
-/// Whether `member` should have volume `id` in this pool.
+/// Whether `member` should have volume `id` in this pool: as its owner, as the target of a move, or as a standby copy.
+///
 fn belongs_on_member(state: &ClusterState, member: NodeId, id: VolumeId, pool: &PoolName) -> bool {
     state.volume_concerns(member, id) || state.keeps_standby(member, id, pool)
 }
@@ -126,10 +128,12 @@ impl Agent {
                 new_view.instances_using(volume).for_each(|instance| self.wake(instance.id));
             }
         }
+        // `volume_concerns`: the member owns the volume, or the volume is moving there.
         let has_left = |id: &&VolumeId| {
             old_view.volume_concerns(self.ctx.me, **id) && !new_view.volume_concerns(self.ctx.me, **id)
         };
-        // A member that returns after a failover may never see the move.
+        // A member that returns after a failover may never see the move, so also check `abandoned_volumes`, the volumes
+        // that were lost with a former owner.
         let candidate_ids = old_view.volume_moves.keys().chain(new_view.abandoned_volumes.keys());
         // Volumes in shared pools also change their owner without a move.
         let may_have_new_owner = new_view.has_shared_pools() && old_view.volumes != new_view.volumes;

@@ -1,5 +1,9 @@
 //! Conformance tests for [`Build`], which writes a volume one state at a time: the content of each snapshot, then the
-//! current content.
+//! current content. The first argument of `begin_state` says whether the previous state's content is kept.
+//!
+//! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
+//! the names of these files. `ok` unwraps a result, `kind` returns the kind of an expected error, and `id` returns a
+//! new volume id.
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;

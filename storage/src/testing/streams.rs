@@ -1,4 +1,8 @@
 //! Conformance tests for [`crate::Streams`]: copies of volumes within a pool, and transfers between pools.
+//!
+//! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
+//! the names of these files. `ok` unwraps a result, `kind` returns the kind of an expected error, and `id` returns a
+//! new volume id.
 
 use std::path::Path;
 

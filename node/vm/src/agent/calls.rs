@@ -1,6 +1,7 @@
 //! Calls from a guest agent to its host, which forward the requests that programs send to `/dev/lxd/sock`.
 //!
-//! The certificates are those of the host's calls to the guest agent, with client and server roles swapped.
+//! The certificates are those of the host's calls to the guest agent, with client and server roles swapped. So
+//! `keys.client`, the host's identity, is the TLS server here. In this file, "agent" means the guest agent.
 
 use std::io;
 use std::sync::Arc;
@@ -36,7 +37,9 @@ pub struct Access {
     port: u32,
     /// The only certificate that the agent accepts from its host.
     certificate: String,
+    /// Whether the guest API is enabled, for `incus-agent`.
     dev_incus: bool,
+    /// The same, for `lxd-agent`.
     devlxd: bool,
 }
 

@@ -1,7 +1,9 @@
 //! A virtio device as a PCI function (VIRTIO 1.2, section 4.1), and the thread that processes its queues.
 
+// The registers that all virtio devices have.
 mod common;
 mod msix;
+// The PCI configuration space.
 mod space;
 
 use std::os::fd::AsRawFd;
@@ -217,7 +219,8 @@ impl PciFunction {
         drop(lock(&self.inner));
     }
 
-    /// Processes the queues of the device, and interrupts the guest for the finished requests.
+    /// Processes the queues of the device, and interrupts the guest for the finished requests. Returns what the
+    /// device's thread must wait for before the next call.
     pub(super) fn process_queues(&self) -> Result<Wait> {
         let LockedState { registers, queues, device } = &mut *lock(&self.inner);
         if self.is_halted.load(SeqCst) {

@@ -1,7 +1,9 @@
 //! Devices of type `nic`.
 
+// The kind of network adapter that a VM sees.
 mod bus;
 mod ipvlan;
+// What an interface is attached to.
 mod parent;
 mod vlans;
 

@@ -48,6 +48,7 @@ pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
     let columns = select_columns(COLUMNS, args.columns.as_deref().unwrap_or(default_columns), "image list")?;
     let remotes = context.conf.remotes()?;
     let mut images = match server_url(&remotes, &context.remote_name(&remotes)) {
+        // The remote is an image server. The default cluster fetches its list of images.
         Some(server) => {
             let cluster_context = context.at_remote(remotes.default.as_deref().unwrap_or(LOCAL));
             cluster_context.client()?.remote_images(server).await?

@@ -47,6 +47,7 @@ pub(in crate::network::bridges) fn records_for_spanning_bridge(
     if bridge::DNS_MODE.of(&network.config) == "none" {
         return Vec::new();
     }
+    // The oldest instance gets a contested name, and its primary interface comes first.
     ports.sort_by_key(|port| (port.instance.created_at, port.instance.id, !port.is_primary));
     let mut names = TakenNames::default();
     let mut records = Vec::new();
