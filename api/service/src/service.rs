@@ -33,15 +33,19 @@ pub struct Ports {
     pub guests: Arc<dyn Guests>,
     pub files: Arc<dyn Files>,
     pub telemetry: Arc<dyn Telemetry>,
+    /// The metadata and templates that instances have from their images.
     pub image_parts: Arc<dyn ImageParts>,
     pub volumes: Arc<dyn Volumes>,
     pub backups: Arc<dyn Backups>,
     pub migrations: Arc<dyn Migrations>,
     pub backup_targets: Arc<dyn BackupTargets>,
+    /// Queries about logical networks.
     pub diagnostics: Arc<dyn HostDiagnostics>,
     pub doctor: Arc<dyn Doctor>,
     pub membership: Arc<dyn Membership>,
+    /// The client for outbound HTTPS.
     pub https: Arc<dyn Https>,
+    /// Connections to other members.
     pub peers: Arc<dyn Peers>,
     /// Basalt's version.
     pub version: String,
@@ -55,9 +59,12 @@ pub struct Ports {
 
 /// Ports and registries of one member.
 pub struct Service {
+    /// The ports and registries that long-running work needs too: the cluster, operations and image servers.
     pub tasks: Arc<TaskContext>,
     pub ports: Ports,
+    /// The secrets for image downloads and uploads that this member has issued.
     pub image_secrets: ImageSecrets,
+    /// Locks of the objects that are being changed on this member.
     pub locks: ObjectLocks,
 }
 

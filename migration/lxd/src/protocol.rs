@@ -18,8 +18,11 @@
 //!
 //! **Not here.** Opening the connections, and reading or writing volumes.
 
+// Starts to build a volume whose snapshots and content arrive in sequence.
 pub mod begin;
+// Transfers disks as raw bytes.
 pub mod block;
+// Transfers directory trees with rsync.
 pub mod files;
 pub mod header;
 pub mod socket;

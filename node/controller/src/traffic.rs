@@ -47,8 +47,9 @@ impl TrafficLimits {
     }
 }
 
-/// Returns the excess to record for a project, or `None` if it has not reached its limit. A lower sum does not clear an
-/// excess recorded in the same month: it only means that a member did not report.
+/// Returns the excess to record for a project, or `None` if it has not reached its limit. An excess is the month, and
+/// the bytes sent in it, with which the limit was reached. A lower sum does not clear an excess recorded in the same
+/// month: it only means that a member did not report.
 fn excess_to_record(project: &Project, measured_traffic: TrafficExcess) -> Option<TrafficExcess> {
     let recorded_excess =
         project.over_traffic.filter(|recorded_excess| recorded_excess.month == measured_traffic.month);

@@ -18,6 +18,7 @@
 mod driver;
 mod hardware;
 mod monitor;
+// The files of saved memory.
 mod saved;
 
 pub use driver::MicroDriver;

@@ -85,6 +85,7 @@ impl Vm {
     pub(crate) fn new(memory: &'static Memory, processors: u32) -> Result<Self> {
         let kvm = open()?;
         let fd = kvm.create_vm().context("KVM cannot create a VM")?;
+        // The address of the task state segment, which KVM needs on Intel's processors.
         fd.set_tss_address(TASK_STATE)?;
         sys::register_guest_memory(&fd, memory, false).context("KVM refuses the memory")?;
         fd.create_irq_chip()?;

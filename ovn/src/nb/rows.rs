@@ -16,7 +16,8 @@ use crate::ovsdb::value::{Atom, Datum};
 pub const OWNER_TAG: &str = "basalt_owner";
 /// The entry of `external_ids` that holds the row's key.
 pub const KEY_TAG: &str = "basalt_key";
-/// The key of the leader marker ([`crate::marker`]), which belongs to no unit.
+/// The key of the leader marker ([`crate::marker`]), the row that records the Raft term of the leader that writes to
+/// the database. It belongs to no unit.
 pub const MARKER_KEY: &str = "leader";
 
 /// Identifies one of our rows, independently of its UUID.

@@ -92,6 +92,7 @@ impl Recorder {
         let mut counted_disks = std::collections::BTreeSet::new();
         for (name, (free_bytes, total_bytes)) in telemetry.pool_space() {
             let used_bytes = total_bytes.saturating_sub(free_bytes);
+            // Pools on the same device report the same usage, so each device counts once.
             if pool_devices.get(&name).is_none_or(|disk| counted_disks.insert(*disk)) {
                 *used_in_pools.get_or_insert(0) += used_bytes;
             }
@@ -116,6 +117,7 @@ impl Recorder {
         self.fetched_epochs.retain(|id, _| view.instances.contains_key(id));
         let mut requests_per_member = BTreeMap::<NodeId, usize>::new();
         let plan_fetch = |instance: &Instance| {
+            // `placed` records why the instance is on its member, and `from` is its previous owner.
             let previous_owner = instance.pending.placed.as_ref()?.from?;
             let (_, epoch) = instance.placement.owner()?;
             if !view.is_online(previous_owner) || self.fetched_epochs.get(&instance.id) == Some(&epoch) {
@@ -172,6 +174,8 @@ impl Recorder {
     }
 }
 
+/// Builds a point from one sample. A point has the CPU usage and its peak, which are equal here. NaN marks a missing
+/// value.
 fn build_point(rates: Option<Rates>, memory: Option<u64>, disk: Option<u64>) -> Point {
     let [memory, disk] = [memory, disk].map(|bytes| bytes.map_or(f32::NAN, |bytes| bytes as f32));
     let [cpu, read_rate, write_rate, receive_rate, send_rate] =

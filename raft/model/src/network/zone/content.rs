@@ -179,6 +179,7 @@ fn hosts<'a>(state: &'a ClusterState, zone: &Zone, observed_addresses: &Observed
             }
         }
     }
+    // Addresses behind NAT are published only if the zone is configured to include them.
     let is_published = |host: &Host<'_>| zone.publishes_nat() || !host.network.has_nat(host.ip.is_ipv4());
     hosts.retain(is_published);
     hosts
