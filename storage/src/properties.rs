@@ -114,6 +114,7 @@ pub async fn has_protected_files(view: TreeView) -> bool {
 /// Opens an entry if it is the top directory of a subvolume.
 fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
     let attributes = node.attributes();
+    // `identity` is the device and the inode number.
     if attributes.kind != NodeKind::Dir || attributes.identity.1 != call::ROOT_INODE {
         return Ok(None);
     }

@@ -25,7 +25,8 @@ fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
 
 /// Returns the chains of the bridge's table, which may be none.
 fn chains(spec: &BridgeSpec) -> Vec<String> {
-    let forward_rules = forward::rules(spec);
+    // These rules translate the destinations of network forwards. They are unrelated to the `forward` chain.
+    let network_forward_rules = forward::rules(spec);
     let nat_rules = |order| {
         source_nat_rules(spec)
             .into_iter()
@@ -33,10 +34,11 @@ fn chains(spec: &BridgeSpec) -> Vec<String> {
             .map(|(_, rule)| rule)
             .collect::<Vec<_>>()
     };
+    // `LoadOrder` is the default: among NAT rules of equal priority, the table that was loaded last comes first.
     let default_order_rules = [forward::hairpin_rules(spec), nat_rules(NatOrder::LoadOrder)].concat();
     let chains = [
-        base_chain("inward", "nat hook prerouting priority dstnat", &forward_rules),
-        base_chain("inward_own", "nat hook output priority -100", &forward_rules),
+        base_chain("inward", "nat hook prerouting priority dstnat", &network_forward_rules),
+        base_chain("inward_own", "nat hook output priority -100", &network_forward_rules),
         base_chain("nat_first", "nat hook postrouting priority srcnat - 5", &nat_rules(NatOrder::Before)),
         base_chain("nat", "nat hook postrouting priority srcnat", &default_order_rules),
         base_chain("nat_last", "nat hook postrouting priority srcnat + 5", &nat_rules(NatOrder::After)),
@@ -90,7 +92,8 @@ fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
     ];
     let mut rules = Vec::new();
     // NAT gives guests a member's address, which the VXLAN tunnels of other members trust, so guests must not reach the
-    // tunnel port. This rule needs no list of members, so it also holds while that list is outdated or missing.
+    // tunnel port. This rule needs no list of members, so it also holds while that list is outdated or missing. A
+    // bridge with a `span` extends to other members through such a tunnel.
     if spec.span.is_some() || !source_nat_rules(spec).is_empty() {
         rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {PORT} drop", spec.name));
     }

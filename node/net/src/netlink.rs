@@ -3,7 +3,9 @@
 //! Each request has its own socket, driven by the calling future: nothing runs in the background, and the namespace is
 //! always that of the calling thread. A link that vanishes while it is listed or changed is not an error.
 
+// Forwarding databases of VXLAN interfaces and bridges.
 pub(crate) mod fdb;
+// Routing by packet mark.
 pub(crate) mod marked;
 pub(crate) mod routes;
 pub(crate) mod tunnels;
@@ -115,6 +117,7 @@ pub(crate) struct LinkChange {
     pub(crate) alias: Option<String>,
     /// The index of the bridge to attach the link to; 0 detaches it.
     pub(crate) master: Option<u32>,
+    /// Whether to bring the link up. `false` leaves its state as it is.
     pub(crate) up: bool,
 }
 

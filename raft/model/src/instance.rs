@@ -13,13 +13,18 @@
 //! ```
 
 pub(crate) mod address;
+// A log of recently changed instances.
 mod changes;
+// What a rebuild of the root file system replaces.
 mod former;
+// Live migrations.
 mod live;
 mod memory;
+// Why an instance is on its member.
 mod placed;
 mod refresh;
 mod report;
+// Resources that a running VM keeps after its limits were lowered.
 mod retained;
 mod screen;
 mod table;
@@ -340,13 +345,14 @@ pub struct PendingWork {
     /// Evacuation of the instance, while it is evacuated or about to be.
     #[serde(rename = "trip", skip_serializing_if = "Option::is_none")]
     pub evacuation: Option<Evacuation>,
-    /// Epoch under which the owner terminates the guest when its lease ends, so that another member may take over.
+    /// Epoch under which the owner terminates the guest when its failover lease ends, so that another member may take
+    /// over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guarded: Option<Epoch>,
     /// Epochs of the root volumes that were lost with former owners. They may hold data missing from the standby copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub abandoned: BTreeSet<Epoch>,
-    /// From feature level 10: the other instances of its group, while they are moved together.
+    /// From feature level 10: the other instances of its instance group, while they are moved together.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub moves_with: BTreeSet<InstanceId>,
     /// From feature level 10: why the instance is on its member.

@@ -15,11 +15,13 @@ use basalt_types::auth::TlsPost;
 use basalt_types::certificate::{AddToken, Post};
 
 use super::url;
+// `reach` decides which groups a caller may grant.
 use crate::reach;
 
 /// Result of [`create`].
 #[derive(Debug)]
 pub enum CreatedIdentity {
+    /// The client's certificate is trusted now.
     Trusted(AcceptedChange),
     /// The identity waits for a client to present this token.
     Pending(AddToken),

@@ -34,7 +34,8 @@ pub(crate) struct ReceiveRequest {
     name: InstanceName,
     options: import::ImportOptions,
     config: wire::Instance,
-    /// The checksum of the configuration in a request for a refresh, which also creates a copy that is missing.
+    /// For a refresh, the checksum of the source's configuration and devices as the client sent them. It is set even if
+    /// the copy is missing and has to be created.
     checksum: Option<String>,
     starts_afterwards: bool,
     /// Whether to omit the snapshots.
@@ -117,6 +118,7 @@ impl ReceiveRequest {
         })
     }
 
+    /// For a refresh, fails unless the existing copy is stopped.
     fn check_stopped(&self, call: &Call, command: &Command) -> Result<(), Error> {
         match &self.refreshed_copy {
             Some(existing_copy) => stopped::require_stopped(call, existing_copy, command, refresh::RUNNING_ERROR),
@@ -169,8 +171,9 @@ impl ReceiveRequest {
                     snapshot.volume = id.into();
                 }
                 if !self.options.share_disks {
-                    // The instance may have been given a host path on request, which `keep_own_disks` handles. Only the
-                    // snapshots are changed here.
+                    // Detach the writable host paths from the snapshots only, so the instance is passed as a throwaway
+                    // clone. The instance itself may have been given a host path on request, which `keep_own_disks`
+                    // handles below.
                     shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
                 }
                 address::keep_own_addresses(
