@@ -97,7 +97,8 @@ fn if_match_etag(headers: &HeaderMap) -> Option<String> {
 pub(crate) struct UseConfirmedState;
 
 /// Returns the state to answer from. The caller was authorized with the local state, and is checked again in a newer
-/// one.
+/// one. A caller is "revocable" if its rights come from the state, and may have been withdrawn without this member
+/// knowing.
 async fn select_view(
     api: &Api,
     parts: &Parts,
@@ -144,9 +145,11 @@ impl HttpCall {
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|e| Error::invalid("query", e.body_text()))?;
         if caller.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
+            // Refuses the caller if this member has had no leader for too long to know its current rights.
             isolation::check(&*api.tasks.cluster).await?;
         }
         let view = select_view(api, &parts, &mut caller, rules.consistency).await?;
+        // Drops `target=none`, which clients of a standalone server send.
         let query =
             pairs.0.into_iter().filter(|(name, value)| !dialect::is_standalone_target(&view, name, value)).collect();
         let mut call = HttpCall {
@@ -171,7 +174,7 @@ impl HttpCall {
         parse_json(&self.request.copy_body().await?)
     }
 
-    /// Reads the body of a route that also takes files into memory, as the router does for other routes.
+    /// For a route that takes either JSON or a file: reads the body into memory, as the router does for other routes.
     pub(crate) async fn buffer_body(&self) -> Result<Arc<Option<OwnedSemaphorePermit>>, Error> {
         let (mut request, buffer_permit) = self.api.body_buffers.read(&self.caller, self.request.take()?).await?;
         let buffer_permit = Arc::new(buffer_permit);

@@ -15,6 +15,7 @@
 //! Images are untrusted. [`unpack`] documents what is refused. An import applies the same checks to the whole archive,
 //! so that a bad image is refused when it is uploaded rather than when it is used.
 
+// Writes tar streams.
 pub mod archive;
 pub mod codec;
 pub mod error;
@@ -22,14 +23,18 @@ mod gzip;
 mod limits;
 mod lz4;
 mod metadata;
+// Writes the files of a volume into a tar stream.
 pub mod pack;
 pub mod publish;
 mod qcow2;
+// The space that stays free on the disk of the state directory.
 pub mod reserve;
+// Decides which entries of an archive are accepted, and how they are unpacked.
 pub mod rules;
 pub mod scan;
 mod squashfs;
 mod store;
+// Reads tar streams.
 pub mod tarball;
 pub mod unpack;
 

@@ -29,6 +29,7 @@ impl Core {
                 sleep(self.election_max).await;
                 continue;
             };
+            // `election_max`, the longest election timeout, is the length of the leader lease.
             let slot_start = Instant::from_std(contact_at) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
             sleep_until(slot_start).await;
             if slot_start.elapsed() > DELAY_PER_RANK {

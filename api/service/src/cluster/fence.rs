@@ -130,6 +130,7 @@ fn render_plans(view: &StateView, member: &Member, takeovers: impl IntoIterator<
             project: instance.project.to_string(),
             from: member.name.to_string(),
             to: result.new_owner.map_or_else(String::new, |target| render::member_name(view, Some(target))),
+            // `Stops` stands for a guest that was lost with its member, and `Down` for one that is not running.
             guest: if instance.starts_after_loss() { Guest::Stops } else { Guest::Down },
             obstacles: result.reason.into_iter().collect(),
             ..Plan::default()

@@ -23,7 +23,9 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
     let state = volume.state;
     let migration = agent.for_migration();
     let vm = volume.instance().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+    // Refuses the snapshot if the pool has too little space for it.
     check_reserve(ctx, volume, id).await?;
+    // The snapshots of storage volumes that are taken together with this one.
     let mut group: Vec<_> = state.group_volumes(volume.id, id).iter().map(GroupVolume::key).collect();
     for (attached_volume, snapshot) in &group {
         if let Some(attached_volume) = state.volume(*attached_volume) {
@@ -42,6 +44,7 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
     let _guard = ctx.pools.lock(volume.id).lock_for_snapshot().await;
     let snapshot_task = take_snapshot(ctx, volume, id);
     let Some(vm) = vm else { return snapshot_task.await };
+    // There is a name if the snapshot includes the VM's memory.
     match memory::name_for_snapshot(state, vm, id) {
         Some(name) => memory::while_saved(agent, state, vm, name, snapshot_task).await,
         None => take_while_quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], snapshot_task)).await,

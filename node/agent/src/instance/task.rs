@@ -29,6 +29,7 @@ pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) 
         id,
         notify,
         |agent, id, may_retry| async move {
+            // The lock is held while an operation of this member pauses the guest.
             if agent.migration.paused.is_locked(id) {
                 // The task is woken when the pause ends. Until then, changes remain pending.
                 return Pass::Done;
@@ -47,8 +48,10 @@ pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) 
     .await;
 }
 
+/// Runs one pass. `may_retry` means that a temporary failure may still be retried instead of being reported.
 async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> Pass {
     let ctx = &agent.ctx;
+    // After a boot, instances wait for their turn to start.
     if agent.pending_starts.is_on_hold(id) {
         return Pass::Done;
     }
@@ -71,6 +74,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     else {
         return clean_up_orphan(agent, id).await;
     };
+    // Expired snapshots stay while they are being sent to a standby copy.
     defer_removals(ctx, &view, id.into(), &mut desired_state.snapshots);
     if let Some(instance) = instance
         && let Some(outcome) = apply_lease(agent, &view, instance, &desired_state).await
@@ -93,8 +97,10 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
         repair_network(ctx, &view, instance, actual.guest.as_mut()).await;
     }
     let is_running = actual.guest.as_ref().is_some_and(|guest| guest.state != State::Stopped);
+    // `combined_generation` changes with the instance's spec and with its profiles.
     let has_current_config = |guest: &GuestStatus| guest.generation == desired_state.combined_generation;
     let is_current = is_running && actual.guest.as_ref().is_some_and(has_current_config);
+    // `overlay` is this host's Open vSwitch, for logical networks.
     if let Some(overlay) = &ctx.overlay {
         // The rest of the pass does not depend on the switch.
         if let Err(error) = overlay.reconcile_ports(&view, instance, id, is_running).await {
@@ -206,7 +212,7 @@ fn semaphore_for_steps<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[
     }
 }
 
-/// Applies this member's lease to a guest. Returns `None` if its pass continues as usual.
+/// Applies this member's failover lease to a guest. Returns `None` if its pass continues as usual.
 async fn apply_lease(agent: &Agent, view: &StateView, instance: &Instance, desired: &Desired) -> Option<Pass> {
     match fencing::enforce_lease(&agent.migration, view, instance).await {
         LeaseVerdict::NoLeaseNeeded => None,
@@ -221,6 +227,7 @@ async fn reconcile_if_moving(agent: &Arc<Agent>, view: &StateView, instance: &In
     let active_move = instance.placement.moving()?;
     match active_move.to == Some(ctx.me) {
         true => Some(target::pass(&agent.for_migration(), view, instance, active_move).await),
+        // During the precopy of a live migration, the guest is still reconciled as usual.
         false if active_move.from == ctx.me && instance.placement.is_supervised() => None,
         false if active_move.from == ctx.me => Some(source::pass(&agent.migration, view, instance, active_move).await),
         // Any other member removes the leftovers of an earlier placement.
@@ -261,6 +268,7 @@ async fn observe_or_end_pass(
 /// Repairs the host's networking for an instance. If the NAT proxies of a running `guest` are missing, resets its
 /// generation, so that the planner reapplies the configuration and reports any failure.
 async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
+    // The host's networking is left unchanged while guests run that the cluster does not know.
     if ctx.networks.unknown_guests.require_none(ctx).await.is_err() {
         return;
     }

@@ -61,12 +61,14 @@ pub(super) fn add_drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
 /// Reads a size, such as `32G`, `4.5T` or a number of bytes.
 fn parse_size(size: &str) -> Option<u64> {
     let strip_unit = |(unit, shift): (char, u32)| Some((size.strip_suffix(unit)?, shift));
+    // The shifts convert to KiB, so that the factor fits into a `u32`.
     match [('K', 0), ('M', 10), ('G', 20), ('T', 30)].into_iter().find_map(strip_unit) {
         Some((number, shift)) => parse_scaled(number, 1 << shift)?.checked_mul(1 << 10),
         None => size.parse().ok(),
     }
 }
 
+/// x
 /// Converts the I/O limits of a disk. Basalt allows one limit per direction: bytes or requests per second.
 fn take_io_limits(options: &mut Options<'_>) -> Map {
     let mut take_limit = |suffix: &str| {
