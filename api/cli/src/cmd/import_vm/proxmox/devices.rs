@@ -68,7 +68,6 @@ fn parse_size(size: &str) -> Option<u64> {
     }
 }
 
-/// x
 /// Converts the I/O limits of a disk. Basalt allows one limit per direction: bytes or requests per second.
 fn take_io_limits(options: &mut Options<'_>) -> Map {
     let mut take_limit = |suffix: &str| {
