@@ -75,7 +75,6 @@ impl AppliedSizes {
 }
 
 /// Whether `member` should have volume `id` in this pool: as its owner, as the target of a move, or as a standby copy.
-///
 fn belongs_on_member(state: &ClusterState, member: NodeId, id: VolumeId, pool: &PoolName) -> bool {
     state.volume_concerns(member, id) || state.keeps_standby(member, id, pool)
 }
