@@ -10,6 +10,9 @@ use basalt_types::cluster::{Certificate, Cluster, Put, WebCertificate};
 use crate::call::HttpCall;
 use crate::route::{Access, Need, Route};
 
+/// Returns the routes. `Need::Inspect` is the right to read objects that belong to no project, and `Need::Cluster` the
+/// right to change them. `served_while_joining` also serves a route on the unix socket before this host is in a
+/// cluster.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/cluster", Access::Admin, Need::Inspect, get, "Membership of this server in a cluster.")

@@ -128,7 +128,8 @@ async fn switch(context: &Context, client: &Client, name: &str) -> Result<()> {
     context.conf.save_remotes(&remotes)
 }
 
-/// The default project of the current remote.
+/// Returns the default project of the current remote. For a remote without an entry in `remotes`, that is the top-level
+/// setting.
 fn default_project_mut<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
     let remote = context.remote_name(remotes);
     match remotes.remotes.get_mut(&remote) {

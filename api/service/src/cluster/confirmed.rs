@@ -60,8 +60,8 @@ pub(super) fn with_planned_members(view: &StateView, node: NodeId, planned_membe
     StateView::new(view.version, Arc::new(state))
 }
 
-/// Returns the target member and the effect on the guest for each instance, by project and name. Estimates and reasons
-/// are left out, because they change with the load.
+/// Returns the target member and the effect on the guest (`Guest`) for each instance, by project and name. Estimates
+/// and reasons are left out, because they change with the load.
 fn targets_and_effects(plans: &[Plan]) -> BTreeMap<(&str, &str), (&str, Guest)> {
     plans.iter().map(|plan| ((plan.project.as_str(), plan.instance.as_str()), (plan.to.as_str(), plan.guest))).collect()
 }

@@ -4,6 +4,8 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 use crate::stream::files;
 
+/// Returns the routes. `Need::Guest` is the right to access the data of guests. `without_quorum` marks routes that
+/// change nothing in the cluster's state.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(

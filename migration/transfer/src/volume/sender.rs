@@ -60,6 +60,7 @@ impl VolumeProvider for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         let Request { source, epoch, point, target_epoch, .. } = *request;
         let volume_request = VolumeRequest { source, epoch, point, target_epoch };
+        // `passes` means that the cause is temporary, so that the receiver retries.
         let to_refusal = |error: StepError| Refusal { passes: error.is_transient(), why: error.to_string() };
         let (pool, mut store) = self.check_and_find_pool(&volume_request).await.map_err(to_refusal)?;
         let view = self.cluster.view();
@@ -77,6 +78,9 @@ impl VolumeProvider for VolumeSender {
             self.remove_earlier_rounds(&store, request).await.map_err(to_refusal)?;
         }
         let has_layers = !has_instant_clones && store.has_layers(source).await;
+        // `Freeze` says whether a snapshot is sent instead of the volume's current content: `Keep` also keeps it as the
+        // base of the next round, and `Taken` is one that exists already. The flag of `lock_for_reading` allows running
+        // VMs.
         let (volume_lock, freeze) = match self.lock_for_reading(&volume_request, false).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
             Err(StepError::Refused(_)) if has_instant_clones || has_layers => {
@@ -109,7 +113,8 @@ impl VolumeProvider for VolumeSender {
         Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((transfer_snapshot, volume_lock)) })
     }
 
-    /// Waits for a move to end: if the target is lost, for example, the guest may have to restart here.
+    /// Completes when the export must end. For a move, that is when the move ends: if the target is lost, for example,
+    /// the guest may have to restart here. For a copy, it is when the copy becomes inconsistent.
     async fn until_recalled(&self, request: &Request) {
         if request.target_epoch.is_none() && !is_precopy_round(request) {
             return self.until_inconsistent(request).await;
@@ -197,6 +202,7 @@ impl VolumeSender {
     async fn remove_earlier_rounds(&self, store: &Store, request: &Request) -> Result<(), StepError> {
         let Some(_lock) = self.pools.lock(request.source).try_write() else { return Ok(()) };
         for (snapshot, guid) in store.snapshots.guids(request.source).await? {
+            // `have` lists the states that the target has.
             if !request.have.contains(&guid) {
                 // Only snapshots that a transfer has recorded are removed.
                 self.scratch().remove_leftover(request.source, snapshot, std::slice::from_ref(store), false).await;

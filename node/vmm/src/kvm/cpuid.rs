@@ -8,6 +8,7 @@ use kvm_ioctls::{Cap, Kvm};
 
 use crate::protocol::Processor;
 
+// Feature bits of CPUID, named as in the manuals.
 const VMX: u32 = 1 << 5;
 const PDCM: u32 = 1 << 15;
 const TSC_DEADLINE: u32 = 1 << 24;
@@ -77,6 +78,7 @@ fn filter_for_guest(mut entries: Vec<kvm_cpuid_entry2>, has_tsc_deadline: bool) 
             }
             (7, 1) => entry.eax &= !AMX_FP16,
             (0xd, 0) => entry.eax &= !AMX_STATE,
+            // Hide the leaves for performance counters, topology, SVM and the state of AMX.
             (0xa | 0xb | 0x1f | 0x8000_000a | 0x8000_001e | 0x8000_0022, _) | (0xd, 17 | 18) => {
                 entry.eax = 0;
                 entry.ebx = 0;

@@ -34,7 +34,9 @@ impl Change for SnapshotCommand {
                 find_at_epoch(state, *instance, *epoch)?;
                 record_result(state, *instance, *id, Stage::Failed { reason: reason.clone() }, 0)
             }
+            // `Forget`: the owner has removed a snapshot that was being deleted.
             SnapshotCommand::Forget { instance, id, epoch } => remove_deleted(state, *instance, *id, *epoch),
+            // `Quiesced`: the guest's file systems were frozen while the owner took the snapshot.
             SnapshotCommand::Quiesced { instance, id, epoch } => {
                 find_at_epoch(state, *instance, *epoch)?;
                 let snapshot = find_snapshot_mut(state, *instance, *id)?;
@@ -58,6 +60,7 @@ impl Change for SnapshotCommand {
         }
     }
 
+    /// Returns the projects whose limits the command could violate. Only a new snapshot can violate any.
     fn scope(&self, state: &ClusterState) -> Scope {
         let (SnapshotCommand::Create { instance, .. }
         | SnapshotCommand::CreateWithMemory { instance, .. }
@@ -68,12 +71,14 @@ impl Change for SnapshotCommand {
         Scope::of_volume_data(state, *instance)
     }
 
+    /// Snapshots belong to their instances, so none belongs directly to a project.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         snapshot_stage::check_invariants(state, violations);
+        // `copies` has the copies of instances that are in progress.
         for (copy, _) in state.copies.iter() {
             if !state.instances.contains_key(copy) {
                 violations.push(format!("copy {copy} is being made, and is not there"));
@@ -105,6 +110,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
             Err(already_exists("snapshot id", id))
         };
     }
+    // A tombstone records a recently removed snapshot.
     if state.snapshot_tombstones.contains_key(id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));
     }
@@ -124,6 +130,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
         )));
     }
     if matches!(command, SnapshotCommand::CreateWithVolumes { .. }) {
+        // Add a snapshot of each storage volume of the instance. If one is refused, the state stays unchanged.
         super::snapshot_group::begin(state, *instance, *id, |state, part| {
             let snapshot = Snapshot {
                 id: part.snapshot,
@@ -183,6 +190,7 @@ fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: 
 
 fn record_result(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, stage: Stage, size: u64) -> Outcome {
     let key = (instance.into(), id);
+    // The owner reports the snapshot of a backup with the same commands.
     if !state.backups.contains_key(&key) {
         find_snapshot_mut(state, instance, id)?;
     }

@@ -24,7 +24,7 @@ impl Retry {
         self.in_transfer.store(true, Ordering::Relaxed);
     }
 
-    /// Repeats a request while it fails with [`ErrorKind::Host`].
+    /// Repeats a request while it fails with [`ErrorKind::Host`], the kind of error after which a retry may succeed.
     pub(super) async fn run<T, F: Future<Output = Result<T, Error>>>(
         &self,
         request: impl Fn() -> F,
