@@ -2,9 +2,11 @@
 //! first failure. Every test run checks the fake pool, and the real drivers wherever the host supports them.
 
 mod build;
+// Storage volumes, as opposed to root volumes.
 mod custom;
 mod disks;
 mod faults;
+// The file system's own send streams.
 mod native;
 mod replace;
 mod snapshots;
@@ -162,6 +164,7 @@ async fn images(subject: &Subject) {
     let first_root = ok(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await);
     let second_root = ok(make_container_volume(store, second_id, Epoch(1), Origin::Image(fingerprint), None).await);
     if subject.contents {
+        // `SAMPLE_FILE` consists of a path and the content.
         let read_sample = |root: &Path| std::fs::read(root.join(SAMPLE_FILE.0)).expect("the image's file exists");
         assert_eq!(read_sample(&first_root.path), SAMPLE_FILE.1);
         std::fs::write(first_root.path.join(SAMPLE_FILE.0), b"changed").expect("a root can be written");

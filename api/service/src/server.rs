@@ -25,6 +25,8 @@ const MEMBER_KEYS: [&str; 3] = [
     keys::member::CORE_WEB_ADDRESS.name(),
 ];
 
+/// Returns the configuration as clients see it: the cluster's keys without private keys in certificates, and this
+/// member's own keys and API address.
 pub fn visible_config(call: &Call) -> Map {
     let mut config = call.view.config.clone();
     for key in CERTIFICATE_KEYS {

@@ -47,6 +47,7 @@ impl Controller for StandbyCopies {
     }
 }
 
+/// Returns the commands that assign the standby copies, and that update the warnings about copies and memory.
 fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut problems = BTreeMap::new();

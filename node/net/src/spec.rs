@@ -206,14 +206,14 @@ impl BridgeSpec {
     /// Checks what the types cannot express. [`crate::Host::ensure_bridge`] calls this too. Static leases are not
     /// checked: an invalid lease is skipped instead, so that it does not keep the other guests from their network.
     pub fn validate(&self) -> Result<(), Error> {
-        let checks = [self.check_link(), self.check_ipv4(), self.check_ipv6()];
+        let checks = [self.check_mac_and_mtu(), self.check_ipv4(), self.check_ipv6()];
         match checks.into_iter().find_map(Result::err) {
             None => Ok(()),
             Some(mistake) => Err(Error::Invalid { bridge: self.name.clone(), mistake }),
         }
     }
 
-    fn check_link(&self) -> Result<(), String> {
+    fn check_mac_and_mtu(&self) -> Result<(), String> {
         if let Some(mac) = self.mac {
             require(mac.is_unicast(), || format!("{mac} is not a unicast address"))?;
         }
@@ -247,6 +247,7 @@ impl BridgeSpec {
     }
 
     fn check_ipv6(&self) -> Result<(), String> {
+        // The second argument says whether clients choose their own addresses (SLAAC).
         self.ipv6.map_or(Ok(()), |net| values::check_subnet6(net, self.ipv6_dhcp && !self.ipv6_dhcp_stateful))
     }
 }

@@ -10,11 +10,15 @@
 //!
 //! **Failure.** A pool that cannot be opened does not affect the others, and the next pass tries again.
 
+// Preserves the files of images that a recovered cluster state lacks.
 mod forgotten_images;
+// Changes an open pool: enlarges its loop file, and changes its mount options.
 pub mod grow;
+// Estimates how fast a pool fills, for the warnings about free space.
 mod growth;
 pub mod health;
 pub mod image_cache;
+// Derives the parameters of new volumes from the replicated state.
 pub mod layout;
 mod lock;
 pub mod metrics;
@@ -58,7 +62,8 @@ enum PoolState {
 #[derive(Debug, Clone)]
 struct Failure {
     message: String,
-    /// Whether the attempt may have partly created the pool. If not, the source was refused and must not be cleaned up.
+    /// Whether the attempt may have partly created the pool. If not, the configured `source`, such as a device or
+    /// directory, was refused and must not be cleaned up.
     needs_clean_up: bool,
 }
 
@@ -157,6 +162,7 @@ impl Pools {
         match self.states.lock().get(name) {
             Some(PoolState::Open(store, _)) => Ok(store.clone()),
             Some(PoolState::Failed(failure, _)) => {
+                // Shorten host paths and command lines, which users must not see.
                 let message = redact(&failure.message, &[]);
                 Err(format!("storage pool {name} is not available on this member: {message}"))
             }
@@ -358,6 +364,7 @@ impl PoolState {
 fn has_other_storage(previous_pool: &Pool, pool: &Pool, local_member: NodeId) -> bool {
     let storage_location = |pool: &Pool| {
         let mut config = config_of(pool, local_member);
+        // The location is set by the keys that may differ between members (`local`), and by those of Ceph.
         config.retain(|key, _| {
             keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local)
                 || keys::pool::CEPH.contains(&key.as_str())
@@ -377,6 +384,7 @@ fn config_of(pool: &Pool, member_id: NodeId) -> BTreeMap<String, String> {
 /// Whether two definitions differ only in keys that can be applied to an open pool. Reopening a pool would interrupt
 /// all work on its volumes.
 fn is_same_definition(previous_pool: &Pool, pool: &Pool) -> bool {
+    // A change of a `live` key takes effect without reopening the pool.
     let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.live);
     let fixed_keys = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
         config.clone().into_iter().filter(|(key, _)| is_fixed(key)).collect()

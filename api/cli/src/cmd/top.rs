@@ -125,6 +125,7 @@ fn instance_table(previous_sample: &Sample, current_sample: &Sample, rows: usize
             // The first sample of an instance has no rate yet.
             let usage = previous_cpu_ns.get(&key_of(instance)).copied().filter(|&usage| usage > 0);
             let spent_ns = usage.map_or(0, |usage| instance.state.cpu.usage.saturating_sub(usage).max(0));
+            // Nanoseconds of CPU time per second, in percent.
             (spent_ns as f64 / 1e7 / elapsed_seconds, instance)
         })
         .collect();

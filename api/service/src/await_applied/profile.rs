@@ -22,7 +22,8 @@ const MAX_NAMED_INSTANCES: usize = 10;
 type InstanceErrors<'a> = BTreeMap<(&'a ProjectName, &'a InstanceName), String>;
 
 impl Call {
-    /// Waits until `version`, which replaced `old_profile`, is applied to every running guest that uses the profile.
+    /// Waits until the state `version`, in which `old_profile` was replaced, is applied to every running guest that
+    /// uses the profile. Returns descriptions of the members and instances for which the change is still pending.
     ///
     /// # Errors
     /// The change cannot be applied to a guest. It stays saved.

@@ -29,6 +29,7 @@ pub async fn get(mut call: Call, params: VolumeParams) -> ObjectResult<wire::Sta
         return outcome::without_etag(wire::State::default());
     };
     if let Some(owner) = volume.owner.filter(|owner| *owner != call.local_member_id() && call.view.is_online(*owner)) {
+        // This error makes the API forward the request to the owner.
         return Err(Error::Elsewhere(owner));
     }
     if volume.owner != Some(call.local_member_id()) {

@@ -24,6 +24,8 @@ impl MicroDriver {
     /// Returns the last start, and its monitor process if that is alive. Begins to watch a monitor that this driver did
     /// not know. An interrupted start is resolved only with `may_resolve_start`, which requires that no other operation
     /// works on the guest.
+    /// In the record of a start, `init` is the `basalt-vmm` process, `monitor` is the shell that started it, and
+    /// `start` is the number of the start.
     pub(super) async fn discover(
         &self,
         id: InstanceId,
@@ -61,6 +63,7 @@ impl MicroDriver {
         match (live_start, self.host.monitor(id).status().await.map(|status| status.stage)) {
             (Some(live_start), Err(_)) => return Ok(Some(live_start)),
             (Some(live_start), Ok(Stage::Running | Stage::Paused)) => last_start = Some(live_start),
+            // The guest has never run: `Empty` has no kernel yet, and `Loaded` has only been loaded.
             (None, _) | (Some(_), Ok(Stage::Empty | Stage::Loaded)) => self.kill_guest(id).await?,
         }
         directory.write_run(last_start.clone()).map_err(step_error(id, "write the record"))?;
@@ -121,6 +124,7 @@ impl MicroDriver {
                     .as_deref()
                     .map(sanitize_message)
             };
+            // A stop because the guest's identity was missing has its own record.
             problem = identity::read_failure(&directory).or_else(monitor_failure).map(Problem::other);
         }
         Ok(GuestStatus {

@@ -16,7 +16,8 @@ use super::manifest::{self, BackupEntry};
 use super::save::{Draft, Source};
 use crate::store::ERROR_SUBJECT;
 
-/// Returns the series of a storage volume within the backups of an instance.
+/// Returns the id of the series of a storage volume within the backups of an instance. Series ids have the form of
+/// volume ids: the first half is derived from the root volume's series, and the second half from the storage volume.
 pub fn volume_series(root: VolumeId, volume: VolumeId) -> VolumeId {
     let fold_to_u64 = |id: VolumeId| id.0.as_u64_pair().0 ^ id.0.as_u64_pair().1;
     VolumeId(Uuid::new_v8(Uuid::from_u64_pair(fold_to_u64(root), fold_to_u64(volume)).into_bytes()))
@@ -121,13 +122,13 @@ impl Repository {
         let mut all_series: BTreeSet<VolumeId> = self.list_series().await?.into_iter().collect();
         let data_directories = self.store.list(manifest::DATA_DIRECTORY).await?;
         all_series.extend(data_directories.iter().filter_map(|name| name.parse::<VolumeId>().ok()));
-        let (volumes, roots): (Vec<VolumeId>, Vec<VolumeId>) =
+        let (storage_volume_series, root_series): (Vec<VolumeId>, Vec<VolumeId>) =
             all_series.into_iter().partition(|id| is_volume_series(*id));
-        for series in volumes {
+        for series in storage_volume_series {
             if !is_selected(series) {
                 continue;
             }
-            let root = roots.iter().copied().find(|root| belongs_to(series, *root));
+            let root = root_series.iter().copied().find(|root| belongs_to(series, *root));
             let manifests = match root {
                 Some(root) => self.store.list(&manifest::manifests_directory(root)).await?,
                 None => Vec::new(),

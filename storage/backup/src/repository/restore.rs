@@ -29,6 +29,7 @@ impl Repository {
         progress: &Progress,
     ) -> Result<(), Error> {
         self.store.begin_transfer();
+        // The requested backup and all its bases, the full backup first.
         let chain = chain::chain(&self.list_backups(series).await?, guid)?;
         let mut build = match store.streams.build(new_volume, None).await? {
             BuildStart::Already(_) => return Ok(()),
@@ -40,8 +41,9 @@ impl Repository {
         }
         progress.set_total(manifests.iter().map(|manifest| manifest.changes.bytes).sum());
         for (number, (backup, manifest)) in chain.iter().zip(manifests).enumerate() {
+            // Each backup after the first starts from the content that the previous one has left.
             let attached = build.begin_state(number > 0, manifest.disk).await?;
-            // A backup without changes has no parts.
+            // A stream is stored in parts, and a backup without changes has none.
             if manifest.changes.count > 0 {
                 let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
                 let mut reader = InspectReader::new(reader, |bytes: &[u8]| progress.add(bytes.len() as u64));
@@ -59,6 +61,7 @@ impl Repository {
             }
         }
         if should_verify && let Some(newest_backup) = chain.last() {
+            // Begin a state with the restored content, only to read it.
             let attached = build.begin_state(true, None).await?;
             self.verify_restored(series, newest_backup, &attached).await?;
             // The check has passed, so earlier damage was repaired or temporary.
