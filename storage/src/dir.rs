@@ -23,11 +23,14 @@
 //! restore or replace a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
 
 mod build;
+// Copies of a volume that are made while its guests run.
 mod draft;
 mod images;
 mod layers;
 mod limits;
+// Moves complete volumes into place.
 mod place;
+// Size limits through the file system's project quotas, which are unrelated to Basalt's projects.
 mod project;
 mod rename;
 mod snapshots;
@@ -201,7 +204,8 @@ fn take_over_directory(base: &PoolBase, stamp: &PoolStamp) -> Result<(), Error> 
     }
 }
 
-/// Creates the pool's stamp and directories where they are missing. Refuses a directory that holds other data.
+/// Creates the pool's stamp and directories where they are missing. Refuses a directory that holds other data, or one
+/// that has lost the pool: `location` records in the state directory where the pool was created.
 fn prepare(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Result<(), Error> {
     let io_error = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
     let is_in_state_dir = base.is_in_state_dir;
@@ -307,6 +311,7 @@ pub(crate) struct DirStore {
     _lock: Option<Arc<File>>,
 }
 
+/// The state that all clones of a `DirStore` share.
 #[derive(Debug)]
 struct Inner {
     pool: PoolName,
@@ -319,6 +324,7 @@ struct Inner {
     runner: Arc<dyn CommandRunner>,
     /// Switches running VMs to new qcow2 layers.
     engine: Option<Arc<dyn Engine>>,
+    /// Serialises the changes of each volume's chains of qcow2 layers.
     chain_locks: ChainLocks,
     /// Number of the next directory in `tmp`.
     next_temp_number: AtomicU64,

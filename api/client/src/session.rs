@@ -124,7 +124,7 @@ async fn run_until_end(
     outputs: impl Future<Output = Result<()>>,
     completion: impl Future<Output = Result<Operation>>,
 ) -> Result<Operation> {
-    let main = async {
+    let wait_for_result = async {
         match outputs.await {
             Ok(()) => completion.await,
             // If the program failed, report its result, which may explain the lost connection. If it succeeded, report
@@ -137,7 +137,7 @@ async fn run_until_end(
             Err(error) => Err(error),
         }
     };
-    let background = async {
+    let send_until_error = async {
         let inputs = async {
             match inputs.await {
                 Ok(()) => pending().await,
@@ -155,8 +155,8 @@ async fn run_until_end(
         }
     };
     tokio::select! {
-        result = main => result,
-        error = background => Err(error),
+        result = wait_for_result => result,
+        error = send_until_error => Err(error),
     }
 }
 

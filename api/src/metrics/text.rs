@@ -14,6 +14,7 @@ pub(crate) struct InstanceSample {
     pub(crate) project: String,
     /// `container` or `virtual-machine`.
     pub(crate) kind: &'static str,
+    /// The latest measurements of the running guest.
     pub(crate) live: LiveState,
 }
 

@@ -4,12 +4,15 @@
 //! for both. Only the stored [`Record`] differs: a root volume is part of its instance's record and has its id. The two
 //! forms remain because members of released versions must compute the same state during a rolling upgrade.
 
+// Storage volumes that move along with an instance.
 mod attached_move;
 mod custom;
 mod find;
+// Instance groups.
 mod group;
 mod job;
 mod report;
+// Access to volumes in shared pools.
 mod shared;
 
 use std::fmt;

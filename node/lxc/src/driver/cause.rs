@@ -27,7 +27,10 @@ impl ErrorExplanations {
             let device = &disk.device;
             let source_path = disk.source.display();
             let explanation = format!("device {device}: its source {source_path} cannot be mounted at {guest_path}");
+            // LXC mounts the disk's source, or a staging mount of it if the disk has options that only the host can
+            // set.
             let source = staged::mount_source(directory, disk).unwrap_or_else(|_| disk.source.clone());
+            // LXC's message differs for an ID-mapped mount.
             let fragment = match disk.options.shift {
                 // As in: Failed to create detached recursive mount of 13/srv/data
                 true => source.display().to_string(),
@@ -64,6 +67,7 @@ fn list_suspect_keys(
     has_raw_lxc: bool,
 ) -> Vec<&'static str> {
     let syscall_key = match syscalls {
+        // `more` has the calls that the user denies besides the default list.
         Syscalls::Deny { more, .. } => (!more.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
         Syscalls::Allow(_) => Some(SECURITY_SYSCALLS_ALLOW.name()),
         Syscalls::Profile(_) => Some(RAW_SECCOMP.name()),

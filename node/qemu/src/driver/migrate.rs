@@ -10,16 +10,22 @@
 //! ```
 //! Each other writable disk has its own bitmap and connection. The memory may use several connections: see `multifd`.
 
+// Checks that the host has enough free memory for the guest's pages.
 mod allocation;
+// Copies the changed blocks of a disk.
 mod changes;
+// A process that keeps QEMU's memory connections open even if `basaltd` is killed.
 pub mod holder;
 mod multifd;
 mod nbd;
 mod obstacles;
 mod receive;
+// Builds the spec and hardware of a VM that resumes with its memory.
 mod resumed;
+// Saves the memory of VMs on their volumes.
 mod saved;
 mod send;
+// Detects when QEMU has fully throttled a migrating VM.
 mod slowdown;
 
 use std::os::unix::net::UnixStream as StdUnixStream;
@@ -278,6 +284,7 @@ fn parse_description<T: DeserializeOwned>(description: &str) -> Result<T, Error>
 
 #[async_trait]
 impl Migratable for QemuDriver {
+    /// Whether this host can receive the memory of the described VM over several connections.
     async fn has_channels(&self, description: &str) -> bool {
         let (Ok(source_description), Ok(Version(local_major, ..))) =
             (parse_description::<Description>(description), self.version().await)
@@ -365,6 +372,7 @@ impl Migratable for QemuDriver {
         self.receive_guest(id, connections).await
     }
 
+    /// Starts to buffer the packets that logical networks send to the incoming VM, by bringing up its interfaces.
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.read_vm_record(id)?.devices;
         // Interfaces on bridges stay down, because they have no filters on this host yet.
@@ -387,6 +395,7 @@ impl Migratable for QemuDriver {
     }
 
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
+        // `arrives` means that the VM has not run on this host yet.
         if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
             // The VM was about to resume from saved memory when `basaltd` was killed.
             return self.resume_guest(id).await;
