@@ -57,6 +57,7 @@ pub struct BackupSchedule {
     is_new_leader: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
     postponed: BTreeMap<SeriesKey, u64>,
+    /// Publishes a warning message, by cause, for each backup that has been postponed for too long.
     overdue: watch::Sender<Findings>,
 }
 
@@ -197,6 +198,7 @@ fn begin_command_if_due(
 ) -> Option<(SeriesKey, BackupTargetCommand)> {
     let target = view.backup_targets.get(&key.1)?;
     let series = view.series.get(&key);
+    // `current` is the backup in progress.
     if series.is_some_and(|series_record| series_record.current.is_some()) {
         return None;
     }

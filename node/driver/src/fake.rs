@@ -16,6 +16,7 @@ mod directory;
 mod host;
 mod memory;
 mod process;
+// What the fake host stores for one instance.
 mod slot;
 
 use std::path::Path;
@@ -103,6 +104,7 @@ impl FakeDriver {
     }
 }
 
+/// Creates or updates the stored guest from `spec`. `boot` is the number of the host's present boot.
 fn apply_spec(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), Error> {
     let stored_guest = guest.get_or_insert_with(|| Guest::new(spec, boot));
     if stored_guest.epoch > spec.epoch {
@@ -171,6 +173,7 @@ impl InstanceDriver for FakeDriver {
                 }),
                 State::Stopped => {
                     guest.mark_started(spec.start, boot, pid);
+                    // `memory::take` deletes the guest's saved memory, and returns whether there was any.
                     guest.has_resumed = memory::take(id, guest)?;
                     Ok(())
                 }

@@ -19,10 +19,12 @@ use crate::seccomp::personality_script;
 pub(crate) const POST_STOP_HOOK: &str = r#"/bin/sh -c 'exec /bin/sh "${LXC_CONFIG_FILE%/*}/again"' #"#;
 
 /// The script of one guest, the same for each of its starts. It runs LXC's `command` with `path_variable` as `PATH`.
+/// `group` is the guest's control group.
 pub(crate) fn script(command: &[String], path_variable: &str, group: &Group<'_>) -> String {
     let command = command.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ");
     let cgroup_lines: String =
         group.directories().map(|(mount, guest_cgroup)| leave_cgroup_lines(mount, &guest_cgroup)).collect();
+    // These lines set `$as`, a command prefix that selects the personality with which LXC runs.
     let personality_lines = personality_script();
     format!(
         r#"# Written by Basalt, and run when the guest ends: starts it again if it reboots.

@@ -15,7 +15,7 @@ use crate::protocol::{Config, VSOCK_DIRECTORY};
 use crate::sys;
 pub(crate) use seccomp::{Role, restrict_thread};
 
-/// All directories in the jail.
+/// All directories in the jail: the guest's configuration share, and the sockets of its vsock device.
 pub(crate) const SHARE_DIRECTORY: &str = "/share";
 pub(crate) const SOCKET_DIRECTORY: &str = "/vsock";
 /// Bytes of stack for each thread.
@@ -41,6 +41,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     if ruleset.add_rule(share)?.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
         eprintln!("this kernel has no Landlock; the rest of the jail is in effect");
     }
+    // The handler `sys::refused` names the system call that seccomp has refused, and ends the process.
     Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused)?)
 }
 

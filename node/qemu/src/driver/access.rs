@@ -23,7 +23,8 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 impl Host {
     /// Client of a guest's agent, which may not be running.
     ///
-    /// Fails with [`Error::NoAgent`] while the task in the module `contact` is still waiting for the guest agent.
+    /// Fails with [`Error::NoAgent`] while the task that makes the first contact with the guest agent (module
+    /// `contact`) is still waiting for it.
     pub(super) fn guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         if self.pending_contacts.contains(id) {
             return Err(Error::NoAgent { id });

@@ -34,7 +34,9 @@ impl Role {
         }
     }
 
-    /// Returns the needs that the role grants in each project to which it applies.
+    /// Returns the needs that the role grants in each project to which it applies. Needs are ordered, and a role has
+    /// all of them up to its highest. `Protect` covers snapshots and backups, `Recover` rebuilds, and `Tenancy` the
+    /// management of restricted projects.
     pub fn needs(self) -> Needs {
         Needs::up_to(match self {
             Role::Admin => Need::Cluster,

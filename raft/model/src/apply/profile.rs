@@ -58,6 +58,8 @@ impl Change for ProfileCommand {
         1
     }
 
+    /// Returns the projects whose limits the command could violate. `Scope::Profiles` stands for all projects that use
+    /// the profiles of one.
     fn scope(&self, _: &ClusterState) -> Scope {
         match self {
             ProfileCommand::Add(profile) => Scope::Project(profile.project.clone()),
@@ -115,12 +117,14 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile
         let instances: Vec<_> = state.profile_users(project, name).cloned().collect();
         for instance in instances {
             if state.feature_level >= LEVEL_10 {
+                // A running microVM cannot lose a disk or an interface.
                 held_device::check_profile_user(state, &new_state, &instance)?;
             }
             check_spec(&new_state, &instance.project, &instance.spec)?;
             super::volume::check_usable(&new_state, &instance, instance.may_run())?;
             super::volume::attached_move::check_disks_unchanged(state, &new_state, &instance)?;
             state.check_root_not_shrunk(&instance, &new_state, &instance.project, &instance.spec)?;
+            // Checks the fixed addresses that the change gives to the instance's interfaces.
             fixed::check(state, &new_state, &instance)?;
             super::address::update_for_instance(&mut new_state, &instance)?;
             if new_state.root_pool(&instance.project, &instance.spec)
@@ -188,6 +192,7 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
     if state.feature_level >= LEVEL_9 {
         rename_in_snapshots(state, project, name, to);
     }
+    // Renames the profile in images, and in the configurations that instances get after a move or a failed restore.
     super::renamed::profile(state, project, name, to);
     Ok(())
 }

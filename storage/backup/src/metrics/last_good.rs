@@ -60,6 +60,7 @@ impl BackupMetrics {
             let is_up_to_date = last_checks
                 .get(key)
                 .is_some_and(|(checked_series, recheck_at)| checked_series == series && Instant::now() < *recheck_at);
+            // `current` is the backup in progress, and `newest` the time of the last successful one.
             if !is_up_to_date && series.current.is_none() && series.newest != Timestamp::NEVER && is_local(key) {
                 due_by_target.entry(&key.1).or_default().push((key, series));
             }
@@ -71,6 +72,7 @@ impl BackupMetrics {
                 BTreeSet::new()
             });
             for (key, series) in due_series {
+                // `Contents` is the result of reading a series: its last good backup, and the number of damaged ones.
                 let contents =
                     if readable_volumes.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
                 let mut checked_series = series.clone();
