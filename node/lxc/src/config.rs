@@ -176,6 +176,7 @@ fn add_base_settings(
     config.set("lxc.uts.name", &guest.hostname)?;
     config.set("lxc.arch", &guest.architecture)?;
     config.set("lxc.rootfs.path", &format!("dir:{}", container.root.path.to_string_lossy()))?;
+    // The owners of a shifted root were already changed on disk, so it needs no id-mapped mount.
     if container.id_map.is_some() && container.root.shifted.is_none() {
         config.set("lxc.rootfs.options", IDMAP_OPTION)?;
     }

@@ -99,6 +99,7 @@ impl Content {
                 return Ok(Content::Nothing);
             }
             let mut magic = [0; MAGIC.len()];
+            // The magic number is 64 bytes into the superblock, which is at 64 KiB.
             match file.read_exact_at(&mut magic, (64 << 10) + 64) {
                 Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
                 Ok(()) if magic == *MAGIC => Ok(Content::Btrfs),

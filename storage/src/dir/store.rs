@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl DirStore {
-    /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.
+    /// Opens a prepared directory and removes incomplete objects of an earlier run. Does blocking I/O.
     pub(super) fn open(pool: PoolName, base: &PoolBase, host: StorageHost) -> Result<Self, Error> {
         let StorageHost { state_dir, runner, engine, .. } = host;
         let io_error = |error| Error::io(format!("pool {pool}"), "open", error);
@@ -44,7 +44,9 @@ impl DirStore {
         for leftover in inner.list_names("tmp")? {
             inner.remove_temp(&inner.base.join("tmp").join(leftover));
         }
+        // Keeps new entries of `tmp` from getting the name of a leftover that could not be removed.
         inner.skip_leftover_numbers()?;
+        // Completes or rolls back the exchanges of volume directories that a crash has interrupted.
         inner.recover_exchanges()?;
         match inner.finish_renames() {
             Ok(()) => inner.sweep_snapshots(None)?,
@@ -112,6 +114,7 @@ impl Volumes for DirStore {
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         self.run_blocking("resize volume", move |inner| {
+            // The disk of a layered volume is a chain of qcow2 layers.
             let layered = inner.find_state_directory(id, Point::Now)?.layered;
             match (inner.attach(id)?, size) {
                 (Attached::Directory(_), size) => inner.resize_files(id, size),
@@ -146,6 +149,8 @@ impl Volumes for DirStore {
 
     async fn space(&self) -> Result<Space, Error> {
         self.run_blocking("measure pool", |inner| {
+            // Periodic maintenance comes first. Regular drafts are files that are kept between periodic copies of
+            // running volumes; unused directories are temporary ones that were dropped.
             inner.regular_drafts.expire();
             inner.remove_unused();
             let space =
@@ -293,6 +298,7 @@ impl Inner {
     }
 
     fn fill_new_volume(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
+        // `trees` creates, copies and removes directory trees in the way that suits the file system.
         let trees = &self.capabilities.trees;
         let io_error = |error| self.io_error("fill volume", error);
         let Some(fingerprint) = image else {
@@ -308,6 +314,7 @@ impl Inner {
             self.image_path(fingerprint).try_exists().map_err(io_error)?.ok_or_else(missing_image_error)?;
             self.clone_image(temp, volume, fingerprint)?;
         } else {
+            // The copy leaves out the files named in `STAMPS`.
             match trees.copy(&self.image_path(fingerprint), temp, &STAMPS, &mut |_| {}) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing_image_error()),
                 result => result.map_err(io_error)?,

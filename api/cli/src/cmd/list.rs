@@ -39,6 +39,7 @@ pub(crate) async fn list(context: &Context, args: &List) -> Result<()> {
     instances.retain(|instance| filters.iter().all(|filter| filter.matches(instance)));
     instances.sort_by(|a, b| (&a.instance.project, &a.instance.name).cmp(&(&b.instance.project, &b.instance.name)));
     let has_locations = instances.iter().any(|i| !i.instance.location.is_empty() && i.instance.location != NO_LOCATION);
+    // The letters are those of `--columns`.
     let default_columns =
         format!("{}ns46tS{}", if args.all_projects { "e" } else { "" }, if has_locations { "L" } else { "" });
     let columns = column::parse(args.columns.as_deref().unwrap_or(&default_columns))?;

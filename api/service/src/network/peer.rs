@@ -101,6 +101,7 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
     let removal = Command::Network(NetworkCommand::RemovePeer { network: network.clone(), name: peer.name.clone() });
     let command = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
     let commit = call.propose(Command::Network(command)).await?;
+    // Waits for the members to apply the change, and proposes `removal` if one of them cannot set up the network.
     let pending_members = call.await_network_or_undo(network, commit.version, removal).await?;
     call.publish_project_event("network-peer-created", event_source, &project);
     pending_members.add_warning(outcome::created(&location))

@@ -103,7 +103,7 @@ async fn propose_cleanup(tasks: &TaskContext, id: VolumeId, command: VolumeComma
 /// Waits until a deleted volume is gone.
 ///
 /// # Errors
-/// The owner is offline.
+/// The owner is offline. The deletion is stored, and is carried out when the owner is back.
 pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
     until(tasks, |view| match view.volumes.get(&id) {
         None => Some(Ok(())),

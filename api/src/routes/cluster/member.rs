@@ -10,6 +10,8 @@ use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     const OBJECT_PATH: &str = "/1.0/cluster/members/{name}";
+    // `Need::Inspect` is the right to read, and `Need::Cluster` the right to change, objects that belong to no project.
+    // `serialized_on_leader` runs the requests on the leader, one at a time.
     vec![
         Route::get("/1.0/cluster/members", Access::Admin, Need::Inspect, list, "Members.")
             .with_parameters(&[Parameter::Filter])

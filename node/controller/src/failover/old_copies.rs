@@ -7,9 +7,9 @@ use std::time::Duration;
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-/// Removes the copies of a lost instance that were already too old at its owner's last heartbeat, `silence` ago.
-/// `copies` lists, for each instance, the members with a copy and its age in seconds. Returns a warning message if this
-/// removed the last copy.
+/// Removes from `copies` the copies of a lost instance that were already too old at its owner's last heartbeat,
+/// `silence` ago. `copies` lists, for each instance, the members with a copy and its age in seconds. Returns a warning
+/// message if this removed the last copy. By fencing the owner, an operator consents to any copy.
 pub(super) fn remove(
     view: &ClusterState,
     instance: &Instance,

@@ -10,7 +10,7 @@ use crate::{SnapshotId, SnapshotName, Timestamp, VolumeId};
 /// The serialized form of a snapshot of a root volume.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Snapshot::<Spec>")]
-struct OfRoot {
+struct StoredRootSnapshot {
     id: SnapshotId,
     #[serde(rename = "instance")]
     volume: VolumeId,
@@ -38,13 +38,13 @@ struct StoredVolumeSnapshot {
 
 impl Serialize for Snapshot<Spec> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        OfRoot::serialize(self, serializer)
+        StoredRootSnapshot::serialize(self, serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Snapshot<Spec> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        OfRoot::deserialize(deserializer)
+        StoredRootSnapshot::deserialize(deserializer)
     }
 }
 

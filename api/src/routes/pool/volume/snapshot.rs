@@ -14,6 +14,8 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/snapshots";
     const ITEM_PATH: &str = "/{kind}/{volume}/snapshots/{snapshot}";
+    // `Need::Protect` is the right to create and restore snapshots and backups. `VOLUME_EDITORS` lets a restricted
+    // client change the volumes of its own projects.
     vec![
         Route::get(COLLECTION_PATH, Access::Projects, Need::View, list, "Snapshots of a volume.")
             .with_parameters(&[Parameter::Filter])

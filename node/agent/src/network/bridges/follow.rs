@@ -18,12 +18,13 @@ pub(super) type GuestLocations = BTreeMap<NetworkName, Locations>;
 type Locations = BTreeMap<HwAddr, NodeId>;
 
 impl Networks {
-    /// Brings leases, tunnels and names of the existing bridges to the latest state.
+    /// Brings the static DHCP leases, tunnels and DNS names of the existing bridges to the latest state.
     pub(crate) async fn update_existing_bridges(&self, ctx: &Context) {
         let mut locations = self.guest_locations.lock().await;
         self.update_spanning_bridges(ctx, &mut locations).await;
         let view = ctx.cluster.view();
         let interfaces = interfaces_here(&view, ctx.me);
+        // The relay carries the traffic of network forwards to the member that runs their target.
         // A failure is logged, and the next pass tries again.
         let _ = self.update_relay_and_hairpins(&view, ctx.me, &interfaces, &mut *self.forwards.lock().await).await;
         for network in defined_bridges(&view) {
@@ -100,6 +101,8 @@ impl Networks {
     }
 }
 
+/// Returns the addresses that are assigned to an interface. `is_off` says that its guest is shut down, and so has no
+/// former address configured.
 fn address_assignment(port: &Port<'_>) -> Option<Assignment> {
     let (ipv4, ipv6) = port.addresses();
     let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).collect();
