@@ -35,16 +35,23 @@
 mod argv;
 mod bases;
 mod branches;
+// Builds a volume from one snapshot after another.
 mod build;
+// The parts of a `zfs send` stream, and where its transfer was interrupted.
 mod cut;
+// Detects the host's ZFS implementation, and starts zfs-fuse.
 mod daemon;
+// Updates replicas with the snapshots of another volume.
 mod follow;
 mod images;
+// Finds the changed parts of an object in the output of `zfs send -i`.
 mod increment;
 mod names;
+// Sends and receives `zfs send` streams.
 mod native;
 pub(crate) mod open;
 mod parse;
+// Chooses the dataset of a new volume, and replaces existing volumes.
 mod place;
 mod properties;
 mod quotas;

@@ -18,11 +18,13 @@ pub mod files;
 pub mod https;
 pub mod image;
 pub mod migration;
+// The `metadata.yaml` and the templates of an instance.
 pub mod parts;
 pub mod peers;
 pub mod rates;
 pub mod remote;
 pub mod secret;
+// The progress and speed of transfers, as text.
 pub mod speed;
 pub mod transfer;
 pub mod volumes;
@@ -191,7 +193,7 @@ pub enum HostPart {
     Networks,
     /// The tunnels between members, which follow every join and removal.
     Tunnels,
-    /// Network zones, on members that serve them.
+    /// Network zones (DNS), on members that serve them.
     Zones,
     /// Running guests.
     Guests,

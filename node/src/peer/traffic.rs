@@ -26,6 +26,7 @@ pub fn routes(agent: AgentSource) -> Router {
         State(agent): State<AgentSource>,
         Path(month): Path<u32>,
     ) -> Result<Json<Traffic>, StatusCode> {
+        // `agent()` is `None` until this member's agent has started.
         Ok(Json(agent().ok_or(StatusCode::SERVICE_UNAVAILABLE)?.traffic_in_month(month).await))
     }
     Router::new().route(TRAFFIC, get(serve_traffic)).with_state(agent)

@@ -12,11 +12,16 @@
 //! project over its limit. So can a recovery, or a failed operation that restores the previous data. Such a project may
 //! make every change that does not add to the excess.
 
+// Limits on the number of snapshots and backups.
 mod counts;
+// Saved memory of virtual machines.
 mod memory;
 mod processes;
+// What running virtual machines keep after their limits were lowered.
 mod retained;
+// Standby copies, images, snapshots and backups.
 mod stored;
+// Pools that would not enforce `limits.disk`.
 mod unenforced;
 mod uplink;
 
@@ -209,6 +214,7 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
     }
 }
 
+/// Returns the pool of the root disk, and its size together with saved memory and standby copies.
 fn root_disk_demand(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)> {
     let Root { pool, size } = state.root_disk(&instance.project, &instance.spec)?;
     // To ZFS, 0 means no limit. Members of earlier releases count it as a size, and all members must decide alike.
@@ -267,7 +273,8 @@ fn counted_volumes<'a>(
 }
 
 /// Returns the amount that a volume adds to the use of a resource; `None` if it has no size. While a volume moves, only
-/// the larger of source and copy counts, so that a project at its limit can still move volumes.
+/// the larger of the copy and its source (its `predecessor`) counts, so that a project at its limit can still move
+/// volumes.
 fn volume_usage(
     state: &ClusterState,
     volume: &CustomVolume,

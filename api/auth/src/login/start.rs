@@ -50,7 +50,7 @@ struct PendingLogin {
 
 /// Starts a login, or returns which further step the client must take (a TOTP code, or enrolling TOTP). Fills in
 /// `attempt` for the audit log in either case, and also on failure. A login has two secrets: the returned cookie, and a
-/// proof, which the client sends in a header.
+/// proof, which the client sends in a header. A link is a one-time URL that logs its holder in.
 pub async fn start(
     call: &Call,
     auth: &Authenticator,
@@ -96,6 +96,8 @@ pub async fn start(
     store_login(call, auth, pending_login, None).await
 }
 
+/// Starts a login with a password. With a link, such as an invitation, the password in the request becomes the user's
+/// new password.
 async fn start_with_password(
     call: &Call,
     auth: &Authenticator,
@@ -126,6 +128,7 @@ async fn start_with_password(
         |next_step: &str, totp| Ok((LoginResult { next: next_step.into(), totp, ..LoginResult::default() }, None));
     if old_credentials.totp_secret.is_some() {
         if body.code.is_empty() {
+            // A request for a further step does not count as a failed attempt.
             attempt.uncount();
             return require_step("code", None);
         }
@@ -147,6 +150,7 @@ async fn start_with_password(
     Ok((LoginResult { recovery_codes, ..result }, cookie))
 }
 
+/// Stores the login. The same command replaces the user's `credentials`, if they have not changed meanwhile.
 async fn store_login(
     call: &Call,
     auth: &Authenticator,

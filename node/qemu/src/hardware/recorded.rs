@@ -33,6 +33,7 @@ pub(crate) struct HardwareRecord {
     /// reporting, like VMs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) processor_slots: Option<u32>,
+    /// The position of each device on its controller.
     pub(crate) places: DevicePositions,
 }
 
