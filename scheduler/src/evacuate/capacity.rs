@@ -1,9 +1,9 @@
 //! Finds members with capacity for the instances of an evacuated member.
 //!
 //! [`Destinations`] are chosen for all instances when the evacuation begins. Each choice accounts for the capacity that
-//! the earlier choices use, as in the forecast. An instance moves to its destination unless that member has become
-//! unable to accept it. Choosing just before each move would follow every load fluctuation, and would send all
-//! instances that leave at the same time to the same member.
+//! the earlier choices use, as in the preview of an evacuation. An instance moves to its destination unless that member
+//! has become unable to accept it. Choosing just before each move would follow every load fluctuation, and would send
+//! all instances that leave at the same time to the same member.
 
 use std::collections::BTreeMap;
 
@@ -75,6 +75,7 @@ pub(super) fn instance_actions<'a>(
     let instance_requests = instances.into_iter().zip(requests);
     instance_requests
         .map(|(instance, request)| {
+            // An instance has a planned member only if the operator has confirmed a plan.
             let planned_target = view.planned_member(instance);
             (instance, decide_action(view, instance, mode, || chooser.find(instance, &request?, planned_target)))
         })
@@ -140,6 +141,7 @@ fn allocate_group(
         request_elsewhere(capacity.view, i).map_err(|reason| format_refusal(format!("{}: {reason}", i.name)))
     };
     let requests = instances.iter().map(make_request).collect::<Result<Vec<_>, _>>()?;
+    // The lowest rank wins: 0 for the preferred member, and 1 for all others.
     let rank_member = |node| Some(u64::from(Some(node) != preferred_target));
     group::allocate(capacity, &requests, rank_member).map_err(|reasons| format_refusal(reasons.join("; ")))
 }

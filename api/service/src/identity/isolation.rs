@@ -18,6 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 async fn is_isolated(cluster: &dyn Cluster) -> bool {
     let raft_status = cluster.raft_status();
+    // The status is stale if there is no leader, or the leader has been silent for longer than an election timeout.
     if !raft_status.stale || raft_status.last_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER) {
         return false;
     }

@@ -41,6 +41,7 @@ pub(super) struct Host {
     pub(super) cgroup_prefix: String,
     pub(super) runner: Arc<dyn CommandRunner>,
     pub(super) cgroup_layout: Layout,
+    /// Saved memory that copies of one VM map together, so that the host holds it only once.
     pub(super) shared_memory: Arc<SharedMemoryFiles>,
 }
 

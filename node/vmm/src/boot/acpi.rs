@@ -31,6 +31,7 @@ fn encode_aml(object: &dyn Aml) -> Vec<u8> {
     bytes
 }
 
+/// Writes the tables into the guest's memory. Each of the `interface_count` network cards gets a PCI bus of its own.
 pub(super) fn write(memory: &Memory, processor_count: u8, interface_count: u8) -> Result<()> {
     // The tables follow the root pointer (RSDP).
     let mut next_address = ACPI_TABLES + 64;

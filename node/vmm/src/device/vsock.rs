@@ -67,6 +67,7 @@ impl Vsock {
         self.connections.keys().filter(|ports| (ports.host >= FIRST_HOST_SIDE_PORT) == is_opened_by_host).count()
     }
 
+    /// `has_driver` says whether the guest's driver is ready for new connections.
     /// Accepts host clients, and asks the guest to connect the ports that they request. Without a driver, clients are
     /// disconnected at once.
     fn accept_clients(&mut self, has_driver: bool) {

@@ -38,8 +38,10 @@ impl Placed {
     }
 
     pub(crate) fn after_move(instance: &Instance, current_move: &Move) -> Box<Self> {
+        // The leader's reason for the destination, if the leader chose one after the move began.
         let explanation = &instance.pending.chosen;
         let cause = match instance.pending.evacuation.as_ref().map(|evacuation| evacuation.stage) {
+            // `Lost` means that the guest was lost with its former owner.
             _ if current_move.stage() == Some(LiveStage::Lost) => Cause::Failover,
             Some(Stage::Leaving { .. }) => Cause::Evacuation,
             Some(Stage::Returning) => Cause::Return,

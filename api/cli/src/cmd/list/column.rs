@@ -13,9 +13,13 @@ pub(super) struct Column {
 }
 
 enum CellSource {
+    /// A function of the instance with its state and snapshots.
     BuiltIn(fn(&Full) -> String),
     Key(String),
-    Device { name: String, key: String },
+    Device {
+        name: String,
+        key: String,
+    },
 }
 
 /// A column's letter, its heading, and the function that formats its cell.

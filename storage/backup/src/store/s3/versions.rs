@@ -65,6 +65,7 @@ impl BucketStore {
         // Oldest first, so that an interruption never makes an old version the current one.
         for id in versions.iter().rev() {
             match self.delete(key, Some(id)).await {
+                // The store refuses to delete the version, as under Object Lock.
                 Err(error) if error.kind() == ErrorKind::Invalid => return self.delete(key, None).await,
                 result => result?,
             }
@@ -102,6 +103,7 @@ impl BucketStore {
                 .send_with_retries(Method::GET, || request.sign(SIGNATURE_LIFETIME).to_string(), None)
                 .await
             {
+                // `ErrorKind::Host` is a temporary failure. Any other error means that the store refuses the listing.
                 Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
                 text => text?,
             };
