@@ -7,6 +7,7 @@
 //!
 //! A pump is a task that copies one stream. A barrier is the empty text frame that marks the end of a stream.
 
+// Runs programs without websockets, and records their output for later download.
 mod record;
 
 use std::sync::Arc;
@@ -215,13 +216,13 @@ impl Streams {
         let client_gone_for_output = self.client_gone.clone();
         let exited = self.exited.clone();
         let output_complete = CancellationToken::new();
-        let output_is_complete = output_complete.clone();
+        let output_complete_for_input = output_complete.clone();
         let input = terminal.clone();
         self.spawn("exec terminal in", async move {
             let mut client_stream = stream;
             // In a terminal, the end of input has no meaning; only the end of the socket has.
             if forward_terminal(&mut client_stream, &input).await == CopyOutcome::Disconnected
-                && !output_is_complete.is_cancelled()
+                && !output_complete_for_input.is_cancelled()
             {
                 client_gone_for_input.cancel();
             }
@@ -272,7 +273,7 @@ impl Streams {
         let exited = self.exited.clone();
         let output_complete = CancellationToken::new();
         let client_gone_for_reader = client_gone.clone();
-        let output_is_complete = output_complete.clone();
+        let output_complete_for_reader = output_complete.clone();
         // pylxd discards the output that it has not read when the operation ends, so the client's acknowledgement is
         // awaited.
         let client_ack = CancellationToken::new();
@@ -282,7 +283,7 @@ impl Streams {
         self.spawn("exec output socket", async move {
             reader.await;
             let _ = close_sender.send(());
-            if !output_is_complete.is_cancelled() {
+            if !output_complete_for_reader.is_cancelled() {
                 client_gone_for_reader.cancel();
             }
         });

@@ -87,6 +87,7 @@ impl Log {
                 current,
                 full_segments: full_segments.into(),
                 next_sequence,
+                // The hard state is the vote, and the ids of the last committed and the last purged entry.
                 hard_state: content.hard_state.clone(),
                 spare: Arc::clone(&spare),
                 metrics: metrics.clone(),

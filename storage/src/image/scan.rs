@@ -88,6 +88,7 @@ pub(super) fn read(
 
 /// Reads everything that can be read without unpacking; returns the metadata and the kind of the image.
 pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<ScanResult, Error> {
+    // A unified image is a single archive. A split image has one for the metadata, and a separate root.
     let part = if files.rootfs.is_some() { ImagePart::Metadata } else { ImagePart::Unified };
     let mut rules = Rules::new(*limits, packed_bytes(files)?);
     let mut parsed_metadata = None;
@@ -120,6 +121,7 @@ pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<ScanResu
     Ok(ScanResult { metadata, kind })
 }
 
+/// Checks the separate root of a split image, and returns the kind of instance that it is for.
 fn root_kind(rootfs: &Path, rules: &mut Rules) -> Result<Kind, Error> {
     match detect_format(rootfs)? {
         Format::Qcow2 => qcow2::check_header(rootfs).map(|_| Kind::VirtualMachine),

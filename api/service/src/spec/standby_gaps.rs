@@ -3,8 +3,8 @@
 use basalt_model::ClusterState;
 use basalt_model::instance::{Instance, Spec};
 
-/// Returns the new standby copy warnings that a spec causes for an instance, or for the instances that share its
-/// storage volumes.
+/// Returns the new standby copy warnings that a spec causes for an instance, or for the instances of its project that
+/// share its storage volumes (its instance group).
 pub(super) fn new_warnings(state: &ClusterState, spec: &Spec, current_instance: &Instance) -> Vec<String> {
     let mut new_state = state.clone();
     let new_instance = Instance { spec: spec.clone(), ..current_instance.clone() };

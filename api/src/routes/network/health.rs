@@ -33,6 +33,7 @@ async fn get(call: HttpCall, name: String, listen_address: String) -> Reply {
         return reply::sync(BalancerState::default());
     }
     if let Some(node) = packet_path::member_with_ovn_access(&call).await {
+        // This error makes the API forward the request to that member.
         return Err(Error::Elsewhere(node));
     }
     let network = call.find_network(network.name.as_str())?;

@@ -46,6 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::put(
             "/{kind}/{volume}",
             VOLUME_EDITORS,
+            // Restoring a snapshot needs only the right to create and restore snapshots and backups.
             Need::Protect,
             edit::put,
             "Replaces a volume's configuration, or restores a snapshot.",

@@ -13,6 +13,7 @@ const RESERVED_FILE: &str = "reserved";
 /// The addresses that can be reserved on a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressPool {
+    /// The subnet, with the bridge's own address as its host part.
     pub subnet: ipnet::Ipv4Net,
     /// First and last address of each range from which one is chosen.
     pub ranges: Vec<(Ipv4Addr, Ipv4Addr)>,
@@ -25,6 +26,7 @@ pub struct AddressPool {
 pub struct Reservations {
     /// A client is missing if its address is in use, or if none is free.
     pub addresses: BTreeMap<HwAddr, Ipv4Addr>,
+    /// Whether `addresses` differs from the reservations that were stored before.
     pub have_changed: bool,
 }
 
@@ -111,7 +113,8 @@ fn read(state: &StateDirectory) -> Result<BTreeMap<HwAddr, Ipv4Addr>, Error> {
     Ok(state.read(RESERVED_FILE)?.unwrap_or_default().lines().filter_map(parse).collect())
 }
 
-/// Returns the specification with the reserved addresses in its static leases.
+/// Returns the specification with the reserved addresses in its static DHCP leases. A bridge that spans the cluster
+/// (`span`) gets none.
 pub(super) async fn with_reservations(state: &StateDirectory, spec: &BridgeSpec) -> Result<BridgeSpec, Error> {
     let mut spec = spec.clone();
     if spec.span.is_some() {

@@ -38,7 +38,8 @@ impl Rights {
         Rights { projects, needs_of_all_roles: needs, ..Rights::default() }
     }
 
-    /// Returns the union of the rights that the permissions grant.
+    /// Returns the union of the rights that the permissions grant. `facts` is the part of the cluster's state that
+    /// access rules need.
     pub fn of(permissions: &BTreeSet<Permission>, facts: &dyn ClusterFacts) -> Self {
         let mut rights = Rights::default();
         for Permission { project, role } in permissions {
@@ -49,6 +50,7 @@ impl Rights {
                     facts.tenant_projects().into_iter().for_each(|name| rights.add(name, needs))
                 }
                 (None, _) => {
+                    // A viewer of the whole server may also read the objects that belong to no project.
                     needs = needs | Needs::from_iter((*role == Role::Viewer).then_some(Need::Inspect));
                     rights.server = rights.server | needs;
                     rights.metrics = true;
@@ -94,6 +96,7 @@ impl Rights {
         let common_needs = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
         let projects: BTreeMap<_, _> = self.projects.keys().chain(limit.projects.keys()).map(common_needs).collect();
         let server = self.server & limit.server;
+        // `Need::Tenancy` is the right to manage restricted projects.
         let both_manage_projects = self.has_anywhere(Need::Tenancy) && limit.has_anywhere(Need::Tenancy);
         let needs_of_all_roles = if both_manage_projects { server | Role::ProjectManager.needs() } else { server };
         let needs_of_all_roles =

@@ -23,6 +23,7 @@ impl Change for MemberCommand {
             MemberCommand::Announce { id, announcement } => {
                 let member = find_member_mut(state, *id)?;
                 member.announced = announcement.as_ref().clone();
+                // The member has responded, so it is no longer awaited after its admission.
                 member.awaited = false;
                 Ok(())
             }
@@ -67,6 +68,7 @@ impl Change for MemberCommand {
             }
             MemberCommand::RenameGroup { name, to } => rename_group(state, name, to),
             MemberCommand::RemoveGroup(name) => remove_group(state, name),
+            // An order is a request to evacuate or restore the member.
             MemberCommand::Order { id, order, planned: planned_members } => {
                 super::evacuation::set_order(state, *id, *order, planned_members)
             }
@@ -83,6 +85,7 @@ impl Change for MemberCommand {
             MemberCommand::Announce { announcement, .. } if announcement.cpu.is_some() => LEVEL_10,
             MemberCommand::AddGroup(group) if !group.config.is_empty() => LEVEL_10,
             MemberCommand::UpdateGroup { config: Some(_), .. } => LEVEL_10,
+            // `offer` lists the member's VM capabilities, and `emulates` says that its VMs are emulated.
             MemberCommand::Announce { announcement, .. } if announcement.offer.is_some() || announcement.emulates => {
                 LEVEL_9
             }
@@ -188,8 +191,8 @@ fn join(
     if member.announced.feature_level < state.feature_level {
         return Err(Rejected::FeatureLevel { needs: state.feature_level, at: member.announced.feature_level });
     }
-    // A host may have died before it learned that it was admitted. The next host that joins with the same name replaces
-    // it.
+    // A host may have died before it learned that it was admitted, so that it is still `awaited`. The next host that
+    // joins with the same name replaces it.
     let abandoned_joiner = state.members.values().find(|m| m.name == member.name && m.awaited).map(|m| m.id);
     if abandoned_joiner.is_none() {
         check_name_free(state, &member.name)?;
@@ -250,10 +253,10 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     for volume in volumes {
         super::volume::remove(state, volume.id);
     }
-    // Any member can hold shared volumes. If the one chosen here is offline, the leader reassigns them.
-    let new_holder = state.members.keys().copied().find(|other| *other != id);
-    for (volume, new_holder) in shared_volumes.iter().filter_map(|volume| Some((volume, new_holder?))) {
-        super::volume::shared::change_holder(state, volume, new_holder);
+    // Any member can own shared volumes. If the one chosen here is offline, the leader reassigns them.
+    let new_owner = state.members.keys().copied().find(|other| *other != id);
+    for (volume, new_owner) in shared_volumes.iter().filter_map(|volume| Some((volume, new_owner?))) {
+        super::volume::shared::change_holder(state, volume, new_owner);
     }
     record_lost_volumes(state, lost_volumes);
     super::relocate::abort_moves_to(state, id, "the member that it was on its way to was removed");
@@ -308,6 +311,7 @@ fn update_group(
     config: Option<&Config>,
     members: Option<&BTreeSet<MemberName>>,
 ) -> Outcome {
+    // The default group has no record until it is first changed, and contains all members until then.
     let is_first_change = state.feature_level >= LEVEL_11 && state.is_implicit_default_group(name.as_str());
     let config = match state.groups.get(name) {
         Some(old_group) => config.unwrap_or(&old_group.config).clone(),
@@ -315,7 +319,9 @@ fn update_group(
         None => return Err(not_found("cluster group", name)),
     };
     if let Some(member_names) = members {
-        if let Some(unknown_name) = member_names.iter().find(|w| !state.members.values().any(|m| m.name == **w)) {
+        if let Some(unknown_name) =
+            member_names.iter().find(|member_name| !state.members.values().any(|m| m.name == **member_name))
+        {
             return Err(not_found("member", unknown_name));
         }
         set_membership(state, name, |member| member_names.contains(&member.name));

@@ -40,6 +40,7 @@ impl QemuDriver {
             Error::Deferred { id, doing: STEP, detail }
         };
         let next_start_error = |reason: &str| deferred_error(reason, "at its next start");
+        // The headroom is the limit to which the running VM can grow.
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
         let count = match headroom {
             Some(headroom) => desired_count.min(headroom.processors),
@@ -78,6 +79,7 @@ impl QemuDriver {
 /// How many processors a running VM has.
 pub(in crate::driver) async fn count_processors(qmp: &mut Qmp) -> Result<u32, QmpError> {
     let slots = qmp.run(&QueryHotpluggableCpus {}).await?;
+    // A slot has a `qom_path` if there is a processor in it.
     Ok(u32::try_from(slots.iter().filter(|slot| slot.qom_path.is_some()).count()).unwrap_or(u32::MAX))
 }
 

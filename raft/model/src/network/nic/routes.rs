@@ -1,7 +1,7 @@
 //! Subnets that a member routes to an interface on a managed bridge. The interface's filters accept source addresses in
 //! these subnets, so the subnets must not belong to anything else.
 //!
-//! Only what a command changes is checked, as in [`super::fixed`].
+//! Only what a command changes is checked, as for fixed addresses in [`super::fixed`].
 
 use std::cell::LazyCell;
 
