@@ -38,7 +38,7 @@ pub struct GuardedGuests {
     pub(super) has_begun: AtomicBool,
 }
 
-/// The connections that the target has opened for one live migration, by their purpose.
+/// The connections that the target has opened for one live migration, by their purpose (`Line`).
 pub(super) type MigrationConnections = BTreeMap<Line, Box<dyn ByteStream>>;
 
 /// Outgoing live migrations for which the target has not opened all connections yet.

@@ -105,7 +105,7 @@ impl<'a> ClusterCapacity<'a> {
         Self::from_sums(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
     }
 
-    /// Like [`Self::new`], with sums that are already computed.
+    /// Like [`Self::new`], with the sums of the committed resources of each member already computed.
     pub(crate) fn from_sums(
         view: &'a ClusterState,
         liveness: &dyn Liveness,

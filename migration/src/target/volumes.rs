@@ -50,6 +50,7 @@ impl<'a> MovingVolumes<'a> {
             if let Some(pool) = view.pools.get(&record.pool) {
                 agent.wait_for_pool(pool).await;
             }
+            // A volume in a shared pool is not copied. Measuring the pool only checks that this member can reach it.
             if view.is_shared_pool(&record.pool) {
                 ctx.pools.get(&record.pool)?.volumes.space().await?;
                 continue;
@@ -141,6 +142,7 @@ impl<'a> MovingVolume<'a> {
             Some(volume) if volume.complete && volume.epoch == epoch => true,
             Some(volume) if volume.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
             Some(volume) => {
+                // Keep the old copy's data if the volume was lost with this member in a failover.
                 preserve::preserve_volume(ctx, view, &store, &record.pool, &volume).await?;
                 store.volumes.destroy(id).await?;
                 false
@@ -148,8 +150,8 @@ impl<'a> MovingVolume<'a> {
             None => false,
         };
         let snapshots = basalt_transfer::volume::snapshots_to_copy(view, id);
-        // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
-        // snapshots.
+        // `is_idle` allows an in-place update. An interrupted one loses the volume and orphans its snapshots, so it is
+        // allowed only without snapshots.
         let new_volume = NewVolume { epoch, is_idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
         let source = Source {
             node: record.owner,

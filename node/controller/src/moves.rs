@@ -60,6 +60,7 @@ fn move_commands(
         wait_start_times.insert((id, epoch), wait_started_at);
         now.duration_since(wait_started_at) < TARGET_TIMEOUT
     };
+    // Only instances that have no owner, are moving or are being evacuated.
     view.instances
         .unsettled()
         .filter_map(|instance| next_move_command(view, liveness, instance, &mut may_wait))
@@ -79,6 +80,7 @@ fn next_move_command(
     match current_move.to {
         None => match explained_choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
+            // `passing` means that one of the reasons is temporary.
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
@@ -96,7 +98,8 @@ fn next_move_command(
             let reason = "its member went offline before sending the final changes".into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
-        // The source is lost. Abort the move so that another member can take over the instance: see `failover`.
+        // The source is offline, and it is fenced or its lease guard terminates the guest. Abort the move so that
+        // another member can take over the instance: see `failover`.
         Some(_)
             if (instance.is_guarded() || view.is_fenced(current_move.from))
                 && !matches!(current_move.stage(), Some(LiveStage::Sent | LiveStage::Lost))

@@ -47,6 +47,7 @@ pub(crate) enum Kind {
     Truncate,
     /// Removes the entries up to this log id.
     Purge,
+    /// The id of the last entry that is known to be committed.
     Committed,
 }
 

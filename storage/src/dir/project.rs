@@ -1,7 +1,8 @@
 //! Size limits through project quotas, on ext4 and xfs that are mounted with `prjquota`.
 //!
-//! The files of a limited volume belong to a quota project of their own. Each file carries the project id, and new
-//! files inherit it from their directory. The id and the limit of a volume are stored only in the file system.
+//! The files of a limited volume belong to a quota project of their own, which is unrelated to Basalt's projects. Each
+//! file carries the project id, and new files inherit it from their directory. The id and the limit of a volume are
+//! stored only in the file system.
 
 mod call;
 
@@ -34,6 +35,7 @@ impl ProjectQuotas {
             if !has_project_quotas(&mounts, major(device), minor(device)) || call::project_id(&directory)? != 0 {
                 return Ok(None);
             }
+            // Query any project, to test whether quota calls work.
             match call::quota(&directory, 1) {
                 Ok(_) => Ok(Some(ProjectQuotas { directory })),
                 Err(error) => {
@@ -56,7 +58,8 @@ impl ProjectQuotas {
         tree.walk::<io::Error>(&mut |path, node, visit| {
             let result = match node.attributes().kind {
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
-                // Set before the directory is listed, so that entries created concurrently inherit the project.
+                // Set before the directory is listed, so that entries created concurrently inherit the project. The
+                // protection (immutable and append-only flags) is suspended for the change.
                 NodeKind::Dir => node
                     .with_protection_suspended(|| call::assign_project(tree.subtree(path)?.reopen()?, project, true)),
                 NodeKind::File => node.with_protection_suspended(|| {

@@ -1,4 +1,4 @@
-//! The agent's port in a guest, reached through the Unix socket of a program that provides vsock(7).
+//! The guest agent's port in a guest, reached through the Unix socket of a program that provides vsock(7).
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-/// The port that agents listen on.
+/// The port that guest agents listen on.
 pub(super) const PORT: u32 = 8443;
 /// Maximum length in bytes of the vsock program's reply line.
 const MAX_LINE_LENGTH: usize = 64;

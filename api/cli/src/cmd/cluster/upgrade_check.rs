@@ -214,7 +214,8 @@ impl Inventory {
         }
     }
 
-    /// Whether an interface is on a managed bridge whose addresses may belong to machines outside the cluster.
+    /// Whether an interface is on a managed bridge whose addresses may belong to machines outside the cluster, so that
+    /// its project needs `restricted.networks.subnets`.
     fn needs_assigned_subnet(&self, device: &Map) -> bool {
         let is_parent = |network: &&Network| {
             [config_value(device, "network"), config_value(device, "parent")].contains(&network.name.as_str())
