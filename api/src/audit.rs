@@ -7,7 +7,9 @@
 //! Only the member that the client is connected to records a request. If the request is forwarded, the receiving member
 //! records the end of its operation.
 
+// What is known about a request while it runs.
 mod attempt;
+// Reads an object as the client saw it before the request.
 mod before;
 mod body;
 mod describe;
@@ -78,9 +80,11 @@ impl Recorder {
             // A POST that only computes a plan needs only read access, and is not a change.
             let is_change = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
             let facts = RouteFacts {
+                // Reading is recorded too if it needs access to a guest's console or data, or the right to change the
+                // cluster.
                 is_recorded: is_change || matches!(need, Need::Console | Need::Guest | Need::Cluster),
                 takes_project: route.description.parameters.contains(&Parameter::Project),
-                takes_json: route.description.bodies.iter().any(|(_, shape)| shape.is_some()),
+                takes_json: route.description.bodies.iter().any(|(_, json_schema)| json_schema.is_some()),
                 takes_files: route.takes_files(),
                 creates_object: verb == Verb::Post && collections.contains(&route.path.as_str()),
             };

@@ -11,6 +11,7 @@
 //! automatically: the caller has to check the database first.
 
 mod call;
+// The background task, which connects to the remotes and performs the I/O.
 mod drive;
 mod link;
 mod remote;

@@ -1,4 +1,5 @@
-//! Reads a log from disk when it is opened.
+//! Reads a log from disk when it is opened. The log consists of numbered segment files. A segment has a head and frames
+//! with consecutive sequence numbers, and each frame holds the records that were synced together.
 
 use std::fs::File;
 use std::io;
@@ -36,6 +37,7 @@ pub(super) struct ReplayedLog {
     pub(super) content: Content,
     pub(super) current: ActiveSegment,
     pub(super) full_segments: Vec<FullSegment>,
+    /// Sequence number of the next frame.
     pub(super) next_sequence: u64,
 }
 
@@ -167,7 +169,7 @@ pub(super) fn apply_records(path: &Path, payload: &[u8], content: &mut Content) 
             Kind::Entry => {
                 let entry: Entry = decode(path, body)?;
                 let index = entry.log_id.index();
-                // The first entry may follow entries of a deleted segment; `replay` checks that those were purged.
+                // The first entry may follow entries of a deleted segment; `read` checks that those were purged.
                 if content.entries().back().is_some_and(|last_entry| last_entry.log_id.index() + 1 != index) {
                     return Err(Error::damaged(path, format!("entry {index} does not follow the previous entry")));
                 }

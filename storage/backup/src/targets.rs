@@ -5,8 +5,9 @@
 //!                                              '--retention, then End { failed }--> state
 //!  /etc/basalt/backup/TARGET.key, TARGET.s3 ---> BackupTargets::open
 //! ```
-//! **Keys** are files that the operator provides, the same on each member that has something to back up. They are read
-//! for each backup, so that a new login takes effect at once, and never leave the member.
+//! **Keys** and logins (the credentials for S3) are files that the operator provides, the same on each member that has
+//! something to back up. They are read for each backup, so that a new login takes effect at once, and never leave the
+//! member.
 //!
 //! **Failure.** The next backup removes what a killed member has left in a target. A failed backup is reported with the
 //! reason, and the leader requests another one: see `basalt_controller::backup_schedule`.
@@ -57,8 +58,8 @@ impl BackupTargets {
         Repository::open(self.open_store(target).await?, secret::read_key(&self.key_directory, name).await?).await
     }
 
-    /// Records in the cluster state what a target holds of a volume's series (its backups on that target). Returns
-    /// whether that succeeded.
+    /// Records in the cluster state what a target holds of a volume's series (its backups on that target). `None` makes
+    /// the volume's owner check the series again. Returns whether that succeeded.
     pub(crate) async fn record_contents(&self, key: &(VolumeId, BackupTargetName), contents: Option<Contents>) -> bool {
         if self.cluster.view().feature_level < LEVEL_11 {
             return false;

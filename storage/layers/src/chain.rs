@@ -15,11 +15,13 @@ pub(crate) const LIST_FILE: &str = "list.json";
 /// QEMU locks this byte of a file that it may write to.
 const WRITE_LOCK_OFFSET: u64 = 101;
 
-/// Offsets in a qcow2 header.
+/// Offsets in a qcow2 header: of the number of entries in the first-level table, of that table's position in the file,
+/// and of the bits for incompatible features.
 const L1_ENTRIES: usize = 36;
 const L1_OFFSET: usize = 40;
 const INCOMPATIBLE_FEATURES: usize = 72;
 const HEADER_BYTES: usize = 80;
+/// The bit in the incompatible features that says that the data is in another file.
 const EXTERNAL_DATA_FILE: u64 = 1 << 2;
 /// QEMU's own limit for the first-level table, in bytes.
 const MAX_L1_BYTES: u64 = 32 << 20;
@@ -156,6 +158,7 @@ impl Chain {
         let length = (header_field::<4>(&header, L1_ENTRIES) * 8).min(MAX_L1_BYTES);
         let mut table = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.read_exact_at(&mut table, header_field::<8>(&header, L1_OFFSET))?;
+        // A layer whose first-level table is all zeros has no data of its own.
         Ok(table.iter().all(|byte| *byte == 0))
     }
 }

@@ -14,12 +14,14 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
     let view = &call.view;
     let rights = &call.caller.rights;
     let need_names = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
+    // The right to manage restricted projects is listed for the server if the caller has it anywhere.
     let tenancy_need = Needs::from_iter(rights.has_anywhere(Need::Tenancy).then_some(Need::Tenancy));
     let visible_projects = view.projects.keys().filter(|project| rights.has_in_project(Need::View, project));
     let identity = super::to_wire(view, &id);
     outcome::without_etag(wire::Current {
         effective_groups: view.access.groups_of(&id).iter().map(ToString::to_string).collect(),
         effective_permissions: effective_permissions_of(&call, &id).iter().map(permission::to_wire).collect(),
+        // `fine_grained` means that the identity's rights come only from groups.
         fine_grained: !matches!(id.method, Method::Tls | Method::Unix) || identity.kind == "Client certificate",
         needs: wire::Needs {
             server: need_names(rights.server | tenancy_need),

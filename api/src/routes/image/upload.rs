@@ -46,6 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn post(call: HttpCall) -> Reply {
+    // These headers have the prefix `X-LXD-` or `X-Incus-`.
     let get_header = |name| dialect::prefixed_header(&call.headers, name);
     let authorization =
         secret::authorize_upload(&call, get_header("secret"), get_header("fingerprint").unwrap_or_default())?;
@@ -83,6 +84,7 @@ async fn post(call: HttpCall) -> Reply {
     };
     if let Err(error) = receive_result {
         drop(upload);
+        // Counting zero bytes tests whether the quota is exceeded.
         // A client that is still sending would see a broken connection instead of the reason.
         if matches!(error, Error::NoSpace(_)) || tally.quota.count_bytes(0).is_err() {
             discard(&mut body).await;
@@ -189,6 +191,7 @@ impl UploadTally {
     }
 }
 
+/// Receives a unified image, which is a single file. The store takes it in place of the metadata file.
 async fn receive_unified(
     first_chunk: Bytes,
     body: &mut BodyDataStream,
@@ -205,7 +208,7 @@ async fn receive_unified(
     Ok(())
 }
 
-/// Reads the parts `metadata`, then `is_rootfs` or `rootfs.img`: the fingerprint covers them in this order.
+/// Reads the parts `metadata`, then `rootfs` or `rootfs.img`: the fingerprint covers them in this order.
 async fn receive_split(
     headers: &HeaderMap,
     body: &mut BodyDataStream,

@@ -105,8 +105,8 @@ pub(super) struct Failure {
     pub(super) takes_effect: bool,
 }
 
-/// Everything that the fake host stores about one instance: its guest, its scripted failures, and the calls of each
-/// operation.
+/// Everything that the fake host stores about one instance: its guest, its scripted failures, and the number of calls
+/// of each operation.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct InstanceSlot {
     pub(super) guest: Option<Guest>,
@@ -115,6 +115,8 @@ pub(super) struct InstanceSlot {
 }
 
 impl InstanceSlot {
+    /// Removes the first scripted failure of `op` with this value of `takes_effect`, and returns it as an error.
+    /// Succeeds if there is none.
     pub(super) fn take_failure(&mut self, id: InstanceId, op: Op, takes_effect: bool) -> Result<(), Error> {
         let Some(index) = self.failures.iter().position(|f| f.op == op && f.takes_effect == takes_effect) else {
             return Ok(());

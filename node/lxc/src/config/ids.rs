@@ -14,6 +14,7 @@ pub(super) fn id_map_values(container_range: IdMap, host_ids: &[HostIds]) -> Vec
     [(IdKind::User, 'u'), (IdKind::Group, 'g')].into_iter().flat_map(values_for_kind).collect()
 }
 
+/// A run of `count` consecutive ids, with its first id in the guest and on the host.
 struct Range {
     guest: u32,
     host: u32,

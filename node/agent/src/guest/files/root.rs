@@ -51,6 +51,7 @@ const STORAGE_FILE_SYSTEMS: [u64; 26] = [
 #[derive(Debug)]
 pub(super) struct Root {
     chroot: Chroot,
+    /// The guest's mappings of uids and gids.
     owners: Arc<OwnerMappings>,
     /// Whether this is the root of a running guest, whose mounts include kernel file systems.
     is_running_guest: bool,
@@ -178,6 +179,7 @@ impl Root {
             if node.attributes().kind == NodeKind::Dir {
                 return Err(Errno::ISDIR.into());
             }
+            // Open the file for writing only.
             node.reopen(false, true, false)?.set_len(size)?;
         }
         if (SetAttributes { size: None, ..changes }) == SetAttributes::default() {
