@@ -1,4 +1,4 @@
-//! Self-fencing: guests that other members may take over run only while this member holds a lease.
+//! Self-fencing: guests that other members may take over run only while this member holds a failover lease.
 //!
 //! ```text
 //!  every second   an order (the guests and their deadline) goes to the lease guard, which kills them if the agent cannot
@@ -72,6 +72,7 @@ async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
     match ctx.guard.presence().await {
         Presence::Alive => false,
         Presence::Dead => true,
+        // `Dismissed`: no lease guard was started, or an agent has stopped it on purpose.
         Presence::Dismissed => view.assigned_to(ctx.me).any(|instance| may_be_taken_over(view, instance)),
     }
 }
@@ -106,6 +107,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
             leased_guests = view.assigned_to(ctx.me).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
             locked_shared_volumes = locked_volumes(&view, &leased_guests);
         }
+        // `ctx.guarded` has the guests that the lease guard was last ordered to watch.
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
         if !leased_guests.is_empty() && ctx.leases.kill_deadline().is_none() && lacks_guard(ctx, &view).await {
             ctx.leases.assume_short_lease(GRACE_PERIOD);
@@ -207,7 +209,8 @@ pub enum LeaseVerdict {
     MustNotRun(Pass),
 }
 
-/// Stops a guest if this member's lease requires it.
+/// Stops a guest if this member's lease requires it. `Permission::Run` names the version of the state that this member
+/// must have applied, `Unknown` means that the agent has no lease yet, and `Stop` that the lease is about to end.
 pub async fn enforce_lease(ctx: &Context, view: &StateView, instance: &Instance) -> LeaseVerdict {
     if !needs_lease(view, instance) {
         return LeaseVerdict::NoLeaseNeeded;

@@ -1,11 +1,12 @@
 //! System calls that a container may make, as an LXC profile of version 2. `lxc-start` translates it for every
 //! architecture that the kernel runs.
 //!
-//! LXC has no setting for `security.syscalls.deny_compat`, and applies each rule to all architectures, whichever
-//! section of the profile it is in. But it queries the kernel for the host architecture (uname(2)). On a 32-bit host,
-//! it translates the profile only for the architecture that LXC itself is built for, and the kernel kills any process
-//! that makes a system call of another architecture. So, to implement that key, LXC's programs run with the
-//! personality(2) of a 32-bit host. The guest does not inherit it: `lxc.arch` sets the guest's personality.
+//! LXC has no setting for `security.syscalls.deny_compat`, which denies the system calls of other architectures. LXC
+//! applies each rule to all architectures, whichever section of the profile it is in. But it queries the kernel for the
+//! host architecture (uname(2)). On a 32-bit host, it translates the profile only for the architecture that LXC itself
+//! is built for, and the kernel kills any process that makes a system call of another architecture. So, to implement
+//! that key, LXC's programs run with the personality(2) of a 32-bit host. The guest does not inherit it: `lxc.arch`
+//! sets the guest's personality.
 
 use std::path::Path;
 
@@ -86,8 +87,9 @@ pub(crate) fn lxc_command(directory: &Directory, program: &Path) -> Invocation {
     }
 }
 
-/// Returns the shell equivalent of [`lxc_command`], for the command after `exec $as`. LXC's monitor starts the script,
-/// which therefore inherits the personality of the previous profile.
+/// Returns the shell equivalent of [`lxc_command`]. The script reads the profile in the directory `$folder`, and sets
+/// `$as` to the prefix for the command in `exec $as COMMAND`. LXC's monitor starts the script, which therefore inherits
+/// the personality of the previous profile.
 pub(crate) fn personality_script() -> String {
     format!(
         r#"as=

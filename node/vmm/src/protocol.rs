@@ -92,7 +92,7 @@ pub enum Request {
     /// Restores an empty VM from the file that comes with the request. The monitor maps the file, so it must not change
     /// afterwards.
     Restore,
-    /// Loads into an empty VM the state that another monitor sends to the socket.
+    /// Loads into an empty VM the state that another monitor sends to the socket that comes with the request.
     Receive,
     /// Lets the guest run. This also ends a migration.
     Resume,
@@ -183,6 +183,7 @@ pub struct Status {
     pub has_panicked: bool,
     /// Bytes of memory that the guest has not given back by its balloon.
     pub memory: u64,
+    /// The traffic of each disk, by its name.
     pub disks: BTreeMap<String, Counters>,
 }
 

@@ -20,6 +20,7 @@ pub(crate) enum Change {
     Initial(Row),
     Insert(Row),
     Delete(()),
+    /// Only the differences from the row's previous content.
     Modify(Row),
 }
 

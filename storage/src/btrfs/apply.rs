@@ -72,6 +72,7 @@ impl CommandApplier {
             Kind::Link => tree.hard_link(self.check_not_stamp(command.path(Attribute::PathLink)?)?, path),
             Kind::Unlink | Kind::RemoveDirectory => tree.remove(path),
             Kind::Mode | Kind::Owner if self.is_volume && path.as_os_str().is_empty() => Ok(()),
+            // `small` reads a number that must fit into 32 bits.
             Kind::Mode => tree.chmod(path, command.small(Attribute::Mode)? & 0o7777),
             Kind::Owner => set_owner(&tree.node(path)?, command, &ForeignIdMap::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
@@ -119,6 +120,7 @@ impl CommandApplier {
         let source_uuid = command.uuid(Attribute::CloneUuid)?;
         let source = command.path(Attribute::ClonePath)?;
         let from = match &self.parent_state {
+            // `header.state` is the UUID of the state that this stream creates.
             _ if source_uuid == self.header.state => self.tree.open_file(source)?,
             Some(parent_state) if Some(source_uuid) == self.header.parent => parent_state.open_file(source)?,
             Some(_) | None => return Err(malformed_error("shares data with another volume")),

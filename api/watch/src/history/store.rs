@@ -86,6 +86,7 @@ impl Store {
                 .unsaved_sample_time
                 .take_if(|time| *time / archive::STEP_SECS != now / archive::STEP_SECS)
             {
+                // `fold` combines the samples of the archive's interval into one point.
                 due_points.push((self.path(object), time, object_samples.ring.fold(time, archive::STEP_SECS)));
             }
             !object_samples.ring.has_expired(now)
@@ -115,11 +116,12 @@ impl Store {
         (ring, archive)
     }
 
+    /// Returns the history of an object in a time range, from the ring whose interval suits that range.
     pub(super) fn read(&self, object: &Object, range: Range, now: u64) -> History {
-        let (samples, Archive { rings: [minutes, hours, days] }) = self.load(object);
+        let (samples, Archive { rings: [five_minutes, hours, days] }) = self.load(object);
         let (ring, count) = match range {
             Range::Hour => (samples, 360),
-            Range::Day => (minutes, 288),
+            Range::Day => (five_minutes, 288),
             Range::Month => (hours, 720),
             Range::Year => (days, 365),
         };

@@ -49,6 +49,7 @@ pub struct CustomVolume {
     /// Counter of user edits to the name, the description and the configuration.
     pub generation: Generation,
     pub stage: Stage,
+    /// The restore or refresh that is in progress, or the result of the last one.
     #[serde(default)]
     pub job: JobRecord,
 }
@@ -82,6 +83,7 @@ impl CustomVolume {
 
     /// Whether this volume will replace another volume, which remains in use until this one is complete.
     pub fn is_move_target(&self) -> bool {
+        // `moves`: the copy replaces its source, which is deleted afterwards.
         self.copy_source().is_some_and(|copy| copy.moves)
     }
 

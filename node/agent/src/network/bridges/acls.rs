@@ -1,6 +1,7 @@
 //! Keeps the ACLs of the bridges current.
 //!
-//! One load applies a change to all interfaces of a bridge. A guest waits for it only if its own rules have changed.
+//! One load of the firewall rules applies a change to all interfaces of a bridge. A guest waits for it only if its own
+//! rules have changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,12 +22,13 @@ use crate::network::filter::{self, Interface};
 pub(super) struct Acls {
     /// Locked from reading the state until the host matches it, so that the latest rules win.
     load_lock: tokio::sync::Mutex<()>,
+    /// The ACLs that were last loaded for each bridge.
     pub(super) applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
     cache: Mutex<Cache>,
 }
 
-/// The policies that were resolved since the last load. Each guest checks its policy several times, and parsing a
-/// thousand rules takes a millisecond.
+/// The policies (the rules that the ACLs of a network or an interface amount to) that were resolved since the last
+/// load. Each guest checks its policy several times, and parsing a thousand rules takes a millisecond.
 #[derive(Debug, Default)]
 struct Cache {
     view: StateView,
