@@ -38,7 +38,7 @@ impl Placed {
     }
 
     pub(crate) fn after_move(instance: &Instance, current_move: &Move) -> Box<Self> {
-        // The leader's reason for the destination, if the leader chose one after the move began.
+        // The leader's reason for choosing the destination, if it gave one.
         let explanation = &instance.pending.chosen;
         let cause = match instance.pending.evacuation.as_ref().map(|evacuation| evacuation.stage) {
             // `Lost` means that the guest was lost with its former owner.
