@@ -8,8 +8,8 @@
 //!                         ^  | panic, Err --> wait (backoff) --.
 //!                         '-------------------- unless stopping '
 //! ```
-//! Tasks are asked to stop through the token; none is aborted. [`Supervisor::drain`] waits, and names those that did
-//! not stop.
+//! Tasks are asked to stop through the shutdown's cancellation token; none is aborted. Each holds a guard, which marks
+//! work that the shutdown must wait for. [`Supervisor::drain`] waits, and names those that did not stop.
 
 use std::future::Future;
 use std::time::Duration;

@@ -7,7 +7,8 @@
 //!
 //! **Invariants.** Pure, like the rest of the state. Identities refer only to existing groups, and groups only to
 //! existing projects. There is no deny rule: rights are the union of what is granted.
-//! \n A need is a right that an API route requires. The provider is the OpenID Connect identity provider.
+//!
+//! A need is a right that an API route requires. The provider is the OpenID Connect identity provider.
 //!
 //! **Failure.** A refused command changes nothing.
 

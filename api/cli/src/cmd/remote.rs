@@ -81,6 +81,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::GetDefault => return output::print_line(context.remote_name(&remotes)),
         Command::SetUrl { name, url } => {
             let Some(remote) = remotes.remotes.get_mut(&name) else { bail!("there is no remote {name:?}") };
+            // Only image servers have a `protocol`.
             remote.address = match remote.protocol {
                 Some(_) => image_server_remote(&url, None)?.address,
                 None => context.conf.client_at(&url, &remote.fingerprint)?.endpoint(),

@@ -9,10 +9,12 @@
 //! ```
 //! Tables and processes outlive the agent. Rules match the name of an interface, so they hold from its first packet on.
 
+// Adds elements to nftables sets in one netlink transaction.
 mod batch;
 mod elements;
 mod groups;
 mod guard;
+// Completes the saved nft script with the interfaces that were confined after it was saved.
 mod late_interfaces;
 mod records;
 mod tables;
@@ -117,8 +119,8 @@ impl Confiner {
         }
     }
 
-    /// Enforces the policy. A bridge that does not exist yet passes no IP packet of a confined guest
-    /// until the next call.
+    /// Enforces the policy. `scope` says whether the host is inspected, or assumed to be as the last call left it. A
+    /// bridge that does not exist yet passes no IP packet of a confined guest until the next call.
     ///
     /// # Errors
     /// The rules cannot be loaded, or the kernel cannot apply them: no confined guest may start.
@@ -204,10 +206,12 @@ impl Confiner {
         {
             return Ok(subnets.clone());
         }
+        // `spans` is the state of the tunnels to other members; it resolves an endpoint to its IP address.
         let lookups = policy.cluster_endpoints.iter().map(|endpoint| self.host.spans.resolve(endpoint));
         let addresses = futures_util::future::join_all(lookups).await;
         let mut subnets: Vec<IpNet> = addresses.into_iter().flatten().map(IpNet::from).collect();
         for link in self.host.list_links().await? {
+            // The alias marks the bridges that this agent manages.
             if link.alias.as_deref() == Some(self.host.alias.as_str()) {
                 continue;
             }

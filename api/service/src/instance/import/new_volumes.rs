@@ -153,6 +153,7 @@ impl NewVolumes {
         let new_volume_ids: Vec<VolumeId> = self.volumes.iter().map(|volume| volume.record.id).collect();
         let (mut instance, snapshots, mut warnings) =
             records_without_shared_disks(&self.preview, options, &self.index, &new_volume_ids)?;
+        // Interfaces that had to be disconnected get their addresses back when they are connected again.
         set_aside::remember_addresses(&mut instance.spec, &self.addresses);
         warnings.extend_from_slice(&self.warnings);
         Ok((instance, snapshots, warnings))

@@ -1,5 +1,5 @@
-//! Makes network forwards reach their targets on other members, through a relay, and lets a guest reach itself through
-//! a forward, with hairpin mode on its bridge port.
+//! Makes network forwards reach their targets on other members, through a relay (a tunnel between members), and lets a
+//! guest reach itself through a forward, with hairpin mode on its bridge port.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

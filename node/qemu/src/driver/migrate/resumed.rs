@@ -11,8 +11,9 @@ use crate::driver::recorded::{Hardware, READ_HARDWARE_STEP};
 use crate::hardware::{Devices, HardwareRecord};
 
 impl Description {
-    /// Returns the spec and hardware for a VM that resumes here with these `devices`. `memory_directory` holds its
-    /// saved memory, if it resumes from a file. Does blocking I/O.
+    /// Returns the spec and hardware for a VM that resumes here with these `devices`. `self` describes the VM as it ran
+    /// before, and `board` is its QEMU machine type. `memory_directory` holds its saved memory, if it resumes from a
+    /// file. Does blocking I/O.
     pub(super) fn spec_and_hardware_to_resume(
         &self,
         guest: &GuestSpec,
