@@ -1,5 +1,5 @@
 //! Adds up the network traffic of projects. Each member counts its own guests, and fetches the sums of the other
-//! members on request.
+//! members on request. A month is a number such as 203001 for January 2030.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
