@@ -352,7 +352,7 @@ impl Item {
     }
 }
 
-/// Formats the URL with its query, which its `Display` omits.
+/// Formats the URL with its query, which `path` includes and `Display` omits.
 fn url_with_query(url: &Url) -> String {
     format!("https://{}{}", url.authority(), url.path())
 }

@@ -229,6 +229,7 @@ impl<R: Read> TarReader<R> {
             }
             (_, false) => None,
         };
+        // Exclude the bytes of a sparse map that was read from the start of the member's data.
         let data_bytes = stored_bytes - (stored_bytes + padding(stored_bytes) - self.unread_bytes);
         let (segments, size) = sparse::validate(sparse_map, data_bytes)?;
         let raw_fields = header.as_old();
@@ -332,6 +333,7 @@ fn until_zero(mut bytes: Vec<u8>) -> Vec<u8> {
 /// Whether a block is a header, by its checksum.
 pub fn is_header(header: &Header) -> bool {
     let bytes = header.as_bytes();
+    // The eight bytes of the checksum field count as spaces (32).
     let sum: u32 = bytes[..148].iter().chain(&bytes[156..]).map(|byte| u32::from(*byte)).sum::<u32>() + 8 * 32;
     header.cksum().is_ok_and(|header_checksum| header_checksum == sum)
 }

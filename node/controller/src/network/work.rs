@@ -34,7 +34,7 @@ pub(super) struct NorthboundSynchronizer {
     /// The rows that the replicated state requires.
     desired: DesiredRowsCache,
     reconciler: Reconciler,
-    link: Option<OpenDatabase>,
+    open_database: Option<OpenDatabase>,
     /// Start of the current outage.
     outage_since: Option<Instant>,
     /// Whether to repeat the last pass at once.
@@ -53,19 +53,27 @@ impl NorthboundSynchronizer {
     pub(super) fn new(cluster_id: Uuid) -> Self {
         let desired = DesiredRowsCache::new(cluster_id);
         let reconciler = Reconciler::new(cluster_id);
-        NorthboundSynchronizer { cluster_id, desired, reconciler, link: None, outage_since: None, retry_now: false }
+        NorthboundSynchronizer {
+            cluster_id,
+            desired,
+            reconciler,
+            open_database: None,
+            outage_since: None,
+            retry_now: false,
+        }
     }
 
     /// Waits for a change of the database.
     pub(super) async fn changed(&self) {
-        match &self.link {
+        match &self.open_database {
             Some(_) if self.retry_now => {}
-            Some(link) => link.northbound.changed(link.snapshot_version).await,
+            Some(open_database) => open_database.northbound.changed(open_database.snapshot_version).await,
             None => std::future::pending().await,
         }
     }
 
-    /// Runs one pass. Returns the minimum delay before the next one.
+    /// Runs one pass. Returns the minimum delay before the next one. `term` is the Raft term of this leadership. The
+    /// outcome goes to `written_version`, through which responses to clients wait for the database.
     pub(super) async fn synchronize(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
         let started_at = Instant::now();
         let mut problems = Findings::new();
@@ -111,7 +119,7 @@ impl NorthboundSynchronizer {
         problems: &mut Findings,
     ) -> Result<PassReport, PassError> {
         let Some(connection) = ConnectionSettings::from_state(view) else {
-            self.link = None;
+            self.open_database = None;
             if view.networks.values().any(|network| network.kind == NetworkKind::Ovn) {
                 problems.insert(
                     unreachable_cause(),
@@ -151,8 +159,8 @@ impl NorthboundSynchronizer {
         dependencies: &Dependencies,
         connection: ConnectionSettings,
     ) -> Result<Arc<dyn Northbound>, Error> {
-        let link = match self.link.take() {
-            Some(link) if link.connection == connection => link,
+        let open_database = match self.open_database.take() {
+            Some(open_database) if open_database.connection == connection => open_database,
             Some(_) | None => {
                 // Rows written to another database say nothing about this one.
                 self.reconciler = Reconciler::new(self.cluster_id);
@@ -160,9 +168,9 @@ impl NorthboundSynchronizer {
                 OpenDatabase { connection, northbound, snapshot_version: None }
             }
         };
-        let snapshot_version = link.northbound.snapshot().ok().map(|snapshot| snapshot.version);
-        let link = self.link.insert(OpenDatabase { snapshot_version, ..link });
-        Ok(link.northbound.clone())
+        let snapshot_version = open_database.northbound.snapshot().ok().map(|snapshot| snapshot.version);
+        let open_database = self.open_database.insert(OpenDatabase { snapshot_version, ..open_database });
+        Ok(open_database.northbound.clone())
     }
 
     fn record_pass_error(&mut self, error: &PassError, problems: &mut Findings) {

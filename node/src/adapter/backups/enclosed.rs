@@ -102,6 +102,7 @@ struct PendingRestore {
     enclosed: EnclosedFile,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
+    /// How far the restored volume may exceed its size.
     growth: GrowthAllowance,
 }
 

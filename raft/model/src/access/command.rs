@@ -1,4 +1,5 @@
-//! Commands that change groups, identities and logins.
+//! Commands that change groups, identities and logins. A provider group maps a group of the OpenID Connect identity
+//! provider to groups of the cluster.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +56,8 @@ pub enum AccessCommand {
 }
 
 impl AccessCommand {
-    /// Applies the command. A refused command changes nothing.
+    /// Applies the command. A refused command changes nothing. `facts` answers queries about the rest of the cluster
+    /// state.
     pub fn apply(&self, access: &mut Access, facts: &dyn ClusterFacts) -> Outcome {
         match self {
             AccessCommand::PutGroup { name, expect, description, permissions } => {

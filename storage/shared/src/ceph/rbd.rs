@@ -39,7 +39,8 @@ impl KernelClient for Ceph {
         let map_command = |extra_options| {
             self.rbd_command(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{extra_options}")])
         };
-        // Bypass `run`: a kernel client that cannot connect does not mean that the pool is unreachable.
+        // Bypass `run`: a kernel client that cannot connect does not mean that the pool is unreachable. `link` tracks
+        // whether the storage is reachable, and limits concurrent calls.
         let _permit = self.link.acquire_permit(&map_command("")).await?;
         let result = match self.link.runner.run(map_command("")).await {
             // The monitors support only msgr2. The option is not passed at first, as it would override the mode in

@@ -55,6 +55,7 @@ pub(super) fn build(
         disk_limits: disk_limits(view, instance),
         disk_io: disk_io(view, instance),
         nic_buses: nic_buses(view, instance),
+        // Whether the guest agent gives the interfaces their configured names.
         names_interfaces: keys::AGENT_NIC_CONFIG.of(config),
         agent_cd: agent_cd_device_name(view, instance, config),
         passthrough: passthrough(view, instance),
