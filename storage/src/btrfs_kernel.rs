@@ -4,6 +4,7 @@
 //!
 //! **Failure.** Errors are those of the kernel. Most calls need `CAP_SYS_ADMIN`.
 
+// System calls for which neither nix nor rustix has wrappers.
 pub mod call;
 pub mod devices;
 pub mod extents;

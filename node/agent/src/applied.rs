@@ -12,7 +12,9 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub struct AppliedVersions {
     networks: watch::Sender<(Version, NetworkErrors)>,
+    /// The tunnels between members, for bridges that span the cluster.
     tunnels: watch::Sender<Version>,
+    /// The DNS zones.
     zones: watch::Sender<Version>,
 }
 
@@ -32,7 +34,7 @@ impl AppliedVersions {
         self.tunnels.send_modify(|latest_version| *latest_version = version.max(*latest_version));
     }
 
-    /// Records that the zones of `version` are served.
+    /// Records that the DNS zones of `version` are served.
     pub fn record_zones_written(&self, version: Version) {
         self.zones.send_replace(version);
     }

@@ -23,7 +23,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Instance states by id, as sent between members.
 type States = Vec<(InstanceId, LiveState)>;
 
-/// Serves this member's samples.
+/// Serves the latest live states of this member's guests, from `samples`.
 pub fn routes(samples: Arc<Samples>) -> Router {
     async fn live(State(samples): State<Arc<Samples>>) -> Json<States> {
         Json(samples.all().into_iter().collect())

@@ -95,8 +95,8 @@ impl Connection {
         REPLY_TIMEOUT + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
     }
 
-    /// Waits for the answer to the oldest message or, if no message is unanswered, until the connection breaks.
-    /// Cancel-safe.
+    /// Waits for the answer to the oldest message or, if no message is unanswered, until the connection breaks. The
+    /// answer (`Progress`) is itself a result: the follower's progress, or its refusal. Cancel-safe.
     pub(super) async fn receive_reply(&mut self) -> Result<Progress, Status> {
         let time_limit = self.reply_timeout();
         let timeout_error = |_| Err(Status::deadline_exceeded(format!("no reply within {time_limit:.0?}")));
@@ -116,6 +116,7 @@ impl Connection {
 fn decode_progress(reply: FrameReply) -> Result<Progress, Status> {
     match reply.outcome {
         Some(Outcome::Progress(body)) => decode(&body),
+        // The sender of the message was removed from the cluster.
         Some(Outcome::Refused(refusal)) if refusal.removed => Err(removed::removal_error(refusal.message)),
         Some(Outcome::Refused(refusal)) => Err(Status::new(Code::from_i32(refusal.code), refusal.message)),
         None => Err(Status::internal("the member's response is empty")),

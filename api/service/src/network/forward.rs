@@ -67,6 +67,7 @@ fn compute_etag(forward: &Forward) -> String {
 
 pub async fn list(call: Call, name: String) -> ListResult<wire::Forward> {
     let network = call.find_network(&name)?;
+    // On a shared network, the caller sees only the ports that lead to its own instances.
     let forwards = super::shared::visible_forwards(&call, &network).await;
     Ok(forwards.iter().map(|forward| (url(&network.id(), forward.listen), to_wire(forward))).collect())
 }
@@ -90,6 +91,7 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
     };
     listen::check_cluster_ports(&call, &network, forward.listen, &forward_ranges(&forward)).await?;
     listen::check_proxies(&call, &network, &forward_ranges(&forward), &BTreeSet::new())?;
+    // Checks that all members are ready to apply a change of this network.
     call.check_network_can_apply(&network).await?;
     let location = url(&network, forward.listen);
     let event_source = path(&network, forward.listen);
@@ -99,6 +101,7 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
     let expect = Expect::Absent;
     let command = NetworkCommand::PutForward { network: network.clone(), forward: boxed_forward, expect };
     let commit = call.propose(Command::Network(command)).await?;
+    // Waits for the members to apply the change, and proposes `removal` if one of them cannot set up the network.
     let pending_members = call.await_network_or_undo(network.clone(), commit.version, removal).await?;
     call.publish_project_event("network-forward-created", event_source, &project);
     let warnings = reach::unreachable_target_warnings(&call, &network, &forward, None).await;

@@ -165,7 +165,8 @@ impl Samples {
     }
 }
 
-/// Sums the counters of a guest. Interfaces that it has created itself repeat the traffic of its devices, and do not count.
+/// Sums the counters of a guest. Interfaces that it has created itself, which have no host end (`host_name`), repeat
+/// the traffic of its devices, and do not count.
 fn sum_counters(live: &LiveState) -> Counters {
     let has_devices = live.interfaces.iter().any(|link| !link.host_name.is_empty());
     let is_counted = |link: &&LiveInterface| if has_devices { !link.host_name.is_empty() } else { link.name != "lo" };
@@ -324,6 +325,7 @@ async fn list_namespace_interfaces(pid: u32) -> Vec<LiveInterface> {
     }
 }
 
+/// Converts an interface that the host has read from a container's network namespace.
 fn from_host_link(link: basalt_net::Link) -> LiveInterface {
     LiveInterface {
         name: link.name.to_string(),
@@ -343,6 +345,7 @@ fn from_host_link(link: basalt_net::Link) -> LiveInterface {
     }
 }
 
+/// Converts an interface that a guest has reported.
 fn from_guest_link(link: Link) -> LiveInterface {
     let Link { name, mac, mtu, up, addresses, received, sent } = link;
     LiveInterface {

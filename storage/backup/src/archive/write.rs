@@ -120,6 +120,7 @@ impl Export {
             let write = move || part_writer.write(&view, archive);
             archive = spawn_blocking("write backup", write).await?.map_err(to_write_error)?;
         }
+        // Finishes the archive, then the compressor, then the chunk writer.
         let finish_archive = move || archive.finish()?.finish()?.finish();
         spawn_blocking("write backup", finish_archive).await?.map_err(to_write_error)
     }
@@ -162,6 +163,7 @@ impl PartWriter {
     fn write(self, view: &TreeView, mut archive: ArchiveWriter) -> io::Result<ArchiveWriter> {
         let volume = Tree::open(view.volume())?;
         let part_directory = self.subject.state_directory(&self.part.name);
+        // Translates the ids of a shifted tree back into those that the guest sees.
         let ids = Unshift::of(view.id_map());
         if self.subject != Subject::Volume {
             self.write_metadata(&volume, &part_directory, &mut archive)?;

@@ -147,6 +147,8 @@ pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance
             }
         }
     }
+    // Also check the subnets that are routed to the instance, and the addresses of its `routed` and `ipvlan`
+    // interfaces.
     routes::check(old_state, new_state, instance)?;
     routed::check(old_state, new_state, instance)
 }
@@ -157,6 +159,7 @@ impl ClusterState {
     pub fn can_keep_fixed_address(&self, project: &ProjectName, device_config: &Properties, key: &str) -> bool {
         let single_key_config: Properties =
             device_config.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
+        // `in_device` returns the addresses that are fixed in a device's configuration.
         let Some(address) = in_device(&single_key_config).next() else { return true };
         if addresses_in_profiles(self).contains_key(&address) {
             return false;
