@@ -59,6 +59,7 @@ pub struct Group {
     pub peers: BTreeSet<HwAddr>,
     /// The addresses of guests, on any bridge, that the group may reach.
     pub addresses: BTreeSet<IpAddr>,
+    /// Subnets that the group may reach: those that its project allows, and those that are routed to reachable guests.
     pub subnets: Vec<IpNet>,
     /// The interfaces whose DNS queries the group's resolver answers.
     pub dns_clients: BTreeSet<HwAddr>,

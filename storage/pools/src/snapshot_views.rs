@@ -31,6 +31,7 @@ impl SnapshotViews {
         id: VolumeId,
         snapshot: SnapshotId,
     ) -> Result<Arc<TreeView>, Error> {
+        // The lock is recalled while another task needs the whole volume and waits for all exports to end.
         if lock.is_recalled() {
             return Err(Error::Busy { what: "the volume".into(), why: "it is being changed: try again".into() });
         }

@@ -68,7 +68,7 @@ pub(crate) struct State {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ArchiveName(pub(crate) Epoch, pub(crate) String);
 
-/// A snapshot of the state's image.
+/// A snapshot of the volume. It is a snapshot of the image in its `state`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) id: SnapshotId,

@@ -59,6 +59,7 @@ pub async fn run_due(service: &Arc<Service>) {
 /// Returns the series that this member has to verify now, each as its target and its id.
 fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
     let mut verifications = Vec::new();
+    // A member that is evacuated is not active.
     if state.members.get(&local_member).is_none_or(|member| member.duty != Duty::Active) {
         return verifications;
     }
@@ -69,6 +70,7 @@ fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp)
         let Some(scheduled_at) = calendar::last_due(&schedule, first_minute..=minute) else { continue };
         let local_volumes = state.backup_sources(local_member, &target.name).into_iter();
         let series = local_volumes.filter_map(|volume| state.series.get(&(volume, target.name.clone())));
+        // `newest` is the time of the series' newest backup, and `trial` is its last verification.
         let series = series.filter(|series| {
             series.newest != Timestamp::NEVER && series.trial.as_ref().is_none_or(|trial| trial.at < scheduled_at)
         });

@@ -12,6 +12,8 @@ use basalt_model::{ClusterState, Mac, ProjectName, StateView};
 use basalt_types::{Devices, Map};
 use rand::RngExt;
 
+// `clash` finds devices with the same path or interface name. `unenforced` finds limits that a pool cannot enforce.
+// `standby_gaps` finds data that standby copies omit.
 use super::{
     changed_devices, changed_values, check_exclusive_settings, clash, fixed_address, invalid_device_error, nat,
     root_disk, standby_gaps, taken_port, unenforced, vm,
@@ -19,7 +21,7 @@ use super::{
 use crate::error::Error;
 
 /// Completes a spec assembled from user input: checks its keys against its type, and its devices against its engine and
-/// its profiles, and gives every interface without an address an unused one (`volatile.<device>.hwaddr`).
+/// its profiles, and gives every interface without a MAC address an unused one (`volatile.<device>.hwaddr`).
 ///
 /// # Errors
 /// A key is only valid for the other instance type, or a device cannot be used. The error names the key.

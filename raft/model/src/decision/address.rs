@@ -59,6 +59,7 @@ fn choose_port_addresses<'a>(
 ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let network = port.network;
     let current = port.address.filter(|a| network.has_id(&a.network));
+    // `port.fixed` holds the IPv4 and the IPv6 address that the user has set.
     let ipv4 = match (network.subnet4(), port.fixed.0, current.and_then(|a| a.ipv4)) {
         (None, ..) => None,
         (Some(_), Some(fixed), _) => Some(fixed),

@@ -1,5 +1,5 @@
-//! Translates the configuration of an instance from another server into one that is valid in this cluster. Devices that
-//! are not valid here are disabled by `set_aside`.
+//! Translates the configuration of an instance from another server into one that is valid in this cluster. The module
+//! `set_aside` removes or disables the devices that are not valid here.
 
 use basalt_model::instance::{Devices, Kind, Origin, Spec};
 use basalt_model::keys::{self, InvalidKey, disk, instance};
@@ -173,6 +173,7 @@ impl ImportDestination<'_> {
         address::remove_source_addresses(&mut spec.devices, &unavailable_addresses, &Devices::new());
         if is_renamed || exists_in_cluster(self.view, foreign_spec.config) {
             return address::describe_unavailable(&unavailable_addresses);
+            // The original is gone and the name is the same, so the instance gets its identity back.
         }
         for key in [uuid_key, cloud_init_key].into_iter().filter(|key| Uuid::parse_str(foreign_value(key)).is_ok()) {
             spec.config.insert(key.to_owned(), foreign_value(key).to_owned());

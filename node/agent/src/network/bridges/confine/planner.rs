@@ -88,7 +88,8 @@ impl Planner {
         self.reserved_addresses.insert(bridge.clone(), addresses);
     }
 
-    /// Returns the policy for the state that was read last.
+    /// Returns the policy for the state that was read last. A group of the policy is the guests of one project on one
+    /// bridge.
     pub(super) fn refresh_policy(&mut self) -> &Policy {
         let changed_projects = std::mem::take(&mut self.changed_projects);
         if let Some(view) = &self.view
