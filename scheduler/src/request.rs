@@ -70,6 +70,7 @@ impl Request {
         Self::from_layers(view, instance, &Profiles::of(view).layers(instance))
     }
 
+    /// Like `of`. `layers` are the instance's own configuration and devices, on top of those of its profiles.
     pub(crate) fn from_layers(view: &ClusterState, instance: &Instance, layers: &Layers<'_>) -> Request {
         let (pool, disk) = layers.root().map_or((None, None), |root| (Some(root.pool.clone()), root.size));
         let devices: Vec<Device> = layers.devices().filter_map(|(_, device)| device::parse(device).ok()).collect();
@@ -149,7 +150,8 @@ pub(crate) fn is_enabled_for_vm(kind: Kind, layers: &Layers<'_>, key: &Key<bool>
     kind == Kind::VirtualMachine && key.read(layers.value(key.name()))
 }
 
-/// Returns the machine type that a VM keeps, unless it will get new hardware for this `hardware.version`.
+/// Returns the machine type that a VM keeps, unless it will get new hardware for this `hardware.version`. The stored
+/// definition begins with the machine type, and is current only if it matches that version.
 fn machine_type(config: &Config, hardware_version: Option<&str>) -> Option<String> {
     let stored_definition = instance::VOLATILE_VM_DEFINITION.text(config)?;
     let machine_type = stored_definition.split(' ').next()?;

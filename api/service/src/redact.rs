@@ -43,6 +43,7 @@ impl HasGuestSecrets for Map {
         let families = [instance::CLOUD_INIT_SSH_KEYS, instance::ENVIRONMENT, instance::SMBIOS11];
         blank_values(self, |key| {
             GUEST_SECRET_KEYS.contains(&key)
+                // A family is a set of keys with a common prefix, such as `environment.*`.
                 || families.iter().any(|family| family.wildcard_part(key).is_some())
                 || instance::USER.wildcard_part(key).is_some_and(|rest| USER_SECRET_KEYS.contains(&rest))
         });
@@ -71,7 +72,9 @@ impl HasGuestSecrets for wire::Full {
 }
 
 impl Call {
-    /// Returns an instance or a snapshot of a project as the caller may see it. Filters must be applied to the result.
+    /// Returns an instance or a snapshot of a project as the caller may see it. Its secrets need `Need::Guest`, the
+    /// right to access the data of guests. List filters must be applied to the result, so that they cannot reveal
+    /// secrets.
     pub fn redact_guest_secrets<T: HasGuestSecrets>(&self, project: &ProjectName, mut object: T) -> T {
         if !self.caller.has_right(Need::Guest, project) {
             object.blank_secrets();
@@ -91,7 +94,8 @@ impl Call {
                 .any(|(project, permissions)| permissions.has(Need::Guest) && shares_profiles(project))
     }
 
-    /// Returns the configuration of the server as the caller may see it.
+    /// Returns the configuration of the server as the caller may see it: nothing without the right to read server-wide
+    /// objects (`Inspect`), and no secrets without the right to change them (`Cluster`).
     pub fn redact_server_config(&self, mut config: Map) -> Map {
         if !self.caller.rights.has_on_server(Need::Inspect) {
             config.clear();

@@ -25,21 +25,22 @@ use crate::types::AppendRequest;
 /// Sending pauses while this many bytes are unanswered.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// One stream of the engine's requests to one member.
+/// One stream of the consensus engine's requests to one member.
 pub(super) struct Pipeline<'a, S> {
     dialer: &'a Dialer,
+    /// The member's id in the Raft group.
     target: u64,
     address: &'a str,
     connection: &'a mut Connection,
     /// The engine's requests; `None` once the stream has ended.
     requests: Option<S>,
     outbox: Outbox,
-    /// The time until which a caller on the member is assumed to wait for entries.
+    /// The time until which a caller on the member is assumed to wait for entries, so that they are urgent.
     urgent_until: watch::Receiver<Instant>,
     /// Number of outstanding answers that belong to an earlier, dropped stream.
     stale_replies: usize,
-    /// The generation of the TLS settings. It is read once per iteration of `next`, so that all decisions in that
-    /// iteration agree.
+    /// The generation of the TLS settings, which increases when they are replaced. It is read once per iteration of
+    /// `next`, so that all decisions in that iteration agree.
     generation: u64,
 }
 

@@ -118,6 +118,7 @@ impl<'a, W: Write> Packer<'a, W> {
 
     fn pack_regular_file(&mut self, entry: &Entry, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
+        // Open for reading only.
         let file = node.reopen(true, false, false)?;
         let layout = if attributes.allocated >= attributes.size {
             dense_layout(attributes.size)

@@ -7,13 +7,14 @@ use super::{deferred_request_error, owner_offline_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// Waits until a snapshot is taken. Removes its record if that fails.
+/// Waits until a snapshot is taken. If the owner reports that it has failed, deletes its record.
 ///
 /// # Errors
 /// The owner could not take the snapshot, or is offline.
 pub async fn taken_or_delete(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let mut delete_command = None;
     let outcome = until(tasks, |view| match view.snapshot((volume, id)).map(|snapshot| &snapshot.stage) {
+        // A `Former` snapshot was taken, and has since been made obsolete by a rebuild or refresh in progress.
         Some(Stage::Ready | Stage::Former) => Some(Ok(())),
         Some(Stage::Pending | Stage::Receiving) => owner_offline_error(view, volume).map(Err),
         Some(Stage::Failed { reason }) => {

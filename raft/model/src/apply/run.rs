@@ -63,6 +63,7 @@ pub(super) fn set_run(
     run.request += 1;
     run.start += u64::from(needs_new_guest);
     run.stop = stop;
+    // `Usual` neither saves the VM's memory at its stop, nor deletes saved memory at its start.
     run.memory = Memory::Usual;
     if intent == Intent::Running {
         instance.last_used_at = requested_at;
@@ -74,6 +75,8 @@ pub(super) fn set_run(
     Ok(())
 }
 
+/// Like `set_run`, for a request that also saves a VM's memory at its stop, or deletes saved memory at its start. The
+/// size of memory that will be saved is recorded in the configuration, for the project's quota.
 pub(super) fn set_run_and_memory(
     state: &mut ClusterState,
     id: InstanceId,
@@ -108,6 +111,7 @@ pub(super) fn update_saved_memory_size(state: &mut ClusterState, id: InstanceId)
     Ok(())
 }
 
+/// Stores an owner's report, and ends the creation, copy, rebuild, refresh or restore that it completes.
 pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
     let mut instance = find_at_epoch(state, id, report.epoch)?;
     if instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost) {
@@ -123,15 +127,19 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     {
         return Ok(());
     }
-    // Once set, `has_root_volume` stays set: an agent that reports a failure may not have seen its own earlier report yet.
+    // `made` means that the root volume has been created. Once set, it stays set: an agent that reports a failure may
+    // not have seen its own earlier report yet.
     let has_root_volume = report.made || previous_report.is_some_and(|previous_report| previous_report.made);
     let is_newly_created = has_root_volume && !previous_report.is_some_and(|previous_report| previous_report.made);
     instance.report = Some(Report { made: has_root_volume, ..report.clone() });
+    // Once the guest has stopped or restarted, it no longer occupies the resources of its earlier, higher limits.
     quota::release_retained(&mut instance);
     if !report.phase.runs() && !report.starts_by_itself() {
         super::relocate::handle_guest_exit(&mut instance);
     }
+    // `former_root` is set during a rebuild, and `former_spec` during a restore.
     let is_rebuild_done = has_root_volume && instance.pending.former_root.take().is_some();
+    // `None` if no refresh is in progress.
     let is_refresh_done = instance.pending.refresh.as_ref().map(|refresh| report.request >= refresh.request);
     let is_restore_done = instance.pending.former_spec.is_some()
         && instance.pending.restore.is_some_and(|restore| report.request >= restore.request);

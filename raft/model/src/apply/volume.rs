@@ -1,5 +1,6 @@
 //! Applies the commands for custom storage volumes and their snapshots.
 
+// Volumes that move to another member with their instance.
 pub(super) mod attached_move;
 mod copy;
 
@@ -7,6 +8,7 @@ mod job;
 mod report;
 pub(super) mod shared;
 mod snapshot;
+// Checks and updates for a volume's users: the instances and profiles that refer to it.
 mod user;
 
 use super::lookup::{add_tombstone, find_available_volume};
@@ -63,6 +65,7 @@ impl Change for VolumeCommand {
         }
     }
 
+    /// Returns the project whose limits the command could violate, and which of them are checked.
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             VolumeCommand::Create { volume, .. }
@@ -93,6 +96,7 @@ impl Change for VolumeCommand {
             name: volume.path(),
             removal: Some(VolumeCommand::Delete { id: volume.id }),
         };
+        // `holds_name`: users see the volume, and its name is taken.
         state.volumes.values().filter(|v| v.project == *project && v.holds_name()).map(to_object).collect()
     }
 
@@ -113,6 +117,7 @@ impl Change for VolumeCommand {
                 violations.push(format!("storage volume {name} is in a pool or on a member that does not exist"));
             }
             let has_project = state.projects.contains_key(&volume.project);
+            // `volume_project` is the project whose volumes a project uses: itself, or the default project.
             if volume.holds_name() && !(has_project && state.volume_project(&volume.project) == volume.project) {
                 violations.push(format!("storage volume {name} is in a project that has none of its own"));
             }
@@ -142,6 +147,7 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
             Err(already_exists("storage volume id", volume.id))
         };
     }
+    // A volume that was lost with its member has a tombstone, but may be recovered under its old id.
     let is_recovered = volume.origin == Origin::Recovered && state.lost_volumes.contains_key(&volume.id);
     if state.volume_tombstones.contains_key(&volume.id) && !is_recovered {
         return Err(Rejected::Stale(format!("storage volume {} was created before, and is deleted", volume.id)));
@@ -308,10 +314,11 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
     for snapshot in snapshots {
         state.volume_snapshots.remove(&(id, snapshot));
     }
+    // The tombstone remembers the id as deleted. `volumes_removed` counts all removals, and so orders the tombstones.
     add_tombstone(&mut state.volume_tombstones, &mut state.volumes_removed, id);
 }
 
-/// Refuses to change which project's volumes a project uses while it has or uses any.
+/// Refuses to change which project's volumes a project uses (`features.storage.volumes`) while it has or uses any.
 pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, config: &Config) -> Outcome {
     if (state.volume_project(project) == *project) == crate::volume::has_own_volumes(project, config) {
         return Ok(());
