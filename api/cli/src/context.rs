@@ -34,7 +34,9 @@ pub(crate) struct GlobalOptions {
 /// Settings and global options of one run.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
+    /// The configuration directory, and the socket of the local member.
     pub(crate) conf: Conf,
+    /// The type of the terminal, from the environment.
     pub(crate) term: Option<String>,
     pub(crate) editor: Option<String>,
     options: GlobalOptions,

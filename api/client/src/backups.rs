@@ -1,4 +1,4 @@
-//! Backups of instances and storage volumes. `source_path` is the path of an instance or of a volume.
+//! Backups of instances and storage volumes. `source_path` is the API path of an instance or of a volume.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Conformance tests for [`Content::Block`]: disks of virtual machines.
+//! Conformance tests for [`Content::Block`]: disks of virtual machines. The `Subject` is the pool under test. `ok`
+//! unwraps a result, and `kind` returns the kind of an expected error.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -197,6 +198,7 @@ async fn states(subject: &Subject) {
     let target = new_disk(None);
     let mut build = begin(store, &target, None).await;
     for (snapshot_id, text, size) in [(new_snapshot_ids[0], "a", 128 << 20), (new_snapshot_ids[1], "b", 64 << 20)] {
+        // The first argument says whether the new state keeps the content of the previous one.
         let disk = Disk::of(build.begin_state(true, Some(size)).await);
         assert_eq!(disk.size, size);
         disk.write(text);

@@ -21,6 +21,7 @@ use crate::render::{self, LiveStates};
 /// every move restarts a container, so a container that has just moved would otherwise be moved back at once.
 const MIN_CPU_WINDOW_MICROS: u64 = 5 * 60 * 1_000_000;
 
+/// Returns the moves that a rebalancing would make now.
 pub async fn get(call: Call) -> ObjectResult<Vec<Plan>> {
     call.forward_to_leader()?;
     let live_states = call.ports.telemetry.live_states().await;

@@ -1,5 +1,5 @@
-//! The state and leases of logical (OVN) networks. They follow from the replicated state, so no other member is
-//! queried.
+//! The state and the address leases of logical (OVN) networks. They follow from the replicated state, so no other
+//! member is queried.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,5 @@
-//! Routes for logins, one-time login links, and tickets (signatures that let a browser download one URL).
+//! Routes for logins, one-time login links, and tickets (signatures that let a browser download one URL). The "proof"
+//! is a login's second secret, which the client sends in a header.
 
 use basalt_auth::link;
 use basalt_auth::login::start::{self, AttemptDetails, Cookie};

@@ -11,8 +11,8 @@ use basalt_model::restriction::remedy;
 use basalt_runtime::fs;
 use basalt_step::StepError;
 
-/// Builds the disk for a host directory or file that a guest mounts. `None` if the source
-/// is missing and the device is optional.
+/// Builds the disk for a host directory or file that a guest mounts. `None` if the source is missing and the device is
+/// optional. `allowed_directories` limits the sources of a restricted project.
 pub(super) fn build_mount(
     device: &str,
     mount: &Mount,

@@ -78,6 +78,7 @@ impl Takeovers {
     }
 }
 
+/// Whether the instance is being moved away from a lost owner.
 fn is_failing_over(instance: &Instance) -> bool {
     instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost)
 }

@@ -104,6 +104,7 @@ impl Migratable for MicroDriver {
     }
 
     async fn check_description(&self, description: &str) -> Result<(), Error> {
+        // `probe_vmm_once` returns the path of the monitor and the capabilities of the host.
         let obstacle = parse_description(description)?
             .processor
             .describe_missing_features(&self.probe_vmm_once().await?.1.processor);
@@ -193,6 +194,7 @@ impl Migratable for MicroDriver {
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
         self.require_running(id).await?;
         self.resume_guest(id).await?;
+        // `Stay` makes the monitor stop tracking changes for the migration.
         self.host.monitor(id).execute("resume", Request::Stay).await
     }
 
