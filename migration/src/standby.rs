@@ -20,10 +20,14 @@
 //! side is killed. Once the copy is too old, a warning reports what prevents its update. The copy of an instance that
 //! was lost with its member is kept.
 
+// The owner's snapshots of all volumes of a group.
 mod capture;
+// Tracks whether the owner is reachable during a round.
 mod contact;
 mod fetch;
+// Describes the volume from which a copy is made.
 mod original;
+// Records when a copy on ZFS is rolled back before an update.
 mod rewind;
 mod round;
 mod schedule;
@@ -38,8 +42,8 @@ use original::Original;
 pub use schedule::run;
 pub(super) use seed::seed_from_copy;
 
-/// Returns the group of an instance and the group's volumes, if `node` keeps standby copies of them that can be updated
-/// now.
+/// Returns the group of an instance and the group's volumes on their owners (the originals), if `node` keeps standby
+/// copies of them that can be updated now.
 fn updatable_group(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(InstanceGroup<'_>, Vec<Original>)> {
     let group = view.copied_group(node, view.instances.get(&id)?);
     let originals = Original::all(view, node, &group)?;

@@ -38,6 +38,7 @@ impl From<Error> for StepError {
         let message = chain(&error);
         match error {
             Error::Store(error) => error.into(),
+            // `passes` means that the cause of the refusal is temporary.
             Error::Refused(refusal) if refusal.passes => StepError::Busy(message),
             Error::Refused(_) | Error::IncompatibleStream | Error::Protocol(_) => StepError::Refused(message),
             Error::PeerUnreachable(_) => StepError::PeerGone(message),

@@ -269,7 +269,7 @@ pub struct Vm {
     pub windows: bool,
     /// Limits on the CPU with which it boots.
     pub cpu_baseline: Box<Baseline>,
-    /// `hardware.nested`.
+    /// `hardware.nested`: whether the VM needs KVM to run nested VMs.
     pub nested: bool,
     /// Whether its memory is mapped privately, unless a device that it starts with needs shared memory.
     pub private_memory: bool,
@@ -393,7 +393,7 @@ pub struct GuestStatus {
     /// Epoch stamped on its runtime directory.
     pub epoch: Epoch,
     pub state: State,
-    /// The `start` stamped at the last start; 0 if there was none.
+    /// The number of the last start (`GuestSpec::start`), as stamped on the guest; 0 if there was none.
     pub start: u64,
     /// Generation that the runtime config was written from; 0 while it is only partly applied to a running guest.
     pub generation: Generation,

@@ -66,6 +66,7 @@ fn run(config: &Path, pid_file: &Path) -> Result<()> {
         std::fs::read(config).map_err(anyhow::Error::from).and_then(|text| Ok(serde_json::from_slice(&text)?));
     let config: Config = parse_result.with_context(|| format!("read {}", config.display()))?;
     let (machine, events) = Machine::new(&config)?;
+    // The jail is the monitor's sandbox.
     jail::enter(&config).context("enter the jail")?;
     machine.spawn_threads()?;
     control::spawn_threads(&machine, listener)?;

@@ -109,6 +109,7 @@ commands! {
     BackupTarget(BackupTargetCommand),
     Failover(FailoverCommand),
     Access(AccessCommand),
+    // The per-member settings of pools and networks that do not exist yet.
     Pending(PendingCommand),
 }
 
@@ -116,6 +117,7 @@ impl Command {
     /// Returns the feature level that the cluster must have reached before the command may be proposed.
     pub fn feature_level(&self) -> u32 {
         let change = self.change();
+        // The devices that a command sets may need a higher level than the command itself.
         change.feature_level().max(change.devices().map_or(0, device::since))
     }
 

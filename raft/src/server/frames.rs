@@ -104,6 +104,7 @@ async fn close(mut frames: Frames, refusal: Option<Status>) {
     if let Some(status) = refusal {
         let code = status.code().into();
         let message = status.message().to_owned();
+        // `removed` tells the caller that it was refused because it is no longer a member.
         let refusal = Refusal { code, message, removed: removed::is_removal_error(&status) };
         // If the refusal cannot be queued, the caller sees the connection end.
         let _ = frames.queue(&FrameReply { outcome: Some(Outcome::Refused(refusal)) });

@@ -21,6 +21,7 @@ struct StateChange {
     intent: Intent,
     restart: bool,
     stop: StopMode,
+    /// Whether a VM's memory is saved, or its saved memory is deleted.
     memory: Memory,
     /// Phase of the guest once the request has been executed.
     final_phase: Phase,
@@ -78,7 +79,8 @@ fn stop_mode(body: &StatePut) -> Result<StopMode, Error> {
 
 pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     let instance = call.find_instance(&name)?;
-    // A stateful stop is excluded, because a host that is off has no memory to save.
+    // Only a stop without saved memory is possible on a fenced member, because a host that is off has no memory to
+    // save.
     if body.action == Some(Action::Stop) && !body.stateful && call.view.is_owner_fenced(&instance) {
         return stop_on_fenced_member(&call, &instance).await;
     }
@@ -89,6 +91,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
             (change, _) => change?,
         };
     let is_boot = matches!(body.action, Some(Action::Start | Action::Restart));
+    // Interfaces that were disconnected as invalid are reconnected before a boot, if they are valid again.
     let warnings = if is_boot { reconnect::reconnect_interfaces(&call, &instance).await } else { Vec::new() };
     let request_number = propose_change(&call, &instance, change).await?;
     let operation =

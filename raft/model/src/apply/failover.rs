@@ -1,7 +1,4 @@
 //! Applies the commands of failover, in which another member takes over the instances of a lost member.
-//! \n A `Round` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
-//! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is that of the data that a lost
-//! owner still holds.
 
 use std::collections::BTreeSet;
 
@@ -72,6 +69,8 @@ fn begin_round(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome
     Ok(())
 }
 
+/// Marks a member as fenced. `planned_members` has the destination of each of its instances, if the operator has
+/// confirmed a plan.
 fn fence(state: &mut ClusterState, node: NodeId, fenced_at: Timestamp, planned_members: &PlannedMembers) -> Outcome {
     let member = state.members.get(&node).ok_or_else(|| not_found("member", node))?;
     if member.health == Health::Online {
@@ -212,7 +211,7 @@ fn continue_from_copy(
     let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != current_move.to;
     instance.pending.evacuation = old_instance.pending.evacuation.clone().filter(is_away);
     if is_copy {
-        // After a failed rebuild, the disk's epoch is older than the owner's.
+        // After a failed rebuild, the disk's epoch (`kept_root`) is older than the owner's.
         record_abandoned(
             &mut instance.pending.abandoned,
             old_instance.pending.kept_root.into_iter().chain([current_move.epoch]),
@@ -225,6 +224,7 @@ fn continue_from_copy(
         instance.run.request += 1;
     }
     drop(instance);
+    // Set or remove `volatile.evacuate.origin` accordingly.
     update_evacuation_mark(state, id)?;
     if repeated_restore.is_none() {
         // Standby copies are not updated during a restore, so this copy has the content from before the restore.

@@ -116,6 +116,7 @@ fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span
         .filter(may_be_isolated)
         .flat_map(|instance| port::addressed_ports_of(view, instance))
         .filter(is_isolated);
+    // `isolated` holds the isolated interfaces on this host, and the MAC addresses of those on all hosts.
     span.isolated.0 = local_isolated_ports
         .filter_map(|port| IfName::new(host_interface_name(port.instance.id, &port.device)).ok())
         .collect();
@@ -154,8 +155,8 @@ fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
     Some(ExternalPort { name: to_if_name(&interface.name)?, vlan })
 }
 
-/// Returns the static addresses and the names of all local interfaces on this network. An interface belongs to it until
-/// its instance is gone, so that a guest that is being removed gets no new lease.
+/// Returns the static DHCP leases: the addresses and the names of all local interfaces on this network. An interface
+/// belongs to it until its instance is gone, so that a guest that is being removed gets no new lease.
 fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> Vec<StaticLease> {
     let mut names = names::TakenNames::default();
     let mut leases = Vec::new();
@@ -166,6 +167,7 @@ fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> V
             .filter_map(|(name, device_config)| Some((name, device::parse(&device_config).ok()?)))
             .collect();
         if network.spans_cluster() {
+            // The guest's `eth0` comes first, so that it gets the instance's DNS name.
             devices
                 .sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
         }
