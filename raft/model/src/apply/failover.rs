@@ -1,4 +1,8 @@
 //! Applies the commands of failover, in which another member takes over the instances of a lost member.
+//!
+//! A `Round` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
+//! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is that of the data that a lost
+//! owner still holds.
 
 use std::collections::BTreeSet;
 
