@@ -1,6 +1,7 @@
 //! Requests about the cluster as a whole: create, join, leave, and replace its certificates.
 
 pub mod ca_rotation;
+// Checks the plan of an evacuation, restore or fence that a client has reviewed.
 mod confirmed;
 mod evacuation;
 mod fence;
@@ -57,11 +58,11 @@ pub async fn put(call: Call, body: Put) -> Outcome {
         return Err(Error::invalid("server_name", format!("the token was made for {}", ticket.name)));
     }
     let requested_address = [body.server_address, body.cluster_address].into_iter().find(|address| !address.is_empty());
-    let listen = call.ports.listen;
+    let listen_address = call.ports.listen;
     let api_address = match (requested_address, &ticket) {
         (Some(requested_address), _) => requested_address,
-        (None, None) => bootstrap::reachable_address(listen),
-        (None, Some(_)) => check_own_address(listen, bootstrap::reachable_address(listen))?,
+        (None, None) => bootstrap::reachable_address(listen_address),
+        (None, Some(_)) => check_own_address(listen_address, bootstrap::reachable_address(listen_address))?,
     };
     let request = Bootstrap { name, api_address };
     match ticket {
@@ -151,6 +152,7 @@ pub async fn set_web_certificate<E: ToString>(
         return Err(Error::invalid("certificate", format!("ACME would replace it: unset {ACME_DOMAIN} first")));
     }
     let certificate = validate_chain_and_key([("certificate", &certificate), ("key", &key)], check_pair)?;
+    // `order` describes an ACME order, and is empty for an uploaded certificate.
     let web_certificate = secrets::WebCertificate { certificate, key, order: String::new() };
     call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(web_certificate))).await?;
     call.publish_event("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);

@@ -24,7 +24,7 @@ use crate::reply;
 /// Size of the largest response that is parsed, in bytes. A response may repeat the request's body.
 const MAX_ENVELOPE_BYTES: usize = 4 * MAX_JSON_BYTES;
 
-/// Returns a body that copies into `attempt` what is read from it.
+/// Returns a body that copies what is read from it into `attempt`, the audit record of the request in progress.
 pub(super) fn copy_while_reading(original: Body, attempt: Arc<AuditedRequest>) -> Body {
     Body::new(CopyingBody { original, attempt })
 }

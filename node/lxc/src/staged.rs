@@ -114,7 +114,8 @@ fn staging_directory(runtime_directory: &Path) -> PathBuf {
     Path::new(STAGING_ROOT).join(escape_as_file_name(&runtime_directory.to_string_lossy()))
 }
 
-/// The file name of a disk's staging mount, `OPTIONS=PATH`; `None` if the disk needs no staging mount.
+/// The file name of a disk's staging mount, `OPTIONS=PATH`; `None` if the disk needs no staging mount. Besides mount
+/// flags, the options are `single` (without submounts) and `within` (a path inside the source).
 fn staging_name(disk: &Disk) -> Option<String> {
     let option_words = [(disk.options.is_non_recursive, "single"), (!exposes_whole_source(disk), "within")];
     let option_words = option_words.into_iter().filter_map(|(applies, word)| applies.then_some(word));

@@ -49,6 +49,7 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
     output::print(&describe(&instance)?)?;
     if instance.instance.status_code == state::ERROR
         && let Ok(owner) = client.member(&instance.instance.location).await
+        // The server reports the status `Error` also for the instances of an offline member.
         && let Some(message) = offline_warning(&owner.value)
     {
         output::print(&format!("\nWarning: {message}\n"))?;

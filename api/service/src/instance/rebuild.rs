@@ -26,8 +26,8 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     if !matches!(source.kind.as_str(), "image" | "none") {
         return Err(Error::invalid("source.type", format!("{:?} is not one of image, none", source.kind)));
     }
-    let remote_copy = image_source::resolve_remote_image(&call, &mut source, instance.spec.kind.as_str())?;
-    let Some(remote_image) = remote_copy else {
+    let image_to_download = image_source::resolve_remote_image(&call, &mut source, instance.spec.kind.as_str())?;
+    let Some(remote_image) = image_to_download else {
         let spec = rebuilt_spec(&call, &instance, &source)?;
         let epoch = propose_rebuild(&call, &instance, spec).await?;
         return start_wait_operation(&call, instance, epoch);
@@ -38,6 +38,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     }
     let options = cache_options(&call, &remote_image)?;
     let empty_spec = Spec { origin: Origin::Empty, ..instance.spec.clone() };
+    // `running::REBUILD` is the error message for an instance that is running.
     stopped::require_stopped(&call, &instance, &rebuild_command(&instance, empty_spec), running::REBUILD)?;
     let operation_spec =
         OperationSpec { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
@@ -95,6 +96,7 @@ async fn propose_rebuild(call: &Call, instance: &Instance, spec: Spec) -> Result
     stopped::require_stopped(call, instance, &command, running::REBUILD)?;
     call.propose(command).await?;
     // The rebuild may have failed by now, but no epoch is given out twice.
+    // `highest_epoch` is the last epoch that the instance was given, which is that of the rebuild.
     let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
     highest_epoch.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
 }

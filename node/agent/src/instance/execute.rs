@@ -67,6 +67,7 @@ pub(crate) async fn run_steps(
     for step in steps {
         let view = ctx.cluster.view();
         let Some(instance) = view.instances.get(&desired.id) else { return Ok(()) };
+        // The owner supervises a guest unless it is being moved, except in the precopy of a live migration.
         if !instance.placement.is_supervised() {
             // The instance is being moved to another member: start nothing more here.
             return Ok(());
@@ -78,6 +79,7 @@ pub(crate) async fn run_steps(
             Step::Host(step) => {
                 ctx.metrics.steps.inc();
                 if matches!(step, HostStep::Stop(_) | HostStep::UpdateRunning | HostStep::Destroy(Leftover::Guest)) {
+                    // These steps can remove interfaces, so read their traffic counters first.
                     agent.count_last_traffic(&view, &instance.project).await;
                 }
                 let result = host::perform(agent, &view, instance, desired, actual, *step).await;
@@ -105,7 +107,8 @@ async fn report_failure(
         Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
-    // No user waits for a start after the host boots, and what the guest is missing may appear later: see `plan::keep`.
+    // No user waits for a start after the host boots, and what the guest is missing may appear later, such as a disk
+    // that is mounted. The planner then starts the guest again: see `plan::keep`.
     let retries_autostart = step == HostStep::Start
         && is_request_settled(desired)
         && error.is_host_condition()
@@ -163,7 +166,8 @@ async fn report_failure(
 /// requests proceed: a guest that was running starts again.
 fn rolled_back_request(desired: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
-    // A restore that was requested below feature level 9 has replaced the configuration permanently.
+    // A restore that was requested below feature level 9 has replaced the configuration permanently. Later ones keep
+    // the previous configuration in `former_spec`.
     (!is_restore_job(desired) || instance.pending.former_spec.is_some()).then_some(number)
 }
 
@@ -188,6 +192,7 @@ pub(super) async fn fail_pending_request(
     instance: &Instance,
     cause: StepError,
 ) -> PassAborted {
+    // `made` in a report: the root file system exists.
     let is_created = desired.last_report.as_ref().is_some_and(|last_report| last_report.made);
     let status = Status { phase: host::inspect_phase(ctx, instance).await, is_created, problems: cause.problems() };
     let report = build_report(ctx, desired, desired.run.request, status);
@@ -276,6 +281,7 @@ async fn propose_message(
             Command::Snapshot(SnapshotCommand::Forget { instance: id, id: *snapshot, epoch })
         }
         Message::JobEnded(request) => {
+            // Record whether the instance has saved memory.
             memory::record_presence(ctx, view, desired, false).await;
             // A job always leaves the guest stopped.
             let status = Status { phase: Phase::Stopped, is_created: true, problems: Vec::new() };
@@ -293,6 +299,7 @@ async fn propose_message(
             let requested_at = ctx.clock.now();
             Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at: requested_at })
         }
+        // The instance has been destroyed on this host, so the cluster can remove its record.
         Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
         Message::Report { phase, made: is_created, reason } => {
             if let Some(problem) = reason {

@@ -1,7 +1,7 @@
 //! Serves the DNS zones of networks to their peers (external DNS servers), if this member has `core.dns_address`.
 //!
 //! ```text
-//!  state, live states --zones-> watch --+--> basalt_net::dns::serve
+//! XXX
 //!  core.dns_address ---------> watch --'
 //! ```
 //!
@@ -61,6 +61,7 @@ async fn publish_zones_and_address(
     zones_sender: watch::Sender<Arc<ZoneSet>>,
     address_sender: watch::Sender<Option<SocketAddr>>,
 ) {
+    // The SOA serial number of each zone, which grows when its content changes.
     let mut serials = Serials::default();
     let mut view = cluster.view();
     loop {
