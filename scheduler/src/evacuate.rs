@@ -1,14 +1,20 @@
 //! Plans the next steps for members that are being evacuated or restored.
 //!
 //! An order is a user's request to evacuate or restore a member. Planning depends only on the current state and on the
-//! [`Destinations`] chosen earlier; see [`basalt_model::evacuation`] for the stages. The leader plans after every
-//! change and proposes the resulting commands. A step that was planned for an outdated state is refused.
+//! `Destinations` chosen earlier. The leader plans after every change and proposes the resulting commands. A step that
+//! was planned for an outdated state is refused.
+//!
+//! Each affected instance has an `Evacuation` record: `origin` is the member to which it returns, and `starts` says
+//! whether to start it at the end. Its stages are `Leaving` (stop it, and move it away if `moves` is set), `Returning`,
+//! `Arrived` (it is being started) and `Idle` (nothing to do until the next order).
 
+// Decides what an evacuation does to an instance.
 mod action;
 mod batch;
 mod capacity;
 pub(crate) mod forecast;
 mod group;
+// Decides which instances an order affects, and whether their turn can begin.
 mod next;
 
 use basalt_model::command::{EvacuationStep, InstanceCommand};
@@ -74,7 +80,7 @@ impl Planner<'_> {
         if instance.run.intent == Intent::Deleted {
             return None;
         }
-        let is_origin_open = self.accepts_instances(evacuation.origin);
+        let origin_accepts_instances = self.accepts_instances(evacuation.origin);
         match evacuation.stage {
             Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => {
                 Some(self.step_command(instance, None))
@@ -103,7 +109,7 @@ impl Planner<'_> {
             {
                 Some(self.move_command(instance, evacuation, self.destination(instance, from)))
             }
-            // The guest was paused after its evacuation had begun.
+            // The guest was paused after its evacuation had begun, and a move would discard its memory.
             Stage::Leaving { moves: true, .. } if let Some(reason) = paused_blocker(self.view, instance) => {
                 Some(abandon_move(instance, evacuation, &reason, self.now))
             }
@@ -112,12 +118,12 @@ impl Planner<'_> {
                 StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
                 progress => self.stop_command(instance, evacuation, progress),
             },
-            Stage::Returning if node == evacuation.origin && is_origin_open => {
+            Stage::Returning if node == evacuation.origin && origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, None))
             }
             // The member is being evacuated again.
             Stage::Returning if node == evacuation.origin => Some(self.set_idle(instance, evacuation, None)),
-            Stage::Returning if !is_origin_open => {
+            Stage::Returning if !origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, Some("its member was evacuated again, or removed")))
             }
             Stage::Returning if !self.view.is_online(node) => Some(self.leave_behind(instance, evacuation, node)),
@@ -139,7 +145,7 @@ impl Planner<'_> {
                 Some(self.leave_behind(instance, evacuation, node))
             }
             Stage::Arrived if !instance.is_settled() => None,
-            Stage::Arrived => Some(self.finish_command(instance, evacuation, is_origin_open)),
+            Stage::Arrived => Some(self.finish_command(instance, evacuation, origin_accepts_instances)),
         }
     }
 
@@ -195,9 +201,8 @@ impl Planner<'_> {
         check_member(self.view, self.liveness, &request, planned_target).is_ok().then_some(planned_target)
     }
 
-    /// Ends the evacuation step of an instance whose guest has started, or has failed to start. `is_origin_open` says
-    /// whether the instance's original member accepts instances.
-    fn finish_command(&self, instance: &Instance, evacuation: &Evacuation, is_origin_open: bool) -> Command {
+    /// Ends the evacuation step of an instance whose guest has started, or has failed to start.
+    fn finish_command(&self, instance: &Instance, evacuation: &Evacuation, origin_accepts_instances: bool) -> Command {
         let report = instance.current_report();
         let is_down = match instance.run.intent {
             Intent::Running => instance.phase() != Some(Phase::Running),
@@ -214,7 +219,7 @@ impl Planner<'_> {
         // The instance came back, and its user has moved it since: it now belongs where it is.
         let order = self.view.members.get(&evacuation.origin).and_then(|member| member.order);
         let was_moved_by_user = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
-        match (&failure, (is_on_origin || was_moved_by_user) && is_origin_open) {
+        match (&failure, (is_on_origin || was_moved_by_user) && origin_accepts_instances) {
             (None, true) => self.step_command(instance, None),
             (_, _) => self
                 .step_command(instance, Some(Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() })),
@@ -308,6 +313,7 @@ impl Planner<'_> {
         self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() }))
     }
 
+    /// Returns the command that replaces the instance's evacuation record. `None` ends the evacuation.
     fn step_command(&self, instance: &Instance, new_evacuation: Option<Evacuation>) -> Command {
         evacuate_command(instance, new_evacuation, None, self.now)
     }

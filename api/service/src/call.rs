@@ -69,7 +69,8 @@ impl Call {
     /// There is no quorum, or the caller has lost its rights.
     pub async fn refresh_with_quorum(&mut self) -> Result<(), Error> {
         self.view = self.confirmed_view().await?;
-        // Recompute the caller's rights: a project manager may have rights on a project that has just been created.
+        // Recompute the caller's rights if they were read from the state: a project manager may have rights on a
+        // project that has just been created.
         if self.caller.principal.checked_at.is_some() { self.caller.revalidate(&self.view) } else { Ok(()) }
     }
 
@@ -177,7 +178,7 @@ impl Call {
         urls.into_iter().filter(is_visible).collect()
     }
 
-    /// Returns this member's id, if it has one.
+    /// Returns this member's id.
     pub fn local_member_id(&self) -> NodeId {
         self.tasks.cluster.raft_status().me
     }
@@ -221,7 +222,7 @@ impl Call {
         self.publish_event(action, source, Some(project).filter(|project| !project.is_default()));
     }
 
-    /// Publishes a lifecycle event.
+    /// Publishes a lifecycle event. `source` is the URL of the object.
     pub fn publish_event(&self, action: &str, source: String, project: Option<&ProjectName>) {
         self.tasks.events.publish_lifecycle(self.prepare_event(action, source, project));
     }
@@ -292,6 +293,7 @@ impl Call {
     {
         let spec = OperationSpec { requestor: Some(self.caller.requestor()), ..spec };
         let caller = self.caller.clone();
+        // Errors must not reveal the load of members to a tenant.
         let error_for_caller = move |error: Error| load::redact_error(&caller, error);
         outcome::started(&self.start_operation(spec, |handle| run(self.clone(), handle).map_err(error_for_caller)))
     }

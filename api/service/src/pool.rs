@@ -139,6 +139,8 @@ fn check_driver_keys(kind: PoolKind, config: &basalt_types::Map) -> Result<(), E
     Err(Error::invalid(format!("config.{key}"), format!("has no effect on a {} pool: {remedy}", kind.as_str())))
 }
 
+/// Creates a pool. A request with `target=` only stores that member's keys as pending settings, and the final request,
+/// without a target, creates the pool with them.
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let name = PoolName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let kind = PoolKind::from_name(&body.driver).ok_or_else(|| match body.driver.as_str() {

@@ -33,7 +33,7 @@ pub struct PortRules {
     pub source: Option<SourceFilter>,
     /// Whether the interface is cut off from other isolated interfaces.
     pub isolated: bool,
-    /// `None` for a port of a bridge.
+    /// The kind of an interface that has no bridge; `None` for a port of a bridge.
     pub unbridged: Option<Unbridged>,
 }
 
@@ -62,6 +62,7 @@ impl SourceFilter {
     }
 }
 
+/// Makes the nftables tables hold the rules for exactly these interfaces.
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &StateDirectory,
@@ -184,8 +185,10 @@ fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
 /// Drops packets from link-local addresses that are derived from other hardware addresses (EUI-64), and advertisements
 /// for them. The gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
 fn foreign_link_local_rules(mac: HwAddr) -> [String; 2] {
-    const LINK: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
-    let own_address = eui64(LINK, Mac(mac.0)).map_or(0, u128::from);
+    const LINK_LOCAL_SUBNET: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
+    let own_address = eui64(LINK_LOCAL_SUBNET, Mac(mac.0)).map_or(0, u128::from);
+    // `@nh,OFFSET,LENGTH` matches bits of the packet, counted from the start of the IPv6 header. The source address is
+    // at bit 64, and the target address of an advertisement at bit 384.
     [("ether type ip6", 64), ("icmpv6 type nd-neighbor-advert", 384)].map(|(packet_match, bit_offset)| {
         format!("{packet_match} @nh,{bit_offset},16 0xfe80 @nh,{},16 0xfffe @nh,{bit_offset},128 != 0x{own_address:032x} drop", bit_offset + 88)
     })

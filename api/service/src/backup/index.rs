@@ -24,6 +24,8 @@ pub(crate) fn build_index(
     backup: &Backup,
     pool: &Pool,
 ) -> (Index, Vec<SnapshotId>) {
+    // `alone` omits the snapshots. An `in_place` backup reads the volume during the download, so it includes later
+    // snapshots too.
     let includes_snapshot =
         |created_at: Timestamp| !backup.options.alone && (created_at <= backup.created_at || backup.options.in_place);
     let (config, snapshot_ids) = describe_for_export(view, volume, &backup.subject, includes_snapshot);
@@ -57,6 +59,8 @@ pub(crate) fn build_index(
     if let (Record::Root(instance), Subject::Instance(spec)) = (volume.record, &backup.subject) {
         let snapshots = view.snapshots_of(instance.id).filter(|snapshot| snapshot_ids.contains(&snapshot.id));
         let mut volumes = BTreeSet::new();
+        // Record which snapshots get their root disk from a profile, and the storage volumes that they use. The empty
+        // name stands for the instance itself.
         for (name, spec) in
             snapshots.map(|snapshot| (snapshot.name.as_str(), &snapshot.spec)).chain([("", spec.as_ref())])
         {
@@ -73,8 +77,9 @@ pub(crate) fn build_index(
     (index, snapshot_ids)
 }
 
-/// Describes an instance or a volume for another server, with the configuration in `subject`. Also returns the ids of
-/// the included snapshots, oldest first: those whose creation time `includes_snapshot` accepts.
+/// Describes an instance or a volume for another server, with the configuration in `subject`, which is that at the time
+/// of the backup. Also returns the ids of the included snapshots, oldest first: those whose creation time
+/// `includes_snapshot` accepts.
 pub(crate) fn describe_for_export(
     view: &StateView,
     volume: Volume<'_>,

@@ -8,6 +8,8 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     let Some(instance) = state.instances.get(&id).cloned() else { return };
     state.instance_names.remove(&(instance.project, instance.name));
     state.instances.remove(&id);
+    // `copies` has the source of each instance that is still being copied, and `standbys` the members with standby
+    // copies.
     state.copies.remove(&id);
     state.standbys.remove(&id);
     super::address::release(state, id);
@@ -16,5 +18,6 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     for snapshot in snapshots {
         state.snapshots.remove(&(id, snapshot));
     }
+    // `instances_removed` counts all removals, and so numbers the tombstones.
     add_tombstone(&mut state.tombstones, &mut state.instances_removed, id);
 }

@@ -186,6 +186,7 @@ async fn shift_root_files(
     let path = root.path;
     // An upgrade of the file system may have added id-mapped mounts since the files were shifted.
     let desired_shift = if root.idmap_mounts { None } else { ids };
+    // `None` if a shift was interrupted, and `Some(None)` if the files are not shifted.
     let shift_on_disk =
         shift::current_map(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
     if shift_on_disk == Some(desired_shift) {
