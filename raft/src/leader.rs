@@ -45,6 +45,7 @@ impl LeaderTasks {
         loop {
             if last_preconnect.is_none_or(|preconnected_at| preconnected_at.elapsed() > PRECONNECT_INTERVAL) {
                 last_preconnect = Some(Instant::now());
+                // A follower connects to the other followers, so that an election need not wait for connections.
                 self.core.preconnect().await;
             }
             if leadership.borrow_and_update().is_mine {

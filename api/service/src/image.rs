@@ -2,11 +2,15 @@
 
 pub mod alias;
 pub mod catalog;
+// Copies of images between projects of this cluster.
 mod here;
 mod publish;
 mod register;
+// The images that a request covers.
 mod scope;
+// Secrets for transfers of images that are not public.
 pub mod secret;
+// Images from another server, a URL or an instance.
 pub mod source;
 pub mod upload;
 
@@ -74,6 +78,7 @@ impl Call {
         if prefix.is_empty() {
             return Err(not_found());
         }
+        // `can_write` says that the request is one that can change something.
         if self.parameters.can_write {
             // Callers that cannot see the project may read its public images, but not change them.
             self.project()?;
@@ -110,6 +115,7 @@ pub fn parse_profiles(call: &Call, names: Option<&[String]>) -> Result<Option<Ve
     parse_profiles_in(&call.view, &call.project()?, names)
 }
 
+/// Parses the profiles of an image in `project`. Returns `None`, which means the default profile, for `["default"]`.
 pub fn parse_profiles_in(
     view: &StateView,
     project: &ProjectName,

@@ -25,6 +25,7 @@
 //! packets are replies. Rejecting them would reset the guest's connections, so packets to such an interface are dropped
 //! instead of rejected.
 
+// Translates the conditions of rules to OVN's match language.
 mod terms;
 
 use std::collections::BTreeSet;
@@ -46,6 +47,7 @@ pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
     }
     add_baseline_rules(rows, net);
     let lists: Vec<&AccessList> = used_lists.into_iter().filter_map(|name| facts.lists.get(name)).collect();
+    // The address sets that the rules refer to.
     sets::add(rows, facts, net, lists.iter().copied());
     for list in lists {
         add_port_group(rows, facts, net, list);
@@ -167,6 +169,7 @@ impl AclRow {
 }
 
 fn add_default_rules(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
+    // The port group of the whole network.
     let group_key = net.key("group");
     for (direction, (action, is_logged)) in [(Direction::Ingress, acls.ingress), (Direction::Egress, acls.egress)] {
         let direction_label = direction_name(direction);

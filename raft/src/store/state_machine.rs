@@ -29,6 +29,7 @@ struct AppliedState {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: Arc<ClusterState>,
+    /// Index of the last entry that has raised the feature level since the start of this program, or 0.
     level_raised_at: u64,
 }
 
@@ -59,7 +60,8 @@ pub(crate) struct StateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: ClusterState,
-    /// The last entry that was not a command for a single instance.
+    /// The last entry that was not a command for a single instance. Everything else in the state counts as settings,
+    /// which some tasks watch separately.
     settings_version: Version,
     /// Whether the batch so far has only changed configurations of instances.
     has_only_spec_updates: bool,
@@ -226,6 +228,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             responder.send(outcome);
         }
         if let Some(applied) = &self.applied {
+            // Tells the proposals that wait for an outcome that the log was applied up to an entry of this leader.
             self.watchers.channels.proposals.record_leader_reached(*applied.committed_leader_id());
         }
         self.watchers.wake(self.settings_version, self.has_only_spec_updates);
@@ -246,6 +249,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             snapshot::install(&dir, &file, &announced_meta)
         });
         self.state = install_task.await.map_err(io::Error::other)??;
+        // Any waiting proposal may have been among the entries that the snapshot replaces.
         self.watchers.channels.proposals.abandon_all();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();

@@ -24,10 +24,12 @@ pub(crate) async fn unreachable_target_warnings(
     let old_targets = old_forward.map(target_addresses).unwrap_or_default();
     let new_targets: Vec<IpAddr> = target_addresses(forward).difference(&old_targets).copied().collect();
     let Some(network) = view.networks.get(network) else { return Vec::new() };
+    // On a bridge that spans the cluster, members relay the traffic to the member that runs the target.
     let is_relayed = network.spans_cluster() && view.feature_level >= LEVEL_11;
     if network.kind != NetworkKind::Bridge || is_relayed || view.members.len() < 2 || new_targets.is_empty() {
         return Vec::new();
     }
+    // The DHCP leases tell on which member each target address is.
     let leases = lease::visible_leases(call, network).await;
     let listen_address = forward.listen;
     let warning_for = |target: IpAddr| {

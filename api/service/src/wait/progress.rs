@@ -19,7 +19,8 @@ pub(super) fn migration_text(view: &StateView, current_move: &Move) -> String {
     }
 }
 
-/// Returns the progress of the evacuation or restore ordered at `ordered_at`.
+/// Returns the progress of the evacuation or restore ordered at `ordered_at`. That time identifies the order, and is
+/// stored in the field `order` of each instance's evacuation.
 pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option<String> {
     let active_evacuation_of =
         |i: &Instance| i.pending.evacuation.as_ref().filter(|t| t.order == ordered_at && t.is_in_progress()).cloned();

@@ -8,10 +8,12 @@ use ipnet::IpNet;
 use super::balance::{Forward, Transport};
 use super::{Network, NetworkKind, port, subnet};
 use crate::ClusterState;
+//
 use crate::keys::uplink;
 
-/// Checks that the network may listen on an address. The address must be in the uplink's router ranges or routes, and
-/// nothing else may use it. An error names the current holder, if any.
+/// Checks that a logical network may listen on an address. The address must be in the uplink's router ranges or routes,
+/// and nothing else may use it. An error names the current holder, if any; `describe_for` hides the names of other
+/// projects' networks.
 pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<(), String> {
     let Some(id) = network.uplink() else {
         return Err(format!("network {} has no uplink to listen on", network.name));
@@ -125,7 +127,8 @@ pub fn uses_l2_proxy(uplink: &Network) -> bool {
     uplink::OVN_INGRESS_MODE.of(&uplink.config) != "routed"
 }
 
-/// Maximum number of host bits in an external route that a router answers for address by address: 64 addresses.
+/// Maximum number of host bits in an external route (a subnet from the uplink's routes that is routed to an instance)
+/// that a router answers for address by address: 64 addresses.
 pub const MAX_PROXIED_HOST_BITS: u8 = 6;
 
 /// Returns every address of an external route, or none if the route is too large to answer for.

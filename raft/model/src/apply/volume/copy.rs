@@ -12,6 +12,7 @@ use crate::volume::{Content, CopyOf, CustomVolume, Origin, Stage, size};
 use crate::{ClusterState, Rejected, VolumeId};
 
 /// Checks that `volume` can get its content from the source of the copy, and that `snapshots` are those of the copy.
+/// `copy.point` is the snapshot whose content is copied, if it is not the current content.
 pub(super) fn check(
     state: &ClusterState,
     volume: &CustomVolume,
@@ -74,6 +75,7 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let source = state.volumes.get(&copy.source).filter(|source| copy.moves && source.is_ready()).cloned();
     let Some(source) = source else { return Ok(()) };
     mark_for_deletion(state, source.id);
+    // Later scheduled backups continue those of the source.
     backup_target::transfer_series(state, source.id, id);
     user::redirect_users(state, &source, &volume)
 }
