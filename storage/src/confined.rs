@@ -9,6 +9,7 @@
 //! `ELOOP`. All calls block; use them from a blocking task.
 
 pub mod acl;
+// A tree as its guest sees it: symbolic links are followed, and resolved within the tree.
 mod chroot;
 pub mod flags;
 mod node;

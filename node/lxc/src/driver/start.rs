@@ -46,6 +46,7 @@ impl LxcDriver {
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
             return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
         }
+        // `change_guest` returns `None` if the guest has ended or rebooted meanwhile; the change is then repeated.
         let ChangeOutcome { config, includes_start_settings, failure } = loop {
             let processes = match &old_stamp {
                 Some(old_stamp) => self.discover(old_stamp, true).await?,
@@ -102,6 +103,7 @@ impl LxcDriver {
         let modules_result = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
         let apparmor_result = self.load_apparmor_profile(container).await;
         let errors = [raw_lxc_result, modules_result, apparmor_result].into_iter().filter_map(Result::err);
+        // `refused` lists the omitted parts of the config. These settings take effect only at a start.
         config.refused.extend(errors.map(|error| (Section::StartOnly, error)));
         Ok(config)
     }

@@ -34,7 +34,7 @@ pub(super) fn begin(
 pub(super) fn propagate_stages(state: &mut ClusterState) {
     let groups = state.snapshot_groups.clone();
     for (key, volumes) in groups.iter() {
-        let snapshot_stage = state.snapshot(*key).map(|snapshot_stage| snapshot_stage.stage.clone());
+        let snapshot_stage = state.snapshot(*key).map(|snapshot| snapshot.stage.clone());
         let is_taken = snapshot_stage == Some(Stage::Ready);
         let root_stage = snapshot_stage.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
         for key in volumes.iter().map(GroupVolume::key) {
@@ -70,7 +70,7 @@ fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage>
 }
 
 /// Makes the volumes that were restored for an instance permanent. Called when the instance is first reported as
-/// created.
+/// created. Until then, `VOLATILE_RESTORES` marks them for deletion if the restore is interrupted.
 pub(super) fn keep_restored_volumes(state: &mut ClusterState, instance: InstanceId) {
     let restored_volumes =
         state.volumes.values().filter(|volume| VOLATILE_RESTORES.of(&volume.config) == Some(instance.0));

@@ -149,6 +149,7 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
     instance.spec = new_spec;
     instance.generation = instance.generation.next();
     drop(instance);
+    // The evacuation mark is the key `volatile.evacuate.origin`, which an update must not change.
     evacuation_mark::update_evacuation_mark(state, old_instance.id)
 }
 
