@@ -79,7 +79,7 @@ impl Client {
         self.start_operation(Method::POST, path(name).segment("rebuild"), Some(request)).await
     }
 
-    /// Deletes a stopped instance.
+    /// Deletes an instance, which must be stopped unless `force` is set.
     pub async fn delete_instance(&self, name: &str, force: bool) -> Result<Operation> {
         self.start_operation(Method::DELETE, path(name).with_optional_query("force", force.then_some("1")), None::<&()>)
             .await

@@ -1,4 +1,5 @@
-//! Actual state of logical networks, as OVN reports it. The desired state is in the replicated state.
+//! Actual state of logical networks, as OVN reports it. The desired state is in the replicated state. A chassis is a
+//! host as OVN knows it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

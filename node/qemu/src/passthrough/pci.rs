@@ -49,9 +49,9 @@ impl PciDevice {
     /// The graphics card that matches, with all its functions.
     pub(super) fn find_graphics_card(sysfs: &Path, name: &str, filter: &GpuFilter) -> Result<Self, String> {
         let addresses = list_addresses(&sysfs.join("bus/pci/devices"));
-        let has_id = |address, name, expected_value: Option<HardwareId>| {
+        let has_id = |address, attribute_name, expected_value: Option<HardwareId>| {
             expected_value.is_none()
-                || read_attribute(&device_directory(sysfs, address), name).and_then(|id| id.parse().ok())
+                || read_attribute(&device_directory(sysfs, address), attribute_name).and_then(|id| id.parse().ok())
                     == expected_value
         };
         let matches_filter = |address: &PciAddress| {

@@ -59,6 +59,7 @@ impl Vcpus {
             let bus = Arc::clone(bus);
             let events = events.clone();
             // Use QEMU's thread names, by which the agent finds the vCPU threads.
+            // `jail::spawn` restricts the thread to the system calls of its role.
             jail::spawn(format!("CPU {id}/KVM"), Role::Processor, move || vcpus.run_thread(id, &bus, &events))
         };
         let threads = (0..self.fds.len()).map(spawn).collect::<Result<_>>()?;

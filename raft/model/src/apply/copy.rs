@@ -21,6 +21,7 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
         let snapshot = state.snapshots.get(&(source.id, *id)).filter(|s| s.is_ready());
         snapshot.ok_or_else(|| not_found("snapshot", id))
     };
+    // `point` is the snapshot whose content is copied, if it is not the current content.
     if let Some(source_snapshot) = &copy.point {
         find_ready_snapshot(source_snapshot)?;
     }

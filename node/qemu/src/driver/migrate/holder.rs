@@ -53,6 +53,7 @@ impl ChannelHolder {
         let (lifeline_reader, lifeline) = io::pipe()?;
         let (reply_socket, holder_reply_socket) = UnixStream::pair()?;
         let (sender, holder_stdin) = UnixStream::pair()?;
+        // `hand_over` passes file descriptors over a Unix socket.
         hand_over::send(sender, &[listener.into(), lifeline_reader.into(), holder_reply_socket.into()])?;
         Ok((ChannelHolder { _lifeline: lifeline, reply_socket }, holder_stdin))
     }
