@@ -22,6 +22,7 @@
 
 mod acme;
 pub mod adapter;
+// Announces this host's version, hardware and capabilities to the cluster.
 pub mod announce;
 mod ca_rotation;
 pub mod config;

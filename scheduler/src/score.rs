@@ -36,6 +36,7 @@ impl Score {
         let domain = &capacity.domains[candidate.domain];
         let siblings =
             if capacity.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open_members.max(1) } else { 0 };
+        // Instances without a memory limit count with `ASSUMED_MEMORY`.
         let unlimited_count = candidate.unlimited_instances + u64::from(request.memory.is_none());
         let committed_bytes = u128::from(candidate.memory)
             + u128::from(candidate.memory_of(request.memory))

@@ -1,6 +1,8 @@
 //! Requests that update, rename and move instances. The submodules handle the other requests about instances.
 
+// Adapts a stored configuration to the objects that exist now.
 mod adapt;
+// Fixed addresses of interfaces in copies.
 mod address;
 mod copy;
 mod copy_volumes;
@@ -8,21 +10,27 @@ pub mod create;
 pub mod delete;
 mod image_source;
 pub mod import;
+// Requests to save or resume the memory of a VM.
 mod memory;
 pub mod metadata;
 pub mod migrate;
 pub mod new_instance;
 pub mod owner;
+// Generated names: an adjective and an animal.
 mod petname;
 pub mod placement;
+// Preserves the security settings from profiles in restores and copies.
 mod protection;
 pub mod rebuild;
+// Reconnects the interfaces that a restore has disabled.
 mod reconnect;
 mod refresh;
 mod refresh_config;
 mod restore;
+// Removes or disables saved settings that have become invalid.
 mod set_aside;
 pub(crate) mod shared_volumes;
+// Converts `instance_type` to resource limits.
 mod size;
 pub mod snapshot;
 pub mod state;
@@ -148,10 +156,12 @@ fn patched_spec(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Err
 async fn update(call: &Call, instance: &Instance, new_spec: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
     call.check_etag(|| volatile::compute_etag(instance))?;
     let new_spec = spec::complete(&call.view, &instance.project, new_spec, Some(&instance.spec))?;
+    // Refuse settings that would not take effect as written.
     spec::unfulfilled::check(&call.view, &instance.project, &new_spec, Some(&instance.spec))?;
     let expected_generation = call.expected_generation(instance.generation);
     let affects_guest = !new_spec.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &new_spec, Some(instance));
+    // An update keeps the volatile keys that it omits, so removing `volatile.apply_template` takes a separate command.
     let template_withdrawal = volatile::template_withdrawal_command(instance, &new_spec);
     let may_resize = new_spec.devices != instance.spec.devices || new_spec.profiles != instance.spec.profiles;
     if may_resize {

@@ -50,7 +50,7 @@ pub struct Sessions {
     scratch: TemporarySnapshots,
     supervisor: Supervisor,
     open_sessions: Mutex<OpenSessions>,
-    /// The latest session for each destination volume.
+    /// The flow-control window of the latest session for each destination volume. Ending the window ends the session.
     latest_by_volume: Mutex<BTreeMap<VolumeId, Weak<Window>>>,
 }
 

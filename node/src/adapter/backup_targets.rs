@@ -152,6 +152,7 @@ impl Port for NodeBackupTargets {
         let index = read_index(&repository, series, &entry).await.map_err(to_port_error)?;
         let volumes: Vec<VolumeId> =
             index.volumes.iter().filter_map(|volume| volume.id.split_once('.')?.0.parse().ok()).collect();
+        // Marks the backup as damaged if the manifest of one of its attached volumes is missing.
         repository.check_group(series, entry.guid, &volumes).await.map_err(to_port_error)?;
         let pools = Arc::clone(&self.pools);
         let incoming_volumes = Arc::clone(&self.incoming_volumes);

@@ -43,25 +43,30 @@ impl Restore {
     /// Creates the record and starts an operation that restores the content. Both happen even if the client
     /// disconnects, so that no record is left without content. `received_bytes` counts the received bytes of an upload.
     pub(crate) async fn start(self, call: Call, received_bytes: Option<ReceivedBytes>) -> Result<Operation, Error> {
-        let (spec, action, source, project) = match &self.record {
+        let (restore_spec, event_action, event_source, project) = match &self.record {
             RestoredRecord::Instance(instance, ..) => {
-                let spec = instance_resource::creation_operation_spec(&instance.name, &instance.project);
-                (spec, "instance-created", format!("/1.0/instances/{}", instance.name), instance.project.clone())
+                let restore_spec = instance_resource::creation_operation_spec(&instance.name, &instance.project);
+                (
+                    restore_spec,
+                    "instance-created",
+                    format!("/1.0/instances/{}", instance.name),
+                    instance.project.clone(),
+                )
             }
             RestoredRecord::Volume(volume, _) => {
-                let spec = volume_resource::operation_spec(
+                let restore_spec = volume_resource::operation_spec(
                     &call,
                     "Creating storage volume",
                     Volume::custom(&call.view, volume),
                 );
-                (spec, "storage-volume-created", volume_resource::url(volume), volume.project.clone())
+                (restore_spec, "storage-volume-created", volume_resource::url(volume), volume.project.clone())
             }
         };
         run_to_completion(&call.clone(), async move {
             let content = self.create_record(&call).await?;
-            Ok(call.service.clone().start_operation(spec, |handle| async move {
+            Ok(call.service.clone().start_operation(restore_spec, |handle| async move {
                 content.deliver(&call, &handle, received_bytes).await?;
-                call.publish_event(action, source, Some(&project));
+                call.publish_event(event_action, event_source, Some(&project));
                 Ok(Map::new())
             }))
         })

@@ -37,10 +37,10 @@ pub fn for_instance(
         run: instance.run,
         last_report: instance.current_report().cloned(),
         autostart,
-        // Cleared by `autostart` once the user has made a newer request.
+        // The module `autostart` clears this once the user has made a newer request.
         may_start_at_boot: true,
-        // A guest that was stopped when its member's lease ended runs again once the member has a new lease, even if
-        // the key was unset since.
+        // A guest that was stopped when its member's failover lease ended runs again once the member has a new lease,
+        // even if `replication.failover` was unset since. `is_guarded` is true for such a guest.
         may_autorestart: has_restart_budget
             && !is_evacuated
             && (keys::instance::BOOT_AUTORESTART.of(&config)

@@ -1,5 +1,5 @@
-//! Classifies the members of a backup's tar archive by their paths, and decides where they are unpacked. This module
-//! does no I/O.
+//! Classifies the members (entries) of a backup's tar archive by their paths, and decides where they are unpacked. This
+//! module does no I/O.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -103,6 +103,7 @@ impl Layout {
         }
     }
 
+    /// Classifies the member at `name/rest`. `find_state` returns the state that a directory name stands for.
     fn classify_in_state<'a>(
         &self,
         name: &'a [u8],
@@ -120,6 +121,7 @@ impl Layout {
         if let Some(state) = find_state(stream) {
             return Ok(MemberRole::Stream(state));
         }
+        // A stream whose name is that of a state plus a suffix holds a further part of that state.
         let is_nested = (1..stream.len())
             .any(|offset| matches!(stream[offset], b'_' | b'-') && find_state(&stream[..offset]).is_some());
         if is_nested {

@@ -36,6 +36,7 @@ impl Overlay {
     }
 
     async fn probe_for_fault(&self, cluster: &dyn Cluster) -> Option<String> {
+        // A chassis is a host that takes part in OVN networks.
         let is_chassis = self.options.encap_address.is_some() || self.chassis.borrow().is_some();
         if !is_chassis || !cluster.view().networks.values().any(|network| network.kind == NetworkKind::Ovn) {
             return None;
