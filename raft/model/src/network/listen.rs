@@ -8,7 +8,6 @@ use ipnet::IpNet;
 use super::balance::{Forward, Transport};
 use super::{Network, NetworkKind, port, subnet};
 use crate::ClusterState;
-//
 use crate::keys::uplink;
 
 /// Checks that a logical network may listen on an address. The address must be in the uplink's router ranges or routes,

@@ -22,7 +22,6 @@ use crate::store::ERROR_SUBJECT;
 const HOUR_SECS: u64 = 3600;
 const DAY_SECS: u64 = 24 * HOUR_SECS;
 
-//
 /// The number of the hour, day, week or month that a time is in.
 type Period = fn(Timestamp) -> u64;
 
