@@ -79,7 +79,7 @@ impl Client {
         self.start_operation(Method::POST, path(name).segment("rebuild"), Some(request)).await
     }
 
-    /// Deletes an instance, which must be stopped unless `force` is set.
+    /// Deletes a stopped instance. With `force`, an instance whose owner is offline is deleted when the owner returns.
     pub async fn delete_instance(&self, name: &str, force: bool) -> Result<Operation> {
         self.start_operation(Method::DELETE, path(name).with_optional_query("force", force.then_some("1")), None::<&()>)
             .await
