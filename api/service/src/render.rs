@@ -144,6 +144,7 @@ pub fn full_instance(
         placement: None,
         protection: None,
         not_backed_up: backed_up_instance
+            // `true` says that the backups include the storage volumes.
             .map(|instance| crate::saved_disks::describe_omitted_disks(view, instance, true))
             .unwrap_or_default(),
         backup_warning: backed_up_instance.and_then(|instance| crate::saved_disks::long_pause_warning(view, instance)),

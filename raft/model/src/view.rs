@@ -272,8 +272,8 @@ impl ClusterState {
         self.acls_with(&set.project, names_set)
     }
 
-    /// Returns the access control lists of a project that have a rule with a subject that `matches_subject` accepts.
-    /// Names in rules resolve in the list's own project.
+    /// Returns the access control lists of a project that have a rule with a subject (a source or destination) that
+    /// `matches_subject` accepts. Names in rules resolve in the list's own project.
     fn acls_with(
         &self,
         project: &ProjectName,
@@ -287,6 +287,7 @@ impl ClusterState {
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
     pub fn pool_users(&self, pool: &PoolName) -> Vec<String> {
         let mut users = self.device_user_urls(|_, device| device.refers_to(Reference::Pool(pool)));
+        // A volume holds its name as long as users see it.
         users.extend(self.volumes.values().filter(|v| v.pool == *pool && v.holds_name()).map(CustomVolume::url));
         users
     }

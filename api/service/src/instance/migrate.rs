@@ -24,7 +24,7 @@ use crate::operation::{OperationHandle, OperationSpec};
 use crate::outcome::{self, Outcome};
 use crate::{spec, wait};
 
-/// Whether the request does more than rename the instance.
+/// Whether the request does more than rename the instance. The API uses the body `Rename` for moves too.
 pub(crate) fn is_move(call: &Call, body: &Rename) -> bool {
     body.migration || call.target().is_some() || !body.pool.is_empty() || !body.project.is_empty()
 }
@@ -60,6 +60,8 @@ impl MoveProposal {
     ) -> Result<Self, Error> {
         fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
         let plan = build_move_plan(call, instance, body)?;
+        // The current owner, if the instance stays on it. Otherwise the leader chooses a member that fits the plan's
+        // target.
         let unchanged_owner = match call.target() {
             Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owning_member(instance)),
             None => owning_member(instance),
@@ -76,8 +78,8 @@ impl MoveProposal {
         }
         let is_unchanged =
             (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
-        let is_settled = instance.runs() && instance.placement.moving().is_none();
-        if is_unchanged && is_settled && unchanged_owner.is_some() && call.target().is_some() {
+        let runs_without_move = instance.runs() && instance.placement.moving().is_none();
+        if is_unchanged && runs_without_move && unchanged_owner.is_some() && call.target().is_some() {
             return Err(Error::Refused(format!("Instance {} is on that member already", instance.name)));
         }
         let guest = guest_effect(&call.view, instance, &plan, unchanged_owner);
@@ -141,6 +143,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     if let GuestEffect::MustStop(why) = guest {
         stopped::require_stopped(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
+    // The request may name the member that an earlier preview has returned.
     let planned_choice = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
     let warning =
         spec::lost_interface::warning(&call.view, &instance.project, &instance.spec, &plan.project, &plan.spec);
@@ -207,6 +210,7 @@ pub(crate) async fn move_running(
 /// Begins a move. Returns the epoch that the instance gets with its new volume; `None` if there is nothing to transfer, and
 /// the move is done.
 async fn propose_move(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
+    // If the instance's shared pool is reported as failed, give the members time to check it again.
     wait::pool::await_recovery(&call.tasks, instance.id.into()).await;
     call.propose(command).await?;
     // A quick move may have ended by now.

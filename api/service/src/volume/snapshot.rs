@@ -96,6 +96,7 @@ pub async fn patch(call: Call, params: VolumeParams, name: String, body: wire::S
 /// Renames a snapshot, or sends it to another server.
 pub async fn rename(call: Call, params: VolumeParams, name: String, body: wire::SnapshotChange) -> Outcome {
     if body.migration || body.target.is_some() {
+        // `true` leaves out the volume's other snapshots.
         return migrate::send(call, &params, Some(&name), true, body.target).await;
     }
     let volume = find::custom(&call, &params)?;

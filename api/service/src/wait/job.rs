@@ -18,6 +18,7 @@ pub async fn ended(tasks: &TaskContext, id: VolumeId, job_number: u64) -> Result
             return Some(Err(Error::Refused("the instance or storage volume was deleted meanwhile".into())));
         };
         if volume.job().is_some_and(|job| job.number == job_number) {
+            // The job is still pending: fail only if its owner is offline.
             return deferred_request_error(view, id).map(Err);
         }
         // A custom disk is resized after its restore, and that can fail too.

@@ -30,7 +30,8 @@ use crate::{AclPolicy, AclRule, BridgeAcls, NicAcl, Verdict};
 
 /// The bit of the connection mark that lets replies pass. The other bits are left as they are.
 const ALLOWED_MARK: &str = "0x04000000";
-/// Bits of the packet mark, which a frame has only while it passes from one port of a bridge to another.
+/// Bits of the packet mark, which a frame has only while it passes from one port of a bridge to another: that it does
+/// so, that a guest has sent it, and that it goes to a guest.
 const BRIDGED: u32 = 0x0100_0000;
 const FROM_GUEST: u32 = 0x0200_0000;
 const TO_GUEST: u32 = 0x0400_0000;
@@ -118,6 +119,7 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     }
     chains.push(chain("by_sender", &egress_dispatch_rules(acls, policies)));
     chains.push(chain("by_address", &ingress_dispatch_rules(acls, policies)));
+    // DNS, DHCP and router solicitations (type 133) always reach the host.
     let input_rules = [
         format!("iifname != \"{bridge}\" accept"),
         "udp dport { 53, 67, 547 } accept".into(),
@@ -126,6 +128,7 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
         "icmpv6 type 133 accept".into(),
         "goto by_sender".into(),
     ];
+    // DNS, DHCP, multicast listener messages, router advertisements and neighbour discovery always reach the guests.
     let output_rules = [
         format!("oifname != \"{bridge}\" accept"),
         "udp sport { 53, 67, 547 } accept".into(),
@@ -179,6 +182,7 @@ fn ingress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<Str
     rules
 }
 
+/// The rules that send forwarded packets from the bridge to the egress chain of their sender.
 fn sent_chain_rules(acls: &BridgeAcls) -> Vec<String> {
     let mut rules = vec![
         format!("iifname != \"{}\" accept", acls.bridge),
@@ -191,6 +195,7 @@ fn sent_chain_rules(acls: &BridgeAcls) -> Vec<String> {
     rules
 }
 
+/// The rules that send forwarded packets for the bridge to the ingress chain of their receiver.
 fn received_chain_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let mut rules = vec![
         format!("oifname != \"{}\" accept", acls.bridge),
@@ -256,6 +261,7 @@ fn rules_in_order(policy: &AclPolicy, direction: Direction) -> Vec<&AclRule> {
     sorted_rules
 }
 
+/// The nft rules of a policy's chain for one direction.
 fn rules(policy: &AclPolicy, direction: Direction, default_verdict: &Verdict) -> Vec<String> {
     let mut lines = vec![
         format!("ct state related ct mark and {ALLOWED_MARK} != 0 accept"),
@@ -304,7 +310,8 @@ fn verdict_statements(condition: &str, verdict: &Verdict) -> Vec<String> {
     lines
 }
 
-/// The match of a rule in nft syntax: one for each address family, or one for both.
+/// The match of a rule in nft syntax: one for each address family, or one for both. `terms` has the rule's sources,
+/// destinations and protocol.
 fn match_expressions(terms: &ParsedRule) -> Vec<String> {
     let protocol = protocol_expression(&terms.protocol);
     let (applies_to_ipv4, applies_to_ipv6) = match terms.protocol {
@@ -368,6 +375,7 @@ fn any_of(values: &[String]) -> String {
     }
 }
 
+/// The first and last address of a rule's source or destination; `None` if it is not given as addresses.
 fn address_range(subject: &Subject) -> Option<(IpAddr, IpAddr)> {
     match subject {
         Subject::Net(IpNet::V4(net)) => Some((net.network().into(), net.broadcast().into())),
