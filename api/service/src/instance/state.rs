@@ -91,7 +91,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
             (change, _) => change?,
         };
     let is_boot = matches!(body.action, Some(Action::Start | Action::Restart));
-    // Interfaces that were disconnected as invalid are reconnected before a boot, if they are valid again.
+    // A restore disables interfaces whose network or ACL is missing. They are reconnected once that object exists.
     let warnings = if is_boot { reconnect::reconnect_interfaces(&call, &instance).await } else { Vec::new() };
     let request_number = propose_change(&call, &instance, change).await?;
     let operation =
