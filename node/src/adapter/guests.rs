@@ -28,6 +28,7 @@ impl NodeGuests {
         Ok(self.drivers.for_instance(instance).map(|driver| &**driver))
     }
 
+    /// Returns the driver's interface for exec, consoles and logs.
     fn access(&self, id: InstanceId) -> Result<&dyn GuestAccess, PortError> {
         let guest_access = self.driver(id)?.and_then(|driver| driver.access());
         guest_access.ok_or_else(|| PortError::Invalid("this kind of instance does not support exec or consoles".into()))
@@ -69,6 +70,7 @@ fn log_error(error: Error) -> PortError {
     }
 }
 
+/// Adapts a driver's process to the API's port.
 #[derive(Debug)]
 struct Process(Box<dyn basalt_driver::GuestProcess>);
 

@@ -69,7 +69,8 @@ pub(super) struct PlainDirectories;
 
 impl PlainDirectories {
     pub(super) fn capabilities(base: &Path) -> io::Result<Capabilities> {
-        let limits = ProjectQuotas::find(base)?.map(|projects| Arc::new(projects) as Arc<dyn Limits>);
+        // Size limits need the project quotas of ext4 or XFS, which are unrelated to Basalt's projects.
+        let limits = ProjectQuotas::find(base)?.map(|quotas| Arc::new(quotas) as Arc<dyn Limits>);
         Ok(Capabilities { trees: Arc::new(PlainDirectories), limits })
     }
 }
@@ -98,6 +99,7 @@ impl Trees for PlainDirectories {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
+        // Also remove files on which a privileged guest has set the immutable or append-only flag.
         Tree::open(parent)?.clearing_protection().remove_all(name)
     }
 

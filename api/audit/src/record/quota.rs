@@ -18,6 +18,7 @@ fn quota_reached_record(project: &str, key: &str) -> Record {
 
 /// Returns a `quota-reached` record if a project limit caused the failure.
 pub(crate) fn record_for_refusal(failed_request: &Record) -> Option<Record> {
+    // `limit` is the key of the project limit that caused the failure.
     if failed_request.limit.is_empty() || failed_request.role == Some(Role::Outsider) {
         return None;
     }

@@ -6,10 +6,13 @@
 //! ```
 //! Nothing in the file is trusted: anybody may have written it.
 
+// Restores an instance together with its saved storage volumes, as new volumes.
 pub(crate) mod new_volumes;
 pub mod owner;
+// Lets an imported instance inherit its root disk from its profiles.
 mod root;
 mod translate;
+// Finds the storage volumes of an instance in a backup file.
 pub mod volumes;
 
 use basalt_model::command::InstanceCommand;
@@ -93,6 +96,7 @@ pub async fn restore(
         volume_files = file.enclosed_files();
     }
     let mut index = file.index().clone();
+    // `container` is the saved instance, even if it is a VM.
     if let Some(saved_instance) = &mut index.config.container {
         apply_changes(saved_instance, changes);
     }
@@ -132,8 +136,8 @@ pub(crate) fn coexists_with_original(view: &StateView, options: &ImportOptions, 
     })
 }
 
-/// Like [`build_records`], but detaches the disks of other instances. The volumes in `restored_volumes` are restored
-/// with the instance, and stay attached.
+/// Like [`build_records`], but detaches the disks of other instances, and returns warnings instead of omissions. The
+/// volumes in `restored_volumes` are restored with the instance, and stay attached.
 fn records_without_shared_disks(
     call: &Call,
     options: &ImportOptions,
@@ -224,6 +228,7 @@ pub(crate) fn build_records(
     let name = if name.is_empty() { old_name } else { &name };
     let destination = translate::ImportDestination { view: &call.view, project: &project, pool: &pool, kind };
     let Translated { mut spec, left_out: mut omissions } = destination.translate(&ForeignSpec::from(saved_instance));
+    // Keep or regenerate the UUIDs and MAC addresses, and drop the fixed addresses that are taken.
     omissions.extend(destination.assign_identity(
         &mut spec,
         &ForeignSpec::from(saved_instance),

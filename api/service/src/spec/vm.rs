@@ -51,6 +51,7 @@ pub fn check_profile_users(
         };
         refuse_new_fault(&faults(state, &user.project, &user.spec), faults(&new_state, &user.project, &user.spec))
             .and_then(|()| saved_memory::check_profile_user(state, &new_state, user))
+            // A running microVM holds its disks and interfaces until it stops.
             .and_then(|()| held_device::check_profile_user(state, &new_state, user).map_err(Error::from))
             .map_err(add_instance_name)
     })
@@ -101,8 +102,8 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
 fn disk_fault(state: &ClusterState, project: &ProjectName, name: &str, properties: &Map) -> Option<Fault> {
     let is_readonly_disk = match device::parse(properties).ok()? {
         Device::Drive(drive) => {
-            if let Some(format_message) = device::non_raw_image_error(drive.source.as_ref()) {
-                return Some((format!(".{SOURCE}"), format_message));
+            if let Some(message) = device::non_raw_image_error(drive.source.as_ref()) {
+                return Some((format!(".{SOURCE}"), message));
             }
             let is_cd =
                 drive.is_for_agent() || drive.is_for_cloud_init() || drive.source.to_lowercase().ends_with(".iso");
@@ -125,9 +126,8 @@ fn disk_fault(state: &ClusterState, project: &ProjectName, name: &str, propertie
     if name == "root" {
         return Some((String::new(), "only the root disk can have this name".to_owned()));
     }
-    let format_message = || format!("only CDs on sata can be read-only: choose another {IO_BUS}");
-    (is_readonly_disk && DiskIo::of(properties).bus == DiskBus::Sata)
-        .then(|| (format!(".{READONLY}"), format_message()))
+    let message = || format!("only CDs on sata can be read-only: choose another {IO_BUS}");
+    (is_readonly_disk && DiskIo::of(properties).bus == DiskBus::Sata).then(|| (format!(".{READONLY}"), message()))
 }
 
 /// Returns one fault for each device beyond the capacity of its bus, so that removing the surplus devices one at a time

@@ -28,6 +28,7 @@ pub(crate) struct UnknownGuests {
 #[derive(Debug)]
 struct Listing {
     listed_at: Instant,
+    /// The version of the cluster's state at `listed_at`.
     version: Version,
     /// Whether all engines have answered.
     is_complete: bool,
@@ -63,7 +64,7 @@ impl UnknownGuests {
         self.are_passes_suspended.load(Ordering::Relaxed)
     }
 
-    /// Whether a pass over the networks may begin.
+    /// Checks for unknown guests, records the result, and returns whether a pass over the networks may begin.
     pub(crate) async fn check_and_allow_pass(&self, ctx: &Context) -> bool {
         let is_allowed = self.require_none(ctx).await.is_ok();
         self.are_passes_suspended.store(!is_allowed, Ordering::Relaxed);
@@ -79,6 +80,8 @@ impl UnknownGuests {
         };
         let guests = &mut cached_listing.insert(listing).guests;
         let view = ctx.cluster.view();
+        // A guest whose data may be removed is a leftover of an instance that the cluster has deleted, so it is not
+        // unknown.
         guests.retain(|(id, epoch)| {
             !view.instances.contains_key(id) && !view.may_remove_volume_data((*id).into(), *epoch)
         });

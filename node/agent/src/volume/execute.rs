@@ -118,10 +118,12 @@ pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> R
     if let Some(user) = running_users(ctx, volume).await?.first() {
         return Err(StepError::Refused(format!("{volume} is used by instance {}: stop it first", user.name)));
     }
+    // Refuse the job if a running VM can still write to the volume.
     ctx.volume_sender.check_released(volume.id).await?;
     match job.work {
         Work::Restore(snapshot) => restore(&store, volume, snapshot).await,
         Work::Receive | Work::Refresh(_) if is_refreshed(&store, volume).await? => Ok(()),
+        // `Receive` is a refresh whose content comes from another program or server.
         Work::Receive => ctx.incoming_volumes.refresh(&store, &refresh_target(&store, volume).await?, number).await,
         Work::Refresh(source) => copy_volume(ctx, volume, &source, &refresh_target(&store, volume).await?).await,
     }

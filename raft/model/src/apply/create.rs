@@ -23,6 +23,7 @@ fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool,
     }
     // An id can only be reused to import an instance that was lost when its member was removed by force.
     let is_lost = state.lost_volumes.contains_key(&VolumeId::from(instance.id));
+    // `Origin::External` marks an import. A tombstone is the record of a recently deleted id.
     let is_recovered = is_lost && instance.spec.origin == Origin::External;
     if state.tombstones.contains_key(&instance.id) && !is_recovered {
         return Err(Rejected::Stale(format!("instance {} was created before, and is deleted", instance.id)));
@@ -37,6 +38,7 @@ fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool,
     }
 }
 
+/// Creates an instance that the scheduler has yet to place.
 pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
     if is_already_created(state, instance)? {
         return Ok(());
@@ -78,7 +80,7 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.tombstones.remove(&instance.id);
     }
-    // A recovered guest may already be running, and its owner counts its starts.
+    // A recovered guest may already be running. Keep the start counter (`run.start`) that its owner knows.
     let mut new_instance = lookup::find_instance_mut(state, instance.id)?;
     new_instance.run.start = new_instance.run.start.max(instance.run.start);
     Ok(())

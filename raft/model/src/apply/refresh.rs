@@ -13,7 +13,8 @@ use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
 use crate::snapshot::Snapshot;
 use crate::{ClusterState, Generation, InstanceId, Rejected, SnapshotId};
 
-/// Starts the refresh that the user requested.
+/// Starts a refresh from another instance of this cluster. `source.source` is that instance, and `source.point` its
+/// snapshot to copy, if any.
 pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
@@ -37,11 +38,13 @@ pub(super) fn begin(
     let spec = snapshot_spec.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
     let image_config = spec.map(Spec::image_config).unwrap_or_default();
     start(state, &instance, incoming_snapshots, obsolete_snapshots, Some(source.clone()), image_config)?;
+    // `copies` protects the source until the refresh has ended.
     state.copies.insert(id, source.source);
     Ok(())
 }
 
-/// Starts a refresh whose content comes from outside the cluster.
+/// Starts a refresh whose content comes from outside the cluster. `request` is the number that the proposer expects
+/// this request to get, which is one more than the instance's latest.
 pub(super) fn begin_external(
     state: &mut ClusterState,
     id: InstanceId,
@@ -64,6 +67,7 @@ pub(super) fn begin_external(
 }
 
 /// Starts a refresh of an idle instance. `source` is `None` if the content comes from outside the cluster.
+/// `image_config` holds the keys that describe the new content's image, which the instance gets on success.
 fn start(
     state: &mut ClusterState,
     old_instance: &Instance,
