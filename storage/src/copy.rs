@@ -5,6 +5,7 @@
 //! meanwhile. The source may belong to a running guest: a file that vanishes is skipped, and a file that shrinks is
 //! copied as far as it can be read.
 
+// A copy that is brought up to date in passes.
 pub(crate) mod mirror;
 
 use std::collections::HashMap;
@@ -106,6 +107,7 @@ impl TreeCopy<'_> {
     }
 
     fn copy_file(&mut self, path: &Path, node: &Node) -> io::Result<()> {
+        // Read-only: the flags are read, write and append.
         let from = node.reopen(true, false, false)?;
         let to = self.target.create(path, 0o600)?;
         let attributes = node.attributes();

@@ -31,10 +31,14 @@ mod device;
 mod device_file;
 mod driver;
 mod exec;
+// Threads that work inside a running guest.
 mod guest;
+// Detects a guest's init, and the signal that shuts it down.
 mod init;
+// Resolves symbolic links in a guest's paths.
 mod links;
 mod lxcfs;
+// Loads kernel modules of the host.
 mod modules;
 mod mount;
 mod mount_attributes;
@@ -44,8 +48,10 @@ mod process;
 mod programs;
 pub mod proxy;
 mod reboot;
+// An immutable in-memory copy of `lxc-attach`.
 mod sealed;
 mod seccomp;
+// Bind mounts that the host prepares for a guest.
 mod staged;
 
 use std::path::PathBuf;

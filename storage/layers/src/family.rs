@@ -79,6 +79,7 @@ impl VolumeChains {
     /// Returns the index of a chain and the range of its layers to merge next, if any.
     pub fn next_merge(&self) -> Option<(usize, Range<usize>)> {
         for (index, chain) in self.chains.iter().enumerate() {
+            // The top layer of the current chain is still being written.
             let frozen_count = if index == 0 { chain.len() - 1 } else { chain.len() };
             for end in (2..=frozen_count).rev() {
                 let range = self.extend_downwards(chain, end - 1..end, |lower_index| {

@@ -1,4 +1,5 @@
-//! Every address in use on the managed networks, and the object that uses it.
+//! Every address in use on the managed networks, and the object that uses it. A lease here is an address
+//! lease of an instance's interface, not the lease of failover.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
