@@ -12,6 +12,7 @@ mod disk_limits;
 mod mount;
 mod nic;
 mod passthrough;
+// Checks the paths at which a container can mount something.
 mod place;
 mod proxy;
 mod reference;
@@ -44,7 +45,9 @@ type Properties = BTreeMap<String, String>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Device {
     Root(Root),
+    /// A directory or file of the member, mounted into the guest.
     Mount(Mount),
+    /// A block device or disk image of the member, attached as another disk.
     Drive(Drive),
     Volume(VolumeDisk),
     Nic(Box<Nic>),
@@ -72,6 +75,7 @@ impl Device {
         match self {
             Device::Root(root) => vec![Reference::Pool(&root.pool)],
             Device::Mount(mount) => vec![Reference::Path(&mount.source)],
+            // The disks for cloud-init and for the guest agent are generated, and refer to nothing.
             Device::Drive(drive) if drive.is_for_cloud_init() || drive.is_for_agent() => Vec::new(),
             Device::Drive(drive) => vec![Reference::Path(&drive.source)],
             Device::Volume(disk) => vec![Reference::Pool(&disk.pool), Reference::Volume(&disk.pool, &disk.volume)],

@@ -56,6 +56,8 @@ impl Snapshots for DirStore {
         self.run_blocking("remove snapshot", move |inner| {
             let directory = inner.snapshots_directory(id)?;
             let path = directory.join(snapshot.to_string());
+            // The files of a snapshot that was made from a regular draft (a copy prepared in advance) are reused by the
+            // next draft.
             inner.keep_as_spare(id, snapshot, &path);
             inner.discard(&path, "remove snapshot")?;
             // Fails if other snapshots remain, or if the directory is gone already.
@@ -166,6 +168,7 @@ impl Inner {
         if stamps.iter().any(|stamp| stamp.snapshot == snapshot) {
             return Ok(());
         }
+        // Completes a shift of the files' owners that a crash has interrupted.
         shift::finish_interrupted(&self.volume_path(id).join(ROOTFS))?;
         let directory = self.snapshots_directory(id)?;
         let target = directory.join(snapshot.to_string());
@@ -197,7 +200,7 @@ impl Inner {
             self.copy_limit(&self.volume_path(id), &temp)?;
             self.commit(id, cancellation, || self.exchange(&temp, id))
         });
-        // `tmp` now holds the old volume, or the new one if the exchange failed.
+        // `temp` now holds the old volume, or the new one if the exchange failed.
         self.remove_temp(&temp);
         result.and_then(|()| self.attach(id))
     }
@@ -250,6 +253,7 @@ impl Inner {
             Point::Now => None,
             Point::Snapshot(_) => {
                 let stamp = SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))?;
+                // `begun` is the time at which the snapshot was started.
                 stamp.and_then(|stamp| stamp.begun)
             }
         };

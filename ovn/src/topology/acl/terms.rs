@@ -9,7 +9,8 @@ use super::{group_name, router_port};
 use crate::topology::facts::{Facts, Network};
 use crate::topology::sets;
 
-/// The match for a rule: `None` if it cannot match anything, the empty string if it matches everything.
+/// The match for a rule on the network `net`: `None` if it cannot match anything, the empty string if it matches
+/// everything. `facts` describes all logical networks, ACLs and address sets.
 pub(super) fn match_expression(
     facts: &Facts,
     net: &Network,
@@ -44,7 +45,8 @@ struct PacketSide<'a> {
 }
 
 impl PacketSide<'_> {
-    /// One match per subject; `None` if there are subjects, but none of them exists.
+    /// One match per subject, which is an entry in a rule's sources or destinations; `None` if there are subjects, but
+    /// none of them exists.
     fn subject_matches(&self, subjects: &[Subject]) -> Option<Vec<String>> {
         let parts: Vec<String> = subjects.iter().flat_map(|subject| self.matches_for(subject)).collect();
         (subjects.is_empty() || !parts.is_empty()).then_some(parts)
