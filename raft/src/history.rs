@@ -28,6 +28,8 @@ const RECOVERY_GAP: u64 = 1_000_000;
 /// record.
 pub(crate) fn leap_past_old_group(previous_value: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    // `Version::RECOVERY_GAP` is the size of the leap. It is ten times the `RECOVERY_GAP` by which this module detects
+    // one.
     u64::try_from(now.as_micros()).unwrap_or_default().max(previous_value + Version::RECOVERY_GAP)
 }
 

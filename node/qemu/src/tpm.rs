@@ -58,6 +58,7 @@ impl Tpm<'_> {
         let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
         let apparmor_profiles = fs::read_to_string(APPARMOR_PROFILES_PATH).unwrap_or_default();
         let command = swtpm_command(&program, &tpm_state_directory, &socket, self.user, &apparmor_profiles);
+        // swtpm opens its own socket, so the descriptor that `Launch` passes to a program is a placeholder.
         Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
         wait_for_socket(PROGRAM, &socket, &log).await
     }

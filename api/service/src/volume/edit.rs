@@ -40,6 +40,7 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
         if let Some((owner, _)) = instance.placement.owner().filter(|(owner, _)| call.view.is_online(*owner)) {
             call.forward_unless_local(owner)?;
         }
+        // The editable fields of a root volume, its description and `user.*` keys, are called its notes.
         return notes::update(call, &instance, body, is_put).await;
     }
     let volume = find::custom_or_forward(&mut call, params).await?;
@@ -60,6 +61,7 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
     };
     let size_warning = keep_disk_size(&volume, &mut new_volume);
     let is_resized = new_volume.size() != volume.size();
+    // With a `refquota`, ZFS does not count snapshots towards the size.
     let starts_counting_snapshots = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&new_volume.config);
     if is_resized {
         check_size_enforced(&call, &new_volume)?;
@@ -193,6 +195,7 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
     let volume = find::custom(&call, &params)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     check_released(&call, &volume).await?;
+    // Refuses the first attempt to delete a volume after an incomplete copy of it.
     incomplete_copies::check_deletion(&call, volume.id).await?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
@@ -230,6 +233,7 @@ fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
 /// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.
 pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
     let view = call.latest_view();
+    // A volume that is being deleted no longer holds its name.
     let deleted_volumes = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.holds_name());
     let deleted_volumes: Vec<VolumeId> = deleted_volumes.map(|volume| volume.id).collect();
     let all_removals = async {

@@ -71,6 +71,7 @@ impl LxcDriver {
             }
             errors.push(error);
         }
+        // Prepare the bind mounts of disks on the host.
         let mount_failures = staged::mount_all(directory.path(), guest).await;
         for (name, error) in device_file::create_all(directory.path(), guest).into_iter().chain(mount_failures) {
             failures.entry(name).or_insert(Failure::Refused(error.to_string()));
@@ -155,6 +156,7 @@ impl LxcDriver {
         write_no_retry_devices(&directory, init, &reconciler.no_retry).map_err(step_error(id, "record the change"))?;
         let has_failed = |entry: &DeviceEntry| reconciler.failures.contains_key(&*entry.id());
         let adapt_if_failed = |entry: DeviceEntry| {
+            // A reboot must succeed even if the host no longer has the device's resource.
             if has_failed(&entry) { entry.adapt_for_reboot(interface_exists) } else { Some(entry) }
         };
         new_parts.devices = devices.into_iter().filter_map(adapt_if_failed).collect();

@@ -21,7 +21,7 @@ pub enum ClusterCommand {
     SetApiCertificate { certificate: String, key: String },
     /// Replaces the certificate of the listener for browsers.
     SetWebCertificate(WebCertificate),
-    /// Sets or removes the answer to an ACME challenge.
+    /// Sets or removes the certificate that answers an ACME challenge.
     SetAcmeChallenge(Option<WebCertificate>),
     /// Begins to replace the cluster's CA with this one.
     BeginCaRotation(Authority),

@@ -5,6 +5,8 @@ use super::{Family, Key, OptionalKey, table};
 use crate::hardware::{HardwareId, PciAddress};
 use crate::level::LEVEL_9;
 
+// Each key: constant and type = name, accepted values, default, help text. The flag `live` marks a key whose changes
+// take effect without a restart, and `since` gives the feature level that introduced it.
 table! {
     "device-gpu", "Graphics cards",
     "Devices of type gpu: `basalt config device set INSTANCE DEVICE`. Passes a host graphics card, including its \

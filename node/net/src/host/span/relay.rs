@@ -139,6 +139,8 @@ impl Host {
         marked::ensure_rules(&routes, is_our_mark).await.map_err(netlink_error(&name, "add its routing rules"))
     }
 
+    /// Resolves the addresses of this member and its peers, which are the ends of the relay's tunnel. A `Span`
+    /// describes a VXLAN network between hosts.
     async fn relay_ends(&self, relay: &Relay) -> Result<Option<TunnelEnds>, Error> {
         let Some(own_endpoint) = relay.members.get(&relay.member) else { return Ok(None) };
         let peers = relay.peers().map(|(_, address)| address.clone()).collect();
