@@ -1,7 +1,7 @@
 //! Serves the DNS zones of networks to their peers (external DNS servers), if this member has `core.dns_address`.
 //!
 //! ```text
-//! XXX
+//!  state, live states --zones-> watch --+--> basalt_net::dns::serve
 //!  core.dns_address ---------> watch --'
 //! ```
 //!
