@@ -10,6 +10,7 @@
 //! This module is compiled only for tests, so that the program contains neither the schemas nor their library.
 
 mod document;
+// The parts of the document that the wire types do not express.
 mod refine;
 
 mod tests {

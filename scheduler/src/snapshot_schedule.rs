@@ -31,9 +31,9 @@ pub fn due_snapshots(view: &StateView, now: Timestamp, postponed: &BTreeSet<Volu
 
 /// Whether a volume's schedule currently applies. By default, the schedule of a stopped instance does not.
 pub fn is_active(volume: Volume<'_>) -> bool {
-    volume
-        .instance()
-        .is_none_or(|root_owner| root_owner.runs() || instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&volume.config()))
+    volume.instance().is_none_or(|volume_instance| {
+        volume_instance.runs() || instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&volume.config())
+    })
 }
 
 /// Returns the schedule of a volume, if its project allows snapshots.
@@ -58,6 +58,7 @@ pub fn is_at_limit(view: &StateView, project: &ProjectName) -> bool {
 /// proposes it.
 pub fn startup_snapshot(view: &StateView, instance: &Instance, now: Timestamp) -> Option<Command> {
     let root = Volume::root(view, instance);
+    // `made` says that the root file system exists.
     let reported_at = instance.current_report().filter(|report| report.made)?.at;
     // The owner reports every start. If there is a snapshot since the last report, a failed start is being retried, and
     // the files have not changed.

@@ -52,6 +52,7 @@ impl Cli {
     pub(crate) fn read(program: &mut clap::Command, words: &[OsString]) -> Result<Self, ExitCode> {
         let parse_result = program.try_get_matches_from_mut(words).and_then(|matches| {
             let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
+            // Note whether the project was given on the command line, as opposed to the environment.
             cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
             if cli.selection.names_project
                 && let Some(refusal) = crate::cluster_wide::project_option_error(&matches)

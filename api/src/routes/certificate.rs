@@ -1,4 +1,5 @@
-//! Trusted certificates, and the tokens for adding one.
+//! Routes for trusted certificates, and the tokens for adding one. `Need::Inspect` and `Need::Cluster` are the rights
+//! to read and to change objects that belong to no project. Any authenticated identity satisfies `Need::Nothing`.
 
 use basalt_service::certificate::{create, delete, get, list, update};
 use basalt_types::certificate as wire;

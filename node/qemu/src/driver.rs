@@ -2,6 +2,7 @@
 
 mod access;
 mod agent_status;
+// Establishes contact with a guest agent whose vsock a helper program provides.
 mod contact;
 mod cpu;
 mod crash;
@@ -11,13 +12,18 @@ mod file_systems;
 mod guest_api;
 mod layers;
 mod limits;
+// Private memory, and the kernel's merging of identical pages (KSM).
 mod merge;
 mod migrate;
+// Confines VMs to NUMA nodes.
 mod nodes;
 mod pause;
 mod plug;
+// Chooses and records the virtual hardware of a VM.
 mod recorded;
+// Root disks on network storage.
 mod remote;
+// Tracks guests that have just resumed, until their agents are reachable again.
 mod returning;
 mod screen;
 mod start;
@@ -129,6 +135,7 @@ pub struct QemuDriver {
     /// Held from reading the list of a VM's qcow2 layers until QEMU uses them. Separate from `locks`, which a shutdown
     /// holds for a long time.
     layer_locks: InstanceLocks,
+    /// Hooks that record QEMU as a client of shared disks, so that it can be fenced.
     disk_clients: OnceLock<Arc<dyn basalt_driver::DiskClients>>,
     guest_api_sockets: Sockets,
     /// Accepts guest API connections over the kernel's vsock.
@@ -221,6 +228,8 @@ impl QemuDriver {
         Qmp::connect(&self.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
+    /// Returns the status of a guest. With `may_resolve_start`, the outcome of an interrupted start is determined
+    /// first, which requires that no other operation works on the guest.
     async fn status(&self, stamp: &Stamp, may_resolve_start: bool) -> Result<GuestStatus, Error> {
         let discovered = self.discover(stamp, may_resolve_start).await?;
         let (state, problem) = match discovered.process {
@@ -314,6 +323,7 @@ impl InstanceDriver for QemuDriver {
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
         let guest_status = self.status(&stamp, !self.locks.is_locked(id)).await?;
+        // A stopped guest needs a clean-up if it still has a cgroup, or has claimed devices of the host.
         if guest_status.state != State::Stopped || !(self.cgroup(id).exists() || passthrough::has_claims(id)) {
             return Ok(Some(guest_status));
         }

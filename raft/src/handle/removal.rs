@@ -78,6 +78,7 @@ impl RaftCluster {
                 return Ok(Some(guard));
             }
             if Instant::now() > deadline {
+                // The log index is 0, because the command has not entered the log.
                 return Err(AttemptOutcome::Answered(0, Err(no_replacement_error(&view, id))));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

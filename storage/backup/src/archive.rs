@@ -22,10 +22,13 @@
 
 mod btrfs;
 mod layout;
+// Reads the uid and gid mappings of the files in a backup.
 pub mod owners;
+// The parts of a file that is being written: the snapshots, and the volume itself.
 mod part;
 mod read;
 mod restore;
+// Exports an instance as `btrfs send` streams.
 mod streams;
 mod write;
 
@@ -39,7 +42,7 @@ pub use write::Export;
 use basalt_storage::image::pack::Fidelity;
 use basalt_storage::transfer::is_sent_xattr;
 
-/// Preserves all properties of a guest's files.
+/// Preserves all properties of a guest's files: device nodes, extended attributes, `chattr` flags and Btrfs subvolumes.
 const FULL_FIDELITY: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr, properties: true };
 /// How error messages name a backup file.
 const ERROR_SUBJECT: &str = "backup";

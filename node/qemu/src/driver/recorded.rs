@@ -1,5 +1,5 @@
-//! Chooses the virtual hardware of a VM, and records it, so that the VM keeps the hardware of its first start: see
-//! [`HardwareRecord`].
+//! Chooses the virtual hardware of a VM, and records it, so that the VM keeps the hardware of its first start. In the
+//! `HardwareRecord`, `board` is QEMU's machine type, and `places` has the position of each device on its controller.
 //!
 //! ```text
 //!   start:      read record -> command line -> paused VM -> write record -> run
@@ -33,7 +33,7 @@ const WRITE_HARDWARE_STEP: &str = "record its hardware";
 pub(super) struct Hardware {
     pub(super) recorded: HardwareRecord,
     pub(super) devices: Devices,
-    /// See [`VmRecord::cpu`](super::vm_record::VmRecord::cpu).
+    /// The CPU with which the VM has booted. `None` if it is unknown or not chosen by Basalt, as for an emulated VM.
     pub(super) cpu: Option<CpuModel>,
     /// Whether the VM has run before, and waits for its memory.
     pub(super) resumes_from_memory: bool,
@@ -62,6 +62,7 @@ impl QemuDriver {
             .map(|(vm_processor, host_cpu)| vm_processor.limited_to_host(&host_cpu.processor).address_bits());
         let address_bits = cpu.as_ref().map(|cpu| cpu.address_bits).or(max_address_bits);
         let processor_slots = previous_record.processor_slots.map(|slots| next_processor_slots(slots, vm.processors));
+        // The headroom is the limit within which the running VM can grow.
         let headroom = processor_slots.map(|processors| match vm.huge_pages {
             // No memory headroom: QEMU would reserve huge pages for the maximum size.
             true => Headroom { processors, memory: 0 },
@@ -132,6 +133,7 @@ impl QemuDriver {
     /// Records the current positions (ports and slots) of a running VM's devices.
     pub(super) async fn record_devices(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_vm_record(id)?;
+        // `record.state` is the VM's state directory.
         let hardware_record =
             HardwareRecord::read_any_version(&record.state).map_err(step_error(id, READ_HARDWARE_STEP))?;
         match (record.devices, hardware_record) {

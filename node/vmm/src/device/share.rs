@@ -13,6 +13,7 @@ use super::virtio::{Device, DeviceKind, Wait};
 use crate::jail::Role;
 use server::Server;
 
+/// The feature bit which says that the device's configuration has a mount tag.
 const HAS_TAG: u64 = 1;
 const MOUNT_TAG: &str = "config";
 /// The maximum number of bytes read from a request. Only write requests are longer, and they are refused.
@@ -47,11 +48,14 @@ impl Device for Share {
     }
 
     fn reset(&mut self) {
+        // A fid is the number by which a 9P client refers to a file.
         self.0.fids.clear();
     }
 
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
+            // The header has seven bytes: the message's size in four, its type, and the tag that pairs a reply with its
+            // request.
             let [_, _, _, _, message_type, tag_low, tag_high] = chain.readable.read_header()?;
             let mut body = vec![0; chain.readable.len().min(MAX_REQUEST_BYTES)];
             chain.readable.read_exact(&mut body)?;

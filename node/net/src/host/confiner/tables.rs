@@ -13,7 +13,8 @@ use crate::{Error, ForeignChange};
 
 pub(super) const RULES: &str = include_str!("rules.nft");
 
-/// Elements that change together. No element is in two of these sets, and an unchanged set keeps its pointer.
+/// A group of elements that change together; not an nftables set. No element is in two of these groups, and an
+/// unchanged group keeps its pointer.
 pub(super) type ElementSet = Arc<BTreeSet<Element>>;
 
 /// What this process knows about the tables in the kernel.
@@ -24,7 +25,7 @@ pub(super) struct Tables {
     /// nft's listing of the tables with these elements. Listing gets slower with every guest, so starting a guest only
     /// clears this field.
     listing: Option<String>,
-    /// Whether [`Tables::take_unsaved`] has returned these elements.
+    /// Whether `take_unsaved` has returned these elements, for the caller to store.
     is_saved: bool,
 }
 
@@ -66,6 +67,7 @@ impl Tables {
             return true;
         }
         self.record_change();
+        // Additions alone are sent to the kernel as one batch of messages, without running nft.
         if removed_elements.is_empty()
             && let Some(batch) = Batch::add_elements(&added_elements)
             && block_in_place(|| batch.commit()).is_ok()
