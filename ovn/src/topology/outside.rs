@@ -1,5 +1,8 @@
 //! Generates the northbound rows that connect a network to its uplink: external switch, router port, gateway chassis,
 //! SNAT and default routes.
+//!
+//! In keys and names, `ls` is a logical switch, `lsp` one of its ports, `lr` a logical router, `lrp` one of its ports,
+//! and `ext` the side of the uplink. `Rows::add` returns the existing row if its key was added before.
 
 use std::net::IpAddr;
 

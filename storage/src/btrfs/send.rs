@@ -48,7 +48,7 @@ pub(super) struct BtrfsStreams {
 /// A subvolume to send: the volume itself, or a nested subvolume that a guest has created.
 #[derive(Debug)]
 struct SendPart {
-    /// The subvolume's path in the volume, and its flags.
+    /// The subvolume's path in the volume, and its flags. For a nested subvolume, this header precedes its stream.
     frame: Frame,
     snapshot_path: PathBuf,
 }
@@ -166,6 +166,7 @@ impl Native for BtrfsStreams {
         let parts = self.prepare_parts(id, point, directory.path.join("state")).await?;
         let result = self.send_parts(&parts, &base_parts, out, progress).await;
         drop(directory);
+        // Removes the temporary directory that was just dropped.
         self.store.remove_unused().await?;
         result
     }

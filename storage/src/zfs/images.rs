@@ -25,6 +25,7 @@ impl Images for ZfsStore {
         let image = self.names.image(fingerprint);
         let deleted_name = self.names.deleted_image(fingerprint);
         self.remove(&image).await?;
+        // An image that was deleted while it had clones is still in `deleted`, and need not be unpacked again.
         if self.zfs.exists(&names::image_snapshot(&deleted_name)).await? {
             let _origins_guard = self.origins_lock.write().await;
             return self.zfs.rename("restore deleted image", &deleted_name, &image.name).await;

@@ -276,6 +276,8 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
             key.print(&member, &member.config)
         }
         Command::Set { name, pairs } => {
+            // With `--property`, this sets properties of the member instead of configuration keys, and nothing is left
+            // to do.
             let Some(keys) = pairs.keys_or_set_properties(&client, member_path(&name)).await? else { return Ok(()) };
             modify_member(context, &name, |member| member.config.extend(keys)).await
         }

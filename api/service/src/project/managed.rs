@@ -7,7 +7,8 @@ use basalt_types::Map;
 
 use crate::error::Error;
 
-/// Restrictions whose values all keep the project confined. Any other, including a future one, can only be tightened.
+/// Restrictions whose values all keep the project confined. A project manager can only tighten any other restriction,
+/// including a future one.
 const SAFE_RESTRICTIONS: [&str; 12] = [
     project::RESTRICTED_BACKUPS.name(),
     project::RESTRICTED_BACKUPS_TARGETS.name(),
@@ -26,7 +27,7 @@ const SAFE_RESTRICTIONS: [&str; 12] = [
 /// Values of the other restrictions that grant no additional access.
 const RESTRICTIVE_VALUES: [&str; 5] = ["block", "mac", "managed", "required", "unprivileged"];
 
-/// Checks a change from the `current_config` configuration, which is empty for a new project.
+/// Checks a change from `current_config`, which is empty for a new project, to `requested_config`.
 pub(super) fn check(requested_config: &Map, current_config: &Map) -> Result<(), Error> {
     let restricted_key = project::RESTRICTED;
     if !restricted_key.of(requested_config) {
@@ -34,8 +35,9 @@ pub(super) fn check(requested_config: &Map, current_config: &Map) -> Result<(), 
             "a project manager can only have restricted projects: set {restricted_key}=true"
         )));
     }
-    let sharing_keys = [project::FEATURES_IMAGES, project::FEATURES_PROFILES, project::FEATURES_STORAGE_VOLUMES];
-    if let Some(key) = sharing_keys
+    // Without these features, the project shares the images, profiles or volumes of the default project.
+    let own_object_keys = [project::FEATURES_IMAGES, project::FEATURES_PROFILES, project::FEATURES_STORAGE_VOLUMES];
+    if let Some(key) = own_object_keys
         .iter()
         .find(|key| (current_config.is_empty() || key.of(current_config)) && !key.of(requested_config))
     {

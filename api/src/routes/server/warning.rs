@@ -5,6 +5,8 @@ use basalt_types::warning as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
+/// Returns the routes. `Need::Inspect` is the right to read objects that belong to no project, and `Need::Cluster` the
+/// right to change them.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/warnings", Access::Admin, Need::Inspect, list, "Warnings.")

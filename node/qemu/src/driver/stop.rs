@@ -40,8 +40,10 @@ impl QemuDriver {
     /// Kills the VM, also one whose start was interrupted.
     pub(super) async fn kill_guest(&self, stamp: &Stamp) -> Result<(), Error> {
         let id = stamp.id;
+        // `false`: do not resolve an interrupted start.
         let process = self.discover(stamp, false).await?.process;
         if let Some(process) = process.or_else(|| process_of(&self.directory(id))) {
+            // A QEMU that is killed keeps the lock of a remote root disk, so first let it close that disk.
             self.terminate_if_remote_root(id, process).await;
             kill(id, process).await?;
         }
@@ -51,7 +53,8 @@ impl QemuDriver {
     /// Presses the power button until the guest has ended. Cancel-safe.
     pub(super) async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         self.delete_saved_memory(id).await?;
-        // A VM that was migrated while paused may need its network to shut down, so resume it fully.
+        // A VM that was migrated while paused may need its network to shut down, so resume it fully. `arrives` means
+        // that the VM has not run on this host since it was migrated or restored from saved memory.
         if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
             self.resume_guest(id).await?;
         }

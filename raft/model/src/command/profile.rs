@@ -12,6 +12,7 @@ pub enum ProfileCommand {
     Update {
         project: ProjectName,
         name: ProfileName,
+        /// If set, the command is refused unless the profile still has this generation.
         expect: Option<Generation>,
         description: String,
         config: Config,

@@ -1,8 +1,11 @@
 //! Validation of networks and their addresses. These are pure functions: apply uses them to refuse invalid changes, and
 //! `decision::address` to choose addresses.
 
+// Decides which networks may have overlapping subnets.
 mod overlap;
+// Checks the subnets that every member routes to a bridge.
 mod routes;
+// Checks the settings of a bridge that depend on each other.
 pub mod values;
 
 use std::net::IpAddr;
@@ -52,6 +55,7 @@ pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
         }
     }
     state.check_has_own_networks(&network.project, "networks")?;
+    // Bridges and uplinks are refused outside the default project.
     own::check_kind(network)?;
     check_no_overlap(state, network)?;
     check_zones(state, network)?;
@@ -96,7 +100,9 @@ fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
 fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
     check_acls_exist(state, network)?;
     routes::check_no_overlap(state, network)?;
+    // A bridge that spans the cluster must not have a second path between two members.
     span::check(network)?;
+    // The first element lists the ACLs that apply to all interfaces of the network.
     for id in network.acls().0 {
         if let Some(field) = state.acls.get(&id).and_then(acl::Acl::ovn_only_field) {
             let why = format!("{field} of network ACL {} is about more than addresses: {OVN_ONLY_REASON}", id.name);
