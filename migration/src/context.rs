@@ -56,6 +56,7 @@ pub struct Context {
     pub transfers: volume::Context,
     /// Carries the memory of VMs between members.
     pub vms: Arc<dyn VmTransport>,
+    /// The leases that allow members to run guests with failover.
     pub leases: Arc<Leases>,
     /// The lease guard process.
     pub guard: Arc<Guard>,
@@ -64,6 +65,7 @@ pub struct Context {
     pub metrics: Metrics,
     /// Serialises the operations that pause a guest.
     pub paused: Arc<PauseLocks>,
+    /// The timelines of the guests that are being moved here.
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
     /// The guests that the lease guard watches.

@@ -11,9 +11,11 @@
 //!
 //! **Failure.** A bad token is [`Error::Unauthenticated`], and a fault of the provider is [`Error::Unavailable`].
 
+// The user that a token or login describes.
 mod account;
 mod bearer;
 mod browser;
+// Limits the failed requests to the provider.
 mod budget;
 mod jwt;
 mod provider;
@@ -91,7 +93,8 @@ impl Oidc {
         Ok((flow.authorization_url(&self.caches(service)?.provider).await?, flow.cookie))
     }
 
-    /// Completes the login of a browser with the provider's code or refusal. Returns the secret of a one-time link.
+    /// Completes the login of a browser with the provider's code or refusal. `state` is the OAuth parameter of that
+    /// name. Returns the secret of a one-time login link.
     ///
     /// # Errors
     /// The cookie does not match `state`, or the provider refuses or is unavailable.

@@ -124,6 +124,7 @@ impl LightMember {
             {
                 let result = self.follow(relay, Purpose::Follow, None).await;
                 self.dialer.close(relay, Purpose::Follow);
+                // The entries were purged. The other relays purge at about the same time, so skip to the last one.
                 if result.is_err_and(|status| status.code() == Code::OutOfRange) {
                     relays = Vec::from_iter(relays.next_back()).into_iter();
                 }
@@ -131,6 +132,7 @@ impl LightMember {
         }
     }
 
+    /// Receives the log from `relay`, up to `last_index` if that is given.
     async fn follow(&self, relay: u64, purpose: Purpose, last_index: Option<u64>) -> Result<(), Status> {
         let request = FollowRequest {
             from: self.local_id.0,
@@ -145,7 +147,7 @@ impl LightMember {
         Ok(())
     }
 
-    /// Makes one attempt, and returns the index of the entry.
+    /// Makes one attempt to send a command to the leader, and returns the index of its entry.
     async fn forward(&self, command: &Command) -> Result<u64, Status> {
         let leader = self.raft_status().leader.ok_or_else(|| Status::unavailable("no leader is known"))?.0;
         let request = Request::encode(command, None).map_err(|error| Status::internal(error.to_string()))?;
@@ -158,6 +160,7 @@ impl LightMember {
         if !matches!(reply.outcome, Some(propose_reply::Outcome::Applied(_))) {
             return Err(Status::aborted(format!("{:?}", reply.outcome)));
         }
+        // Like a spare member, fetch the entries up to the new one from the leader, if they are few.
         if (1..=MAX_FETCHED_ENTRIES).contains(&reply.index.saturating_sub(self.received().0)) {
             // The leader refuses this while the member is a learner.
             let _ = self.follow(leader, Purpose::Proposal, Some(reply.index)).await;

@@ -53,6 +53,7 @@ pub(crate) fn detach_original_volumes(
             } else {
                 continue;
             };
+            // A device that comes from a profile is masked with one of type `none`.
             detach_or_mask(view, &instance.project, spec, &device);
             descriptions.push(format!(
                 "device {device}: storage volume {pool}/{volume} {why}. Restore or copy the volume under a new name, and \
@@ -232,8 +233,7 @@ fn name_other_writers(view: &StateView, instance: &Instance, path: &str) -> Opti
 }
 
 /// Returns the volumes that the devices of an instance refer to, each with its device name: those on its own member, or
-/// else those on any member.
-/// Devices taken from a copy's source may refer to volumes of another member.
+/// else those on any member. Devices taken from a copy's source may refer to volumes of another member.
 fn referenced_volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let mut volumes = Vec::new();
@@ -251,7 +251,8 @@ fn name_other_users(view: &StateView, instance: &Instance, volume: &CustomVolume
     name_other_instances(instance, view.instances_using(volume))
 }
 
-/// Names all users except `instance`. The caller may not be allowed to see other projects.
+/// Names all of the instances in `users` except `instance`. Those of other projects stay anonymous, because the caller
+/// may not be allowed to see them.
 fn name_other_instances<'a>(instance: &Instance, users: impl Iterator<Item = &'a Instance>) -> Option<String> {
     let other_users = users.filter(|user| user.id != instance.id);
     let display_name = |user: &Instance| {

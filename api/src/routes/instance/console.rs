@@ -93,6 +93,7 @@ async fn clear_log(mut call: HttpCall, name: String) -> Reply {
 fn console_operation(call: &HttpCall, instance: &Instance) -> OperationSpec {
     OperationSpec {
         class: Class::Websocket,
+        // Only this caller may attach the websockets.
         stream_owner: Some(call.caller.requestor()),
         ..call.instance_operation("Showing console", instance)
     }
@@ -107,7 +108,8 @@ fn start_text_session(
 ) -> Operation {
     let api = call.api.clone();
     let id = instance.id;
-    let lease = call.rights_lease();
+    // This ends the session if the caller loses its rights.
+    let caller_rights = call.rights_lease();
     call.start_operation(console_operation(call, instance), |handle| {
         let (data_secret, data_socket) = handle.expect_socket();
         let (control_secret, control_socket) = handle.expect_socket();
@@ -115,7 +117,7 @@ fn start_text_session(
         async move {
             let session =
                 console::Session { id, terminal_size, data_socket, control_socket, ended: session_ended.clone() };
-            lease.run_stream(&session_ended, console::run(&*api.ports.guests, session)).await
+            caller_rights.run_stream(&session_ended, console::run(&*api.ports.guests, session)).await
         }
     })
 }
@@ -127,7 +129,7 @@ fn start_screen_session(
     socket: PathBuf,
     session_ended: CancellationToken,
 ) -> Operation {
-    let lease = call.rights_lease();
+    let caller_rights = call.rights_lease();
     call.start_operation(console_operation(call, instance), |handle| {
         let (data_secret, connections) = handle.expect_sockets();
         let (control_secret, control) = handle.expect_socket();
@@ -135,7 +137,7 @@ fn start_screen_session(
         async move {
             let session =
                 screen::Session { screen_socket: socket, connections, control, session_ended: session_ended.clone() };
-            lease.run_stream(&session_ended, screen::run(session)).await
+            caller_rights.run_stream(&session_ended, screen::run(session)).await
         }
     })
 }

@@ -57,8 +57,9 @@ impl IdMapOptions {
         }
     }
 
-    /// Whether the instance keeps its present range.
-    fn should_keep(&self, current_range: IdMap) -> bool {
+    /// Whether the instance keeps its present range unchanged, because it fits the configuration and another one would
+    /// require changing the owners of all files on disk.
+    fn keeps_range_to_avoid_shift(&self, current_range: IdMap) -> bool {
         self.shifts_on_disk
             && self.is_usable(current_range)
             && self.sizes.contains(&current_range.size)
@@ -72,7 +73,7 @@ impl IdMapOptions {
 
     /// Returns the range that starts at the configured `base`.
     fn range_at_base(&self, base: u32, current_range: Option<IdMap>) -> Result<IdMap, StepError> {
-        let current_range = current_range.filter(|current_range| self.should_keep(*current_range));
+        let current_range = current_range.filter(|current_range| self.keeps_range_to_avoid_shift(*current_range));
         let mut ranges = current_range.into_iter().chain(self.sizes.iter().map(|size| IdMap { base, size: *size }));
         let Some(range) = ranges.find(|range| self.is_usable(*range)) else {
             let key = keys::SECURITY_IDMAP_BASE;
@@ -219,7 +220,9 @@ fn pick_free_range(current_range: Option<IdMap>, options: &IdMapOptions, mut use
     let is_free =
         |range: &IdMap| is_valid_range(*range) && !used_ranges.iter().any(|other| ranges_overlap(*range, *other));
     let current_range = current_range.filter(is_free);
-    if let Some(current_range) = current_range.filter(|current_range| options.should_keep(*current_range)) {
+    if let Some(current_range) =
+        current_range.filter(|current_range| options.keeps_range_to_avoid_shift(*current_range))
+    {
         return Some(current_range);
     }
     // Prefer the current base to a larger size: host files that the guest uses may be owned by its IDs.
