@@ -1,4 +1,6 @@
-//! Searches this member's pools for volumes that the cluster does not know.
+//! Searches this member's pools for volumes that the cluster does not know. A recovery record is a file in a volume's
+//! directory, with the cluster's entry for the volume.
+//! With the lowest epoch, `may_remove_volume_data` tells whether the cluster knows a volume, or has deleted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -202,12 +204,12 @@ impl Search {
             id,
             epoch: volume.epoch,
             snapshots,
-            running: self.running_start_count(id).await,
+            running: self.running_start_number(id).await,
             reported: record_status,
         }
     }
 
-    async fn running_start_count(&self, id: VolumeId) -> Option<u64> {
+    async fn running_start_number(&self, id: VolumeId) -> Option<u64> {
         for driver in self.drivers.all() {
             if let Ok(Some(guest)) = driver.inspect(InstanceId(id.0)).await
                 && guest.state != State::Stopped

@@ -1,5 +1,7 @@
 //! Starts to move or stop the instances of an order (a request to evacuate or restore a member), in batches of
 //! `cluster.evacuation_parallelism`.
+//! In an instance's `Evacuation` record, `order` is the time of the order, and `starts` says whether the guest is
+//! started at the end. `run` is a request to start or stop the guest.
 
 use std::collections::BTreeSet;
 
@@ -117,6 +119,7 @@ impl Planner<'_> {
         evacuate_command(instance, Some(evacuation), run, self.now)
     }
 
+    /// Returns the first step that brings an evacuated instance back to `member`.
     fn begin_return(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
         let previous_evacuation = instance.pending.evacuation.as_ref()?;
         let (owner, _) = instance.placement.owner()?;

@@ -74,6 +74,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { instance } => {
             let tagged_metadata = client.get_tagged::<Metadata>(metadata_path(&instance)).await?;
             let edited_metadata: Metadata =
+                // The first argument is the writable part of the second; here, everything is writable.
                 edit::edit(&tagged_metadata.value, &tagged_metadata.value, context.editor.as_deref())?;
             Ok(client.replace(metadata_path(&instance), &edited_metadata, tagged_metadata.etag.as_deref()).await?)
         }

@@ -52,6 +52,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
 }
 
 async fn switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Host {
+    // `lacking` says why the switch could not be checked.
     let host_without_report = |why: String| Host { lacking: why, ..Host::default() };
     if !call.view.is_online(node) {
         return host_without_report("the member is offline".into());

@@ -1,4 +1,5 @@
-//! Decides whether an OVSDB server can be used, from the status that it reports in its database `_Server`.
+//! Decides whether an OVSDB server can be used, from the status that it reports in its database `_Server`. A `Link` is
+//! one connection to the server.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,8 @@ impl Link {
         }
     }
 
+    /// Applies a change of `_Server`, and checks the server again. `OldUpdates` is the format of the plain `monitor`
+    /// method.
     pub(super) fn apply_server_update(&mut self, updates: OldUpdates) -> Result<(), String> {
         let rows = self.server_rows.get_or_insert_default();
         for (uuid, change) in updates.0.into_values().flatten() {

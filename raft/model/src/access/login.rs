@@ -102,8 +102,8 @@ impl Logins {
     }
 }
 
-/// Compare-and-swap of the credentials of a local user. It ensures that a TOTP step or a recovery code is accepted only
-/// once in the whole cluster, and that a password is not accepted after it was changed.
+/// Compare-and-swap of the credentials (`Local`) of a local user. It ensures that a TOTP step or a recovery code is
+/// accepted only once in the whole cluster, and that a password is not accepted after it was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CredentialsSwap {
     pub before: Local,

@@ -1,5 +1,5 @@
 //! The ext4 file system on an export (an image as a local device or file), mounted from the kernel's RBD device or from
-//! a loop device.
+//! a loop device. `fuse_file` is the image as a file, which backs the loop device.
 
 use std::path::Path;
 
@@ -55,6 +55,7 @@ impl Export<'_> {
         make_directory(&self.volume_directory, 0o700).map_err(|error| self.backend.io_error(MOUNT_STEP, error))?;
         // Snapshots are taken of frozen file systems, whose journals are empty.
         let options = if writable { "discard,noinit_itable" } else { "ro,noload" };
+        // The mapping has a device if the kernel's client has mapped the image.
         match self.mapping().device() {
             Some(device) => self.mount_device(&path_text(&device), options).await?,
             None if self.mount_existing_loop_device(options).await? => {}
