@@ -117,6 +117,7 @@ async fn identify_by_token(api: &Api, token: &str, client_address: SocketAddr) -
 
 /// Returns the caller unless its identity is disabled or has expired.
 fn require_enabled(api: &Api, identity: Identity, refusal_error: fn() -> Error) -> Result<Identity, Error> {
+    // Look up the identity's current rights. `Need::Nothing` asks for no particular right.
     if identity.clone().with_rights_for(Need::Nothing, &api.latest_view()).is_trusted() {
         Ok(identity)
     } else {

@@ -22,6 +22,7 @@ pub(super) struct OfferedVolume {
 impl OfferedVolume {
     fn permits(&self, request: &Request) -> bool {
         (request.source, request.epoch, request.point) == (self.volume, self.epoch, self.point)
+            // Only a move within the cluster has a target epoch.
             && request.target_epoch.is_none()
             && request.snapshots.iter().all(|(snapshot, _)| self.snapshots.contains(snapshot))
     }
@@ -33,6 +34,7 @@ impl VolumeProvider for OfferedVolume {
         if self.permits(request) {
             self.sender.export_volume(request).await
         } else {
+            // `passes: false` says that the refusal is permanent, so the receiver does not retry.
             Err(Refusal { why: "this was not offered".into(), passes: false })
         }
     }

@@ -145,6 +145,7 @@ async fn run_passes(controller: &mut dyn Controller, cluster: &dyn Cluster, term
 /// Returns the term in which this member leads. `None` also for a leader that has lost contact with the quorum.
 fn leadership_term(cluster: &dyn Cluster) -> Option<u64> {
     let raft_status = cluster.raft_status();
+    // The status is stale after an election timeout without contact with the quorum.
     let is_confirmed = !raft_status.stale || raft_status.last_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
     (is_confirmed && raft_status.leader == Some(raft_status.me)).then_some(raft_status.term)
 }

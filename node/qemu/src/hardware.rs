@@ -19,13 +19,17 @@ pub(crate) mod arguments;
 mod boot;
 mod device;
 mod drive;
+// The CPU features of a VM.
 mod features;
 mod file_system;
 mod headroom;
 mod interface;
+// The positions of devices on the buses.
 mod place;
 mod processor;
+// The hardware that a VM keeps from its first start.
 mod recorded;
+// The devices of a VM that resumes from saved memory.
 mod saved;
 
 use std::path::Path;
@@ -241,6 +245,7 @@ fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, se
     for (name, value) in &vm.smbios {
         arguments.option("-smbios", format!("type=11,value={}", escape_commas(&format!("{name}={value}"))));
     }
+    // A VM keeps the hardware revision of its first start. In revision 0, the clock of Windows uses UTC.
     if vm.windows && settings.devices.revision > 0 {
         arguments.option("-rtc", "base=localtime");
     }

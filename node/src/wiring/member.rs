@@ -69,14 +69,18 @@ pub(super) struct Services {
     pub(super) host_network: bool,
     pub(super) pools: Arc<Pools>,
     pub(super) networks: Arc<Networks>,
+    /// This host's part of the logical networks: its Open vSwitch.
     pub(super) overlay: Option<Arc<Overlay>>,
     pub(super) image_cache: Arc<ImageCache>,
     pub(super) volume_sender: Arc<VolumeSender>,
     pub(super) incoming_volumes: Arc<IncomingVolumes>,
+    /// The measured resource usage of the running guests.
     pub(super) samples: Arc<Samples>,
     pub(super) heartbeats: Arc<Heartbeats>,
+    /// The failover leases.
     pub(super) leases: Arc<Leases>,
     pub(super) pause_locks: Arc<PauseLocks>,
+    /// Settings of the lease guard.
     pub(super) guard_settings: guard::Settings,
     pub(super) space: Arc<PoolSpace>,
     pub(super) telemetry: Arc<NodeTelemetry>,
@@ -93,6 +97,7 @@ pub(super) struct Services {
     pub(super) missing_facilities: Vec<String>,
     pub(super) https: Arc<dyn basalt_port::https::Https>,
     pub(super) ovn_connections: Arc<OvnConnections>,
+    /// Finds volumes that the cluster does not know, and adds them again.
     pub(super) recovery: Arc<Recovery>,
     pub(super) backup_targets: Arc<BackupTargets>,
 }
@@ -142,6 +147,8 @@ async fn start_member(services: Services, identity: &NodeIdentity, credentials: 
     let agent = build_agent(&services, local_member)?;
     start_lease_tasks(&services, &agent)?;
     let shutdown_token = services.supervisor.shutdown().token();
+    // Wait while the cluster's feature level is too low for this release. Leases are already renewed and granted
+    // meanwhile.
     if shutdown_token.run_until_cancelled(level_guard::announce_until_rise(&*services.cluster)).await.is_none() {
         return Ok(());
     }
@@ -189,7 +196,7 @@ fn build_agent(services: &Services, local_member: NodeId) -> anyhow::Result<Arc<
     }))
 }
 
-/// Starts the tasks that renew this member's lease, and grant those of others while it leads.
+/// Starts the tasks that renew this member's failover lease, and grant those of others while it leads.
 fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
     let Services { cluster, heartbeats, leases, peers, pools, space, clock, supervisor, tasks, registry, .. } =
         services;
@@ -205,11 +212,13 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
         heartbeats: heartbeats.clone(),
         standbys: Arc::new(standbys),
         clock: clock.clone(),
+        // A round is a series of failover decisions by one leader. `has_begun` says that the round is committed.
         round: Round::default(),
         has_begun: false,
         attempts: Attempts::default(),
         takeovers: Takeovers::new(tasks.events.clone(), FailoverMetrics::register(registry)?),
     };
+    // While the feature level is too low, `LeasesFirst` makes the controller grant leases, but decide no failovers.
     ControllerStarter { cluster: cluster.clone(), supervisor }.spawn("failover", LeasesFirst(failover));
     Ok(())
 }

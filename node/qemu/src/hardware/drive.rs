@@ -99,6 +99,7 @@ impl Drive {
         if let Some(reason) = non_raw_image_error(&disk.source) {
             return Err(Error::Unsupported(format!("device {device}: {reason}")));
         }
+        // Only VMs of hardware revision 0 see an `.iso` file as a disk.
         let medium = if revision > 0 && has_extension("iso") { Medium::Cd } else { disk.medium };
         let drive = Drive::inspect_path(device, &disk.source, disk.readonly || medium == Medium::Cd)
             .map_err(|error| Error::Host(format!("device {device}: {}: {error}", disk.source.display())))?;
