@@ -19,8 +19,10 @@
 //! again.
 
 mod execute;
+// Keeps the records in this member's volumes up to date.
 pub mod keep;
 mod plan;
 mod record;
 pub mod search;
+// The HTTP routes of the recovery.
 pub mod serve;

@@ -1,18 +1,26 @@
 //! Builds a [`Spec`](basalt_model::instance::Spec) from user input. Checks every rule that can be checked before asking
 //! the cluster; each error names its field.
 
+// Refuses devices of profiles that have the path or interface name of another device.
 mod clash;
+// The final validation of a whole spec.
 mod complete;
 mod fixed_address;
+// Warns about interfaces that an instance loses in another project.
 pub mod lost_interface;
 mod nat;
 mod network_devices;
 pub mod root_disk;
 mod saved_memory;
+// Warns about data that standby copies would not include.
 mod standby_gaps;
+// Detects proxies whose port is taken.
 pub mod taken_port;
+// Detects limits that the pool of a container's disk cannot enforce.
 pub mod unenforced;
+// Refuses settings that would not take effect as written.
 pub mod unfulfilled;
+// Refuses the features of LXD and Incus that Basalt does not support.
 pub(crate) mod unsupported;
 pub mod vm;
 
@@ -287,7 +295,8 @@ pub fn resolve_profiles(
     Ok(names)
 }
 
-/// Returns the configuration after a `PUT`. Volatile keys belong to Basalt and stay, except interface addresses.
+/// Returns the configuration after a `PUT`. Volatile keys belong to Basalt and stay, but the request may change the MAC
+/// addresses of interfaces and `volatile.apply_template`.
 pub fn config_after_put(current_config: &Map, requested_config: Map) -> ConfigInput<'_> {
     let mut config: Map = requested_config.into_iter().filter(|(key, _)| instance::is_editable(key)).collect();
     for (key, value) in current_config.iter().filter(|(key, _)| instance::VOLATILE.wildcard_part(key).is_some()) {

@@ -61,7 +61,9 @@ pub struct Grants {
 /// The leases of one Raft term in which this member is the leader.
 #[derive(Debug)]
 struct Term {
+    /// The Raft term.
     number: u64,
+    /// When this leader began to grant leases in the term.
     started_at: Instant,
     /// Since when this leader has run without a stall.
     resumed_at: Instant,
@@ -127,8 +129,8 @@ impl Grants {
         is_due.then_some(self.length)
     }
 
-    /// Starts or continues granting leases of at most `recorded_length`. The caller ensures that each earlier failover
-    /// decision is either included in `version` or refused.
+    /// Starts or continues granting leases of at most `recorded_length`, the length in the cluster state. The caller
+    /// ensures that each earlier failover decision is either included in `version` or refused.
     pub fn begin(&mut self, term: u64, recorded_length: Duration, version: Version, now: Instant) {
         match self.term.as_mut().filter(|current_term| current_term.number == term) {
             Some(current_term) => {

@@ -50,6 +50,8 @@ impl ZfsStore {
             |name: &str| datasets.get(name).and_then(|properties| properties.number("used")).unwrap_or(0);
         let snapshots = datasets.iter().filter(|(name, _)| name.contains('@'));
         let bases = snapshots.filter_map(|(name, properties)| {
+            // `BASE` is the property `basalt:base`. Only a value that is set on the snapshot itself counts, not an
+            // inherited one.
             let series = properties.local(BASE)?.parse().ok();
             let transaction = properties.number("createtxg")?;
             Some(BackupBase {
@@ -63,6 +65,7 @@ impl ZfsStore {
     }
 
     async fn list_volume_bases(&self, id: VolumeId) -> Result<Vec<BackupBase>, Error> {
+        // The flag is set while the pool is known to have no bases, which saves listing its snapshots.
         let lacks_bases = self.lacks_bases.try_lock().is_ok_and(|flag| *flag);
         if lacks_bases { Ok(Vec::new()) } else { self.list_bases(&self.names.volume(id).name).await }
     }
@@ -153,6 +156,7 @@ impl ZfsStore {
         }
     }
 
+    /// Makes `snapshot` the base of the series, and releases its earlier bases.
     pub(super) async fn replace_base(&self, snapshot: &UserSnapshot, series: VolumeId) -> Result<(), Error> {
         let name = snapshot.name();
         let mut lacks_bases = self.lacks_bases.lock().await;

@@ -1,8 +1,8 @@
 //! Takes, restores, removes and reads the snapshots of a ZFS pool.
 //!
-//! Restoring any snapshot but the newest makes the volume a clone of that snapshot. The clone is prepared as the next
-//! branch, and the old dataset is kept as a branch for its snapshots. Snapshots are read through views, which are
-//! temporary clones.
+//! Restoring any snapshot but the newest makes the volume a clone of that snapshot. A branch is a former dataset of a
+//! volume, which is kept for its snapshots. The clone is prepared under the name of the "next branch", and then takes
+//! the place of the old dataset, which becomes a branch. Snapshots are read through views, which are temporary clones.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, fil
 const MAX_TRANSACTION_SECS: i64 = 60;
 
 /// Keeps a temporary dataset alive: a view or a volume under construction. After this guard is dropped, the dataset is
-/// destroyed by the next call that it could affect, for example by using space.
+/// destroyed by the next call that it could affect, for example by using space. It is unrelated to a member's lease.
 #[derive(Debug)]
 pub(super) struct Lease {
     dataset: Option<Dataset>,
@@ -113,6 +113,7 @@ impl Snapshots for ZfsStore {
         else {
             return Ok(());
         };
+        // A snapshot that is the base of incremental backups, or has clones, is hidden instead of destroyed.
         if user_snapshot.is_base || !self.destroy_unless_cloned(&user_snapshot.name()).await? {
             self.zfs
                 .rename("hide snapshot", &user_snapshot.name(), &names::hidden_snapshot(&user_snapshot.dataset))
@@ -198,9 +199,12 @@ impl ZfsStore {
     /// Makes the volume a clone of one of its snapshots. The new dataset is complete before the old one is moved away.
     async fn restore_by_clone(&self, id: VolumeId, user_snapshot: &UserSnapshot) -> Result<(), Error> {
         const COPIED_PROPERTIES: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
+        // `origins_lock` is held for reading while a clone is created, so that its origin is not moved or removed
+        // meanwhile.
         let origins_guard = self.origins_lock.read().await;
         let volume = self.names.volume(id);
         let next_branch = self.names.next_branch(id);
+        // Unless `change` is finished, a later call recovers the volume from the interrupted exchange of datasets.
         let change = self.begin_exchange(id).await;
         self.remove(&next_branch).await?;
         let volume_properties =

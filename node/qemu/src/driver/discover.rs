@@ -1,4 +1,7 @@
 //! Finds the process of an instance: from its record, checked against the processes of the host.
+//!
+//! The record (`Run`) holds the `last` successful start, and a start in progress (`starting`). In a start's record,
+//! `init` is the QEMU process, and `monitor` is the shell that started QEMU and writes its exit status.
 
 use std::time::Duration;
 

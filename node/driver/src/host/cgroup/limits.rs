@@ -21,7 +21,7 @@ pub struct Setting {
 
 impl Setting {
     /// Whether the value is a weight. The kernel compares the weights of sibling groups, so a weight is set on the
-    /// instance's group, whose siblings are other instances, rather than on its `payload` group.
+    /// instance's group, whose siblings are other instances, rather than on its child group `payload`.
     pub fn is_weight(&self) -> bool {
         [CPU_SHARES.v1, CPU_SHARES.v2].contains(&self.file) || self.is_disk_weight()
     }
@@ -40,6 +40,7 @@ impl Setting {
     pub(super) fn lines_to_write(&self, old_value: &str) -> Vec<String> {
         match () {
             () if old_value == self.value => Vec::new(),
+            // `throttle` handles the file of disk I/O limits.
             () if self.file == throttle::FILE => throttle::changes(old_value, &self.value),
             () => vec![self.value.clone()],
         }
@@ -151,6 +152,7 @@ pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, 
     }
     if limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some() {
         let percent = limits.cpu_share_percent.unwrap_or(100);
+        // A lower `limits.cpu.priority` reduces the guest's shares (version 1) and weight (version 2).
         let priority_penalty = priority_penalty(limits);
         add_limit(&CPU_SHARES, shares(percent, priority_penalty), weight(percent, priority_penalty))?;
     }
@@ -179,7 +181,7 @@ pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, 
     Ok(settings)
 }
 
-/// Settings for a running guest, including the removal of limits. `all_cpus` is the host's set.
+/// Settings for a running guest, including the removal of limits. `all_cpus` is the host's set of CPUs.
 pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result<Vec<Setting>, NoController> {
     let mut settings = start_settings(limits, layout)?;
     if limits.disk_priority.is_none() {

@@ -43,6 +43,7 @@ pub(super) enum Guard {
 impl Guard {
     /// Starts the owner process unless it runs. Load the tables that mark the frames first.
     pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, scope: CheckScope) -> Result<(), Error> {
+        // With `CheckScope::Changes`, the host is assumed to be as the last pass left it.
         if *self == Guard::Loaded && scope == CheckScope::Changes {
             return Ok(());
         }
@@ -74,7 +75,8 @@ impl Guard {
     }
 }
 
-/// Returns the rules in one line, which nft loads in one transaction.
+/// Returns the rules in one line, which nft loads in one transaction. Creating and deleting `MARKER_TABLE` marks the
+/// transaction as Basalt's.
 fn rules_as_one_line() -> String {
     let lines: Vec<&str> = RULES.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
     format!("{} table inet {MARKER_TABLE}; delete table inet {MARKER_TABLE}", lines.join(" "))
