@@ -86,13 +86,14 @@ pub(crate) fn take_remote(
 ) -> Result<Option<String>> {
     // Names are valid text; other words stay as they are.
     let words: Vec<String> = command_line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let (path, names) = find_object_names(program, &words);
+    let (command_name, names) = find_object_names(program, &words);
     if names.iter().all(|index| split_remote(&words[*index]).is_none()) {
         return Ok(None);
     }
     let remotes = remotes()?;
     // An alias of an image may have a colon too, and so may a file to import.
-    let allows_colons = path.starts_with("image ") && path != "image list" || path.starts_with("import");
+    let allows_colons =
+        command_name.starts_with("image ") && command_name != "image list" || command_name.starts_with("import");
     let is_remote = |(remote, name): &(&str, &str)| !allows_colons || name.is_empty() || remotes.contains(remote);
     let split_name = |word| split_remote(word).filter(is_remote);
     let named_remotes: BTreeSet<&str> = names.iter().filter_map(|index| Some(split_name(&words[*index])?.0)).collect();
@@ -105,7 +106,7 @@ pub(crate) fn take_remote(
     let all_on_remote =
         names.iter().all(|index| split_name(&words[*index]).map_or(default_remote, |(remote, _)| remote) == remote);
     if !all_on_remote {
-        match path.rsplit(' ').next() {
+        match command_name.rsplit(' ').next() {
             // These commands handle names in different clusters themselves.
             Some("copy" | "move") => return Ok(None),
             _ => bail!("the names are in different clusters: run the command once for each of them"),
@@ -123,8 +124,8 @@ pub(crate) fn take_remote(
 
 /// Classifies the last word of an incomplete command line, for shell completion.
 pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWord {
-    let (path, positionals) = find_positionals(program, words);
-    let positions = match name_positions(&path) {
+    let (command_name, positionals) = find_positionals(program, words);
+    let positions = match name_positions(&command_name) {
         // More words may follow.
         NamePositions::AllButLast | NamePositions::Last | NamePositions::LastButOne => NamePositions::All,
         other_positions @ (NamePositions::First
@@ -141,13 +142,16 @@ pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWor
 
 /// Returns the canonical name of the command, and the indexes of the words that are object names.
 fn find_object_names(program: &Command, words: &[String]) -> (String, Vec<usize>) {
-    let (path, positionals) = find_positionals(program, words);
-    let names = select_names(name_positions(&path), &positionals, words);
-    (path, names)
+    let (command_name, positionals) = find_positionals(program, words);
+    let names = select_names(name_positions(&command_name), &positionals, words);
+    (command_name, names)
 }
 
-fn name_positions(path: &str) -> NamePositions {
-    NAME_POSITIONS.iter().find(|(command, _)| *command == path).map_or(NamePositions::First, |(_, names)| *names)
+fn name_positions(command_name: &str) -> NamePositions {
+    NAME_POSITIONS
+        .iter()
+        .find(|(command, _)| *command == command_name)
+        .map_or(NamePositions::First, |(_, names)| *names)
 }
 
 /// Selects the object names among `positionals`, the indexes of the positional arguments.
@@ -170,7 +174,7 @@ fn select_names(positions: NamePositions, positionals: &[usize], words: &[String
 /// Returns the canonical name of the command, and the indexes of its positional arguments.
 fn find_positionals(program: &Command, words: &[String]) -> (String, Vec<usize>) {
     let mut command = program;
-    let mut path = Vec::new();
+    let mut subcommand_names = Vec::new();
     let mut arguments = Vec::new();
     let mut index = 1;
     while let Some(word) = words.get(index) {
@@ -184,7 +188,7 @@ fn find_positionals(program: &Command, words: &[String]) -> (String, Vec<usize>)
             && let Some(subcommand) = command.find_subcommand(word)
         {
             command = subcommand;
-            path.push(subcommand.get_name());
+            subcommand_names.push(subcommand.get_name());
         } else {
             arguments.push(index);
             // The rest is the program to run in a guest.
@@ -194,7 +198,7 @@ fn find_positionals(program: &Command, words: &[String]) -> (String, Vec<usize>)
         }
         index += 1;
     }
-    (path.join(" "), arguments)
+    (subcommand_names.join(" "), arguments)
 }
 
 /// Whether the value of an option is the next word.

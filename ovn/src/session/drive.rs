@@ -137,6 +137,8 @@ impl Driver<'_> {
                     }
                     None => return "the session has ended".into(),
                 },
+                // A feed delivers the updates of one monitor. The link starts those that were added after its
+                // handshake.
                 () = self.shared.feed_added.notified(), if is_serving => link.start_feeds(),
                 _ = probe.tick() => match (std::mem::take(&mut has_received), is_probing) {
                     (true, _) => is_probing = false,

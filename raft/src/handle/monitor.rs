@@ -18,6 +18,8 @@ impl RaftCluster {
         loop {
             let core = core_receiver.borrow_and_update().clone();
             if let Some(core) = core
+                // Runs the core's background tasks. Returns why the engine has stopped, or `None` after a requested
+                // stop.
                 && let Some(reason) = core.watch().await
             {
                 self.handle_core_failure(&core, reason).await;
@@ -61,6 +63,7 @@ impl RaftCluster {
             let _lock = self.state_change_lock.lock().await;
             let identity = match &*self.state.lock() {
                 State::Stopped(identity, _) => NodeIdentity::clone(identity),
+                // `Fresh`: this host is not a member.
                 State::Fresh | State::Running(_) => return,
             };
             match self.start(identity).await {

@@ -1,7 +1,8 @@
 //! Creates volumes and replaces the content of existing volumes, either snapshot by snapshot or by cloning.
 //!
 //! The content is built in a draft: images that no volume refers to yet. It takes effect when the volume's manifest,
-//! the list of its images and snapshots, is committed.
+//! the list of its images and snapshots, is committed. The manifests are kept in the volume's register in the shared
+//! storage.
 
 use async_trait::async_trait;
 use basalt_model::volume::Custody;
@@ -45,6 +46,7 @@ impl SharedPool {
             None => {
                 volume.check_unused(new_volume).await?;
                 self.check_space().await?;
+                // Fence the members that have held the volume under earlier epochs.
                 volume.supersede_holders(new_volume.epoch).await?;
             }
         }
@@ -58,6 +60,7 @@ impl LockedVolume<'_> {
     async fn check_unused(&self, new_volume: &NewVolume) -> Result<(), Error> {
         let keys = self.register().list_keys().await?;
         let Some(existing_epoch) = register::latest_manifest_key(&keys).map(|key| key.epoch) else { return Ok(()) };
+        // Ask the cluster what this member may do with the data. `Discard` allows it to destroy data up to an epoch.
         match self.pool.member.custodian.confirm_custody(self.id).await? {
             Custody::Discard(max_epoch) if existing_epoch <= max_epoch => Ok(()),
             Custody::Hold(_) | Custody::Join(_) | Custody::Discard(_) | Custody::Delete | Custody::None => {
@@ -181,6 +184,7 @@ impl SharedBuild {
             let epoch = new_volume.epoch;
             let is_custom = new_volume.owner == Owner::Custom;
             let content = new_volume.content;
+            // `layered` and `remote` both mean that QEMU opens the image with its own client.
             let is_remote = new_volume.layered;
             Manifest {
                 version: Version::CURRENT,

@@ -50,6 +50,7 @@ pub(super) fn mtu_for_address(address: IpAddr) -> Option<u32> {
     let has_address =
         |name: &String| interface_addresses(|other| other == name).iter().any(|net| net.addr() == address);
     let name =
+        // The names of guests' interfaces begin with `bst`.
         host_interfaces().into_iter().filter(|name| name != "lo" && !name.starts_with("bst")).find(has_address)?;
     fs::read_to_string(format!("{SYS_CLASS_NET}/{name}/mtu")).ok()?.trim().parse().ok()
 }

@@ -75,6 +75,7 @@ pub(super) fn without_quorum(row: Row, instance: &Instance, local_member: NodeId
     Row { status: "Unknown".into(), activity: String::new(), error: error.into(), ..row }
 }
 
+/// Returns the member that the instance was on, if a failover has placed it on its current one.
 fn taken_over_from(view: &StateView, instance: &Instance) -> Option<String> {
     let placement_record =
         instance.pending.placed.as_ref().filter(|placement_record| placement_record.cause == Cause::Failover)?;
@@ -120,6 +121,7 @@ fn backup_status(view: &StateView, instance: &Instance) -> Option<Backup> {
     Some(Backup {
         last_success: series.last_good().map(clock::text),
         error: series.last.as_ref().and_then(|last_attempt| last_attempt.failed.clone()).unwrap_or_default(),
+        // A trial is a test restore of one of the backups.
         last_trial: series.trial.as_ref().map(|trial| clock::text(trial.at)),
         trial_error: series.trial.as_ref().and_then(|trial| trial.failed.clone()).unwrap_or_default(),
         ..target_only

@@ -35,7 +35,7 @@ pub(crate) fn send_state_and_await_ack(state: &[u8], mut connection: impl Read +
     connection.read_exact(&mut [0]).context("the other monitor did not accept the VM")
 }
 
-/// Fills memory that is still zero, and passes the state to `accept`.
+/// Fills memory that is still zero, and passes the state (the serialized processors and devices) to `accept`.
 pub(crate) fn receive(
     memory: &Memory,
     connection: impl Read + Write,

@@ -48,8 +48,10 @@ pub(super) fn begin(
     let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(old_instance.spec));
     let instance = &mut *find_instance_mut(state, id)?;
     let run = &mut instance.run;
+    // `run.request` counts the user's requests, and `run.start` those that need a fresh guest.
     run.request += 1;
     run.stop = stop;
+    // The default handling of a VM's memory: a stop discards it, and a start resumes from saved memory.
     run.memory = Memory::Usual;
     instance.pending.restore = Some(Restore { snapshot, request: run.request });
     instance.pending.former_spec = former_spec;

@@ -68,6 +68,8 @@ impl ClusterState {
 
     /// Returns the instance that is taking a volume to another member.
     pub fn instance_moving_volume(&self, id: VolumeId) -> Option<&Instance> {
+        // `volume_moves` keeps its entry after an aborted move, so the entry counts only if it has the current move's
+        // epoch.
         let (instance, epoch) = self.volume_moves.get(&id)?;
         let instance = self.instances.get(instance)?;
         let current_move = instance.placement.moving()?;
@@ -86,7 +88,8 @@ impl ClusterState {
         self.volumes.get(&id).is_some_and(|volume| volume.owner == node) || self.is_arriving(node, id)
     }
 
-    /// Like [`ClusterState::volume_on`], but also finds a volume in transit to the member.
+    /// Returns the volume that a disk device refers to on a member, like [`ClusterState::volume_on`], but also finds a
+    /// volume in transit to the member.
     pub fn volume_on_or_arriving(
         &self,
         node: NodeId,
@@ -116,13 +119,13 @@ impl ClusterState {
         let (owner, _) = instance.placement.owner()?;
         let moving_volumes = self.volumes_to_move(instance, project, spec);
         let planned_disks = self.volume_disks(project, spec);
-        self.volume_disks(&instance.project, &instance.spec).iter().find_map(|device| {
-            let volume = self.volume_on(owner, &instance.project, &device.1)?;
+        self.volume_disks(&instance.project, &instance.spec).iter().find_map(|named_disk| {
+            let volume = self.volume_on(owner, &instance.project, &named_disk.1)?;
             let name = &volume.name;
             if volume.content == Content::Files {
                 return Some(format!("storage volume {name} holds files, which a running machine cannot take along"));
             }
-            let is_unchanged = moving_volumes.contains(&volume) && planned_disks.contains(device);
+            let is_unchanged = moving_volumes.contains(&volume) && planned_disks.contains(named_disk);
             (!is_unchanged).then(|| format!("it would not keep storage volume {name} as it has it now"))
         })
     }

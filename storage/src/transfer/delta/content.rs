@@ -44,7 +44,7 @@ impl ReceiverFile<'_> {
         match self {
             ReceiverFile::Empty => Ok(None),
             ReceiverFile::File(file, _) => Ok(next_data_extent(file, position, size)?.map(|(start, _)| start)),
-            ReceiverFile::Sums(description, _) => next_piece(description, size),
+            ReceiverFile::Sums(receiver_description, _) => next_piece(receiver_description, size),
         }
     }
 

@@ -300,6 +300,7 @@ fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Dev
     let needs_default_nic = vm.nics.is_empty() && !networks.is_empty();
     let nics = if needs_default_nic { default_nic.as_slice() } else { vm.nics.as_slice() };
     let mut devices = Devices::new();
+    // `is_isolated`: the VM is known to have no network interfaces.
     if vm.is_isolated && nics.is_empty() && profile_nic.is_some() {
         devices.insert(first_name.to_owned(), none_device());
     }
