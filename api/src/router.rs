@@ -64,15 +64,18 @@ async fn admit_and_run(
 ) -> Response {
     let reply_future = async {
         let (caller, request) = admit(&api, rules, request).await?;
+        // A tenant that adds audit records too quickly is delayed or refused.
         if let Some(refusal) = audit::throttle(&api, &request).await {
             return Ok(refusal);
         }
         let (request, _reservation) =
             if takes_files { (request, None) } else { api.body_buffers.read(&caller, request).await? };
         let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
+        // Only the setup commands of `incus admin init` get here without a cluster. The first change creates one.
         if is_change && rules.without_cluster == ServedWithoutCluster::Nobody && !api.latest_view().is_initialised() {
             bootstrap::create_cluster(&api, None).await?;
         }
+        // Runs the handler as the route's consistency rule requires.
         merge::run_handler(&api, rules, request, next).await
     };
     reply::into_response(reply_future.await)
@@ -101,6 +104,7 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
     let mut request = Request::from_parts(head, body);
     let view = api.latest_view();
     let origin = request.extensions().get::<Origin>();
+    // The caller's rights were read from this version of the state, so wait for it before they are read again.
     if let Some(version) = caller.principal.checked_at
         && view.version < version
     {
@@ -139,6 +143,7 @@ async fn finish_response(State(api): State<Arc<Api>>, request: Request, next: Ne
     // state.
     let is_read = matches!(method, Method::GET | Method::HEAD);
     let is_stale = is_read && api.latest_view().is_initialised() && api.tasks.cluster.raft_status().stale;
+    // Whether a browser offers Basalt's websocket subprotocol.
     let has_subprotocol = browser::offers_subprotocol(request.headers());
     let mut response = next.run(request).await;
     if has_subprotocol {

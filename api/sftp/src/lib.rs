@@ -159,6 +159,7 @@ enum Handle {
 
 struct Session {
     files: Arc<dyn Files>,
+    /// The guest or volume whose files are served.
     tree: Tree,
     handles: BTreeMap<u32, Handle>,
     /// Uncommitted uploads, by the handle of their new content.
@@ -208,6 +209,8 @@ impl Session {
     }
 
     async fn perform(&mut self, id: u32, request: Request<'_>, responses: &mut PacketWriter) -> RequestResult {
+        // An upload's new content stays hidden until it is committed. Commit those that this request completes or
+        // depends on.
         self.commit_before(&request).await?;
         match request {
             Request::Open { path, flags, changes } => {
@@ -218,6 +221,7 @@ impl Session {
             Request::ReadDir { handle } => self.read_dir(id, handle, responses).await,
             Request::Stat { path, follow } => {
                 let attributes = self.files.stat(self.tree, path, follow).await?;
+                // A file that this session is uploading shows the size of its new content.
                 responses.attributes(id, &self.with_new_size(path, attributes).await?);
                 Ok(())
             }

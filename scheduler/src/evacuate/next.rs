@@ -5,7 +5,8 @@ use basalt_model::instance::{Instance, Placement};
 use basalt_model::member::Member;
 use basalt_model::{ClusterState, Timestamp};
 
-/// Next action for one instance under an order, that is, a request to evacuate or restore a member.
+/// Next action for one instance under an order, that is, a request to evacuate or restore a member. An order is
+/// identified by its time, `order.at`; an instance's `evacuation.order` is that of the last order that applied to it.
 pub(super) enum Next {
     Nothing,
     /// The instance is busy with this order or another operation.
@@ -33,6 +34,7 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
     match instance.current_report() {
         _ if instance.placement.moving().is_some() => Next::Wait,
         None => Next::Wait,
+        // The root volume is still being created (`made` is not set yet).
         Some(report) if !report.made && !instance.is_settled() => Next::Wait,
         Some(_) => Next::Begin,
     }

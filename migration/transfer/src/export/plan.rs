@@ -17,6 +17,7 @@ use crate::request::{Base, Offer, Request};
 pub(super) struct StateToSend {
     pub(super) point: Point,
     /// The id of the snapshot that the receiver makes of this state. `None` for the last state.
+    /// The state's content has this id in every copy.
     pub(super) snapshot: Option<SnapshotId>,
     pub(super) guid: Guid,
 }
@@ -55,8 +56,10 @@ impl Plan {
         }
         states.push(match request.point.or(frozen_snapshot) {
             Some(point) => state_of_snapshot(&snapshots, point, None)?,
+            // `request.last` is the snapshot id that the receiver has chosen for the last state.
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last.into() },
         });
+        // `request.have` lists the states that the receiver already has.
         let receiver_guids: BTreeSet<Guid> = request.have.iter().copied().collect();
         let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
         let first_position = positions[0].unwrap_or(snapshots.len());
@@ -92,6 +95,8 @@ impl Plan {
         Ok(Plan { native, base_snapshot, base_tree, is_described: needs_description, states, bytes })
     }
 
+    /// Returns the plan as the receiver gets it. `keeps_snapshot` says whether the sender keeps the last state as the
+    /// base of the next precopy round.
     pub(super) fn offer(&self, source: VolumeId, keeps_snapshot: bool) -> Offer {
         let base = match (self.base_snapshot, self.is_described) {
             (Some((_, guid)), _) => Base::Known(guid),
@@ -117,6 +122,8 @@ pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<A
 /// common. It is also preferred in pools where a snapshot is a full copy: both ends cache the checksums of their
 /// volumes, so a description is faster than reading a snapshot.
 pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
+    // `request.describes` says whether the receiver has content that it can describe. With `Never` the sender takes no
+    // snapshot of the current content, and with `Taken` that snapshot exists already.
     if !request.describes || request.have.is_empty() || matches!(export.freeze, Freeze::Never | Freeze::Taken(_)) {
         return Ok(request.describes);
     }

@@ -72,6 +72,7 @@ impl QemuDriver {
             return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         let is_running = match &old_stamp {
+            // `true` lets the discovery resolve an interrupted start.
             Some(old_stamp) => self.discover(old_stamp, true).await?.process.is_some(),
             None => false,
         };
@@ -200,8 +201,10 @@ impl QemuDriver {
         directory.write_starting(previous_start.clone(), starting).map_err(step_error(id, "write the record"))?;
         let startup = async {
             let launch = self.launch_paused(guest, &hardware.devices, &record, &vsock, command);
+            // If QEMU opens the root disk with its own client for shared storage, the pool records that client.
             let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
             self.record_hardware(guest, hardware, &mut qmp).await?;
+            // `memory_directory` is set if the VM resumes from saved memory.
             if let Some(directory) = &hardware.memory_directory {
                 drop(qmp);
                 self.load_memory(id, directory.clone()).await?;
@@ -360,8 +363,9 @@ impl QemuDriver {
             let directory = directory.path();
             let user = hardware::engine_user(id);
             let readonly = *readonly;
-            let server = Server { directory, cgroup_procs_files: &cgroup_procs_files, user, port, source, readonly };
-            server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
+            let virtiofs_server =
+                Server { directory, cgroup_procs_files: &cgroup_procs_files, user, port, source, readonly };
+            virtiofs_server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
         // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
         let socket =

@@ -103,16 +103,16 @@ impl HostCpu {
                 .find(|(flag, _)| normalized_flag(flag) == normalized_flag(name))
                 .map(|(_, is_enabled)| *is_enabled)
         };
-        let is_kept = |name: &&String| {
-            let is_defined =
+        let is_given_to_vm = |name: &&String| {
+            let is_in_baseline =
                 baseline_features.is_none_or(|baseline_features| baseline_features.get(*name) == Some(&true));
             let is_wanted = flag_setting(name).unwrap_or(is_model_independent(name) || vm_processor.has_feature(name));
             is_wanted
-                && (is_defined || is_model_independent(name))
+                && (is_in_baseline || is_model_independent(name))
                 && common_cpu.is_none_or(|common_cpu| common_cpu.features.contains(*name))
                 && (vm.windows || !is_enlightenment(name))
         };
-        let mut features: BTreeSet<String> = self.model.features.iter().filter(is_kept).cloned().collect();
+        let mut features: BTreeSet<String> = self.model.features.iter().filter(is_given_to_vm).cloned().collect();
         // A VM with fewer features than the host may move to an older processor, on which QEMU cannot restore the
         // performance counters of this one.
         let is_limited = self.model.features.difference(&features).any(|name| !is_model_independent(name));

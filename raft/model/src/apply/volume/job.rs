@@ -33,6 +33,7 @@ pub(super) fn begin(
         }
         Work::Refresh(source) if source.moves => return Err(invalid("source", "a refresh leaves its source as it is")),
         Work::Refresh(source) => copy::check(state, &volume, source, snapshots)?,
+        // A refresh from outside the cluster.
         Work::Receive => {}
     }
     let mut new_state = state.clone();
