@@ -135,7 +135,8 @@ pub trait Volumes: Send + Sync + Debug {
     /// except on ZFS, bytes shared with its image. May walk the directory tree, which can take seconds.
     async fn usage(&self, id: VolumeId) -> Result<u64, Error>;
 
-    /// Bytes that count towards the limit of a volume's files, including those that were written just now.
+    /// Bytes that count towards the limit of a volume's files, including those that were written just now. The
+    /// accounting says whether snapshots count.
     async fn limited_bytes(&self, id: VolumeId, _accounting: Accounting) -> Result<u64, Error> {
         self.usage(id).await
     }
@@ -170,7 +171,8 @@ pub trait Snapshots: Send + Sync + Debug {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error>;
 
     /// Copies the files of a complete volume while guests write to them. Returns `None` for a disk, and in pools that
-    /// do not take snapshots file by file. `progress` counts the bytes of the files.
+    /// do not take snapshots file by file. `progress` counts the bytes of the files, and `recurrence` says whether
+    /// another draft follows soon.
     async fn begin_draft_copy(
         &self,
         _id: VolumeId,
@@ -183,7 +185,8 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Complete snapshots of the volume, oldest first. Empty for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
 
-    /// Like [`list`](Self::list), with the [`Guid`] of each snapshot.
+    /// Like [`list`](Self::list), with the `Guid` of each snapshot: the identity of its content, which all its copies
+    /// keep.
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
         Ok(self.list(id).await?.into_iter().map(|snapshot| (snapshot, snapshot.into())).collect())
     }

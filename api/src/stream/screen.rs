@@ -25,6 +25,7 @@ use super::socket;
 use crate::error::Error;
 
 /// Maximum number of concurrent connections. Viewers need about ten.
+/// DUMMY
 const MAX_CONNECTIONS: usize = 32;
 
 /// Parameters of a session with the screen.
@@ -74,10 +75,12 @@ async fn relay_connection(screen_socket: PathBuf, socket: WebSocket) {
         Ok(guest) => Arc::new(guest),
         Err(error) => {
             tracing::debug!(%error, "cannot connect to the screen of a guest");
+            // The barrier tells the client that the output has ended.
             let _ = socket::send_barrier_and_close(&mut sink).await;
             return;
         }
     };
+    // A screen has no program whose exit or acknowledgement to wait for, so these tokens are unused.
     let output_complete = CancellationToken::new();
     tokio::select! {
         _ = socket::copy_output(guest.clone(), sink, CancellationToken::new(), &output_complete, None) => {}

@@ -17,8 +17,11 @@ pub mod hardware;
 pub mod id;
 pub mod id_map;
 pub mod keys;
+// Types of instances.
 pub mod kind;
+// Feature levels of the cluster.
 pub mod level;
+// Parsers for limits, such as sizes, rates and CPU counts.
 pub mod limit;
 pub mod mount;
 pub mod schedule;

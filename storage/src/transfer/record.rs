@@ -24,13 +24,15 @@ use std::os::unix::ffi::OsStrExt;
 use super::block::{Reader, Writer, malformed_error};
 use crate::confined::NodeKind;
 
-/// Maximum lengths in bytes.
+/// Maximum lengths of a name, a path and the target of a link, in bytes.
 const MAX_NAME: usize = 255;
 const MAX_PATH: usize = crate::confined::MAX_PATH;
 const MAX_LINK_TARGET: usize = 4095;
+/// Maximum number of extended attributes of one entry.
 const MAX_XATTRS: usize = 1024;
 /// The kernel's limit for the value of an extended attribute, in bytes.
 const MAX_XATTR_VALUE: usize = 64 << 10;
+/// Maximum total size of the extended attributes of one entry.
 const MAX_XATTRS_BYTES: usize = 1 << 20;
 
 /// Metadata of an entry.
@@ -94,6 +96,7 @@ pub(super) enum RunKind {
 
 /// Set in the offset of a run that is a hole. No real offset is that large.
 const HOLE_FLAG: u64 = 1 << 63;
+/// The offset of a run that only reports unchanged bytes.
 const UNCHANGED_OFFSET: u64 = u64::MAX;
 
 impl Run {

@@ -31,6 +31,7 @@ pub(crate) struct Doctor {
     output: Output,
 }
 
+/// Returns the exit code: 1 if the cluster is not healthy.
 pub(crate) async fn doctor(context: &Context, args: Doctor) -> Result<u8> {
     let file = args.bundle.as_deref().map(archive::output_path).transpose()?;
     let client = context.client()?.in_project(None).with_target(args.target.as_deref());
@@ -88,6 +89,7 @@ pub(super) fn print_findings(
         Format::Csv | Format::Compact | Format::BareCompact | Format::HeadedCsv => output.print_list(findings, || {
             let mut table = Table::new(["SEVERITY", "COMPONENT", "LOCATION", "FINDING", "REMEDY"]);
             for finding in findings {
+                // `station` is the name of the check.
                 table.add_row([&finding.severity, &finding.station, &finding.location, &finding.what, &finding.remedy]);
             }
             table

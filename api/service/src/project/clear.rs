@@ -47,6 +47,7 @@ pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Re
     remove_references(call, project).await?;
     for object in call.latest_view().objects_in_project(project) {
         let path = object.path();
+        // Objects without a removal command need several commands, or are removed with the project.
         let Some(removal) = object.removal else { continue };
         call.propose(removal).await?;
         call.trace(AUDIT_ACTION, path.clone(), project);
@@ -72,6 +73,7 @@ async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Err
         };
         call.propose(Command::Profile(remove_devices)).await?;
     }
+    // The project uses the networks and ACLs of the default project.
     if view.network_project(project) != *project {
         return Ok(());
     }

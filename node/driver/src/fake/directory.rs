@@ -1,4 +1,5 @@
-//! Files of a fake host that is stored in a directory.
+//! Files of a fake host that is stored in a directory. The slot of an instance is everything that the host stores about
+//! it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,7 +15,8 @@ pub(super) fn directory_error(directory: &Path, action: &str, error: &io::Error)
     Error::Host(format!("fake host in {}: {action}: {error}", directory.display()))
 }
 
-/// Opens the wake-up FIFO. The listener also opens it for writing, so that it never sees an end of file.
+/// Opens the wake-up FIFO, through which the driver is notified of changed instances. The listener also opens it for
+/// writing, so that it never sees an end of file.
 pub(super) fn open_wake_fifo(directory: &Path, is_listener: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).read(is_listener);

@@ -37,7 +37,7 @@ impl MicroDriver {
         self.guest_agent_unless_paused(id).await?.ok_or(Error::Frozen { id })
     }
 
-    /// Returns the guest agent's report or, without an answer, the interfaces as the host sees them.
+    /// Returns the guest's network interfaces: as its agent reports them or, without an answer, as the host sees them.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         let agent = self.guest_agent_unless_paused(id).await?;
         let record = self.host.read_record(id)?;
@@ -54,6 +54,7 @@ impl MicroDriver {
     /// Listens on the socket to which the monitor forwards the guest's calls.
     pub(super) fn open_guest_api_socket(&self, id: InstanceId) -> Result<(), Error> {
         let path = self.host.vsock_path(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
+        // Only the engine's user may connect: its id is both the uid and the gid of the socket's owner.
         self.guest_api_sockets
             .open(id, self.host.directory(id).path(), &path, [engine_user(id); 2])
             .map_err(step_error(id, "create the socket of the guest API"))
@@ -116,6 +117,7 @@ impl GuestCalls for MicroDriver {
     }
 
     async fn handshake(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
+        // `record.state` is the VM's state directory, on its volume.
         let keys = self
             .host
             .read_record(id)

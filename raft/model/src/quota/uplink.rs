@@ -8,11 +8,12 @@ use crate::keys::uplink::PARENT;
 use crate::network::Network;
 use crate::{ClusterState, NetworkKey, NetworkName, ProjectName};
 
-/// Counts the addresses of one family. Routers and interfaces count before their addresses are allocated, so that the
-/// leader's allocation is never refused.
+/// Counts the addresses of one IP family that a project uses on the uplink `name`. Routers and interfaces count before
+/// their addresses are allocated, so that the leader's allocation is never refused.
 pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, is_ipv4: bool) -> u64 {
     let id = NetworkKey::in_default(name.clone());
     let Some(uplink) = state.networks.get(&id) else { return 0 };
+    // Each router or interface on the uplink takes one address, if the uplink has a subnet of this family.
     let count_per_attachment = u64::from(uplink.subnets().any(|subnet| subnet.addr().is_ipv4() == is_ipv4));
     let uses_uplink = |network: &&Network| network.uplink().as_ref() == Some(&id);
     let mut used = 0;
@@ -28,6 +29,7 @@ pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name:
         if is_on_uplink(state, project, nic, uplink) {
             used += count_per_attachment + count_route_addresses(&nic.managed.routes);
         } else if state.network_of_nic(project, nic).filter(uses_uplink).is_some() {
+            // The interface is on a logical network, and its external routes are taken from the uplink's routes.
             used += count_route_addresses(&nic.managed.external_routes);
         }
     }

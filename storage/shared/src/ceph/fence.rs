@@ -46,6 +46,7 @@ impl Blocklist for Ceph {
         let list = String::from_utf8_lossy(&list);
         let this_year = 1970 + filesystem::unix_time() / YEAR_SECS;
         for address in addresses {
+            // Each line of the list has an address, and then its expiry time, which begins with the year.
             let expiry_year = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
             match expiry_year.and_then(|year| year.parse::<i64>().ok()) {
                 Some(year) if year > this_year + 2 => {}

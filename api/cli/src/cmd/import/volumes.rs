@@ -18,7 +18,8 @@ const READ_AHEAD_BYTES: u64 = 256 << 10;
 
 /// Returns the file of an instance and those of its volumes. `None` if none were exported as separate files.
 pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile>)>> {
-    let Some((instance, index)) =
+    // `enclosed` is not empty if the instance's file itself contains the volumes.
+    let Some((instance_file, index)) =
         read_index(file).filter(|(_, index)| !index.volumes.is_empty() && index.enclosed.is_empty())
     else {
         return Ok(None);
@@ -30,7 +31,7 @@ pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile
         sibling_files.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;
     let volumes: Result<Vec<_>> =
         index.volumes.iter().map(|volume| find_volume_file(volume, file, &sibling_files)).collect();
-    Ok(Some((instance, volumes?)))
+    Ok(Some((instance_file, volumes?)))
 }
 
 /// Finds the file of a volume by the backup ID in its index. The file name is not enough: its extension depends on the

@@ -38,6 +38,7 @@ pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
         certificate: std::mem::take(&mut source.certificate),
         secrets: std::mem::take(&mut source.secrets),
     };
+    // The mode says whether this member connects to the other server, or waits for a connection.
     let mode = Mode::parse(&call, &source.mode, source_server)?;
     let receive_request = ReceiveRequest::parse(&call, refreshed_copy, body)?;
     receive::receive(call, mode, receive_request).await
