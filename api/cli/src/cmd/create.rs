@@ -1,5 +1,6 @@
 //! `basalt launch` and `basalt create`.
 
+// Finds and uploads the ISO volumes for a VM's CD drives.
 mod cds;
 mod vm;
 
@@ -93,6 +94,7 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     let windows_from_image =
         image_os.filter(|os| os.to_lowercase().contains("windows") && !request_body.config.contains_key(OS_KEY));
     let windows_os = windows_from_image.or_else(|| is_windows.then(|| "Windows".to_owned()));
+    // Which of the pending warnings is printed depends on whether the VM is created.
     let pending_warnings = if iso.is_some() || windows_os.is_some() {
         Box::pin(vm::apply_options(context, &mut request_body, &VmOptions { iso, windows_os, target })).await?
     } else {

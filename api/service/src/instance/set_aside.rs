@@ -74,8 +74,8 @@ pub(super) fn with_type(mut properties: Map, kind: &str) -> Map {
 }
 
 /// Sets aside the keys and devices for which the cluster would refuse the command that `build_command` makes from
-/// `spec`, and returns them with
-/// the reasons. `spec` is unchanged if the refusal has another cause, such as a quota or a name that is in use.
+/// `spec`, and returns them with the reasons. `spec` is unchanged if the refusal has another cause, such as a quota or
+/// a name that is in use.
 pub(crate) fn refused_settings(
     view: &StateView,
     project: &ProjectName,

@@ -67,6 +67,7 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
                 .map(|ip| ip.to_string())
                 .collect(),
             location: render::location(&call.view, port.instance),
+            // The member whose switch has the port.
             bound: chassis.map(|chassis| chassis_location(call, ovn_state, &chassis)).unwrap_or_default(),
             up,
         });
@@ -76,6 +77,7 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
         uplink: network.uplink().map(|uplink| uplink.name.to_string()).unwrap_or_default(),
         gateways: ovn_state.gateways.iter().map(to_gateway).collect(),
         ports,
+        // Why the state in OVN is unknown; empty if it is known.
         lacking: ovn_state.southbound_error.clone().unwrap_or_default(),
     }
 }

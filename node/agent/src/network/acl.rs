@@ -51,6 +51,7 @@ impl<'a> Policies<'a> {
         let mut nic_acls = Vec::new();
         for interface in interfaces {
             if interface.network.is_same_network(self.network)
+                // `logical` holds the interface's settings that need a managed network, such as ACLs and routes.
                 && let Some(policy) = self.get_or_resolve(&interface.logical)
             {
                 nic_acls.push(NicAcl {

@@ -46,6 +46,7 @@ impl Inner {
         }
         let io_error = |error| self.io_error("merge layers", error);
         let guard = self.chain_locks.lock(id);
+        // Switches a running guest to the chain as it is listed, and removes files that are no longer listed.
         self.switch_guest(id, &self.read_chain(&self.volume_path(id))?)?;
         let chains = self.read_chains(id)?;
         let measured_chains = VolumeChains::measure(&chains).map_err(io_error)?;
@@ -106,6 +107,7 @@ impl Inner {
                 continue;
             };
             std::fs::hard_link(file, chain.path(&new_layer)).and_then(|()| chain.write()).map_err(io_error)?;
+            // The first chain is the volume's own, whose unlisted files `switch_guest` removes below.
             if index > 0 {
                 chain.remove_unlisted().map_err(io_error)?;
             }

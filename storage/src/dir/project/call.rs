@@ -1,4 +1,5 @@
-//! Wrappers for the system calls that read and set project ids and project quotas. Neither nix nor rustix has them.
+//! Wrappers for the system calls that read and set the project ids and project quotas of ext4 and XFS, which are
+//! unrelated to Basalt's projects. Neither nix nor rustix has them.
 
 #![expect(unsafe_code, reason = "no safe wrappers exist for them")]
 

@@ -21,7 +21,8 @@ use crate::transfer::record::{Record, read_u32, read_u64};
 /// Maximum length in bytes of a path in a description. It equals the longest path that a tree can have.
 const MAX_PATH_BYTES: usize = crate::confined::MAX_PATH;
 
-/// Whether a top-level entry is excluded from the tree: a stamp, or the disk, which is sent separately.
+/// Whether a top-level entry is excluded from the tree: a stamp file, which identifies one copy of a volume, or the
+/// disk, which is sent separately.
 pub(super) fn is_stamp_or_disk(path: &Path) -> bool {
     STAMPS.iter().chain(&disk::IMAGE_FILES).any(|name| path == Path::new(name))
 }
@@ -36,6 +37,7 @@ pub(super) enum ReceiverState {
 /// A state of the receiver that this pool has too.
 pub(super) struct BaseTree {
     pub(super) tree: Tree,
+    /// Translates the tree's owner ids into those that the guest sees.
     pub(super) ids: Unshift,
     /// Path and size of the state's disk or ISO image.
     pub(super) disk: Option<(PathBuf, u64)>,
@@ -45,7 +47,8 @@ pub(super) struct BaseTree {
     _state: State,
 }
 
-/// Returns the second from which the ctimes in a state are unreliable. In a live state, all are reliable.
+/// Returns the second from which the ctimes in a state are unreliable. In a live state, which is the current content
+/// and not a snapshot, all are reliable.
 fn ctimes_reliable_before(state: &State) -> i64 {
     if state.is_live { i64::MAX } else { state.view.started_at().unwrap_or(i64::MIN) }
 }
@@ -122,7 +125,8 @@ pub(super) struct Description {
     has_ended: bool,
     /// Whether an entry was skipped because the sender does not have it.
     pub(super) has_extra_entries: bool,
-    /// See [`ReceiverContent::Original`](super::ReceiverContent::Original).
+    /// Whether this describes the original that the compared state was restored from. See
+    /// [`ReceiverContent::Original`](super::ReceiverContent::Original).
     pub(super) is_original: bool,
 }
 
@@ -189,6 +193,7 @@ impl Description {
                     self.directory.join(as_path(&meta.name))
                 }
                 Record::HardLink { name: link_name, .. } => self.directory.join(as_path(link_name)),
+                // The end of the current directory.
                 Record::Up => {
                     self.directory.pop();
                     continue;
@@ -201,6 +206,7 @@ impl Description {
                     self.has_ended = true;
                     return Ok(());
                 }
+                // These records occur only in streams of data or changes.
                 Record::End { .. } | Record::Keep(_) | Record::Patch(..) | Record::Mark(_) => {
                     return Err(malformed_error("is not the description of a volume"));
                 }
@@ -211,6 +217,7 @@ impl Description {
             if let Record::Dir(_) = &record {
                 self.directory.clone_from(&path);
             }
+            // A file that is not empty.
             if let Record::File(_, 1..) = &record {
                 self.begin_sums()?;
             }
@@ -229,6 +236,7 @@ impl Description {
     /// The next checksum of the current file, with the number of its piece.
     pub(super) fn next_sum(&mut self) -> io::Result<Option<(u64, Checksum)>> {
         if self.sum.is_none() && self.has_sums {
+            // The stream has each piece's number plus one; 0 ends the list.
             match read_u64(&mut self.input)? {
                 0 => self.has_sums = false,
                 piece_number => {
@@ -283,6 +291,7 @@ impl FileVersion {
     pub(super) const UNKNOWN: FileVersion = FileVersion { inode: 0, ctime: (0, 0) };
 
     pub(super) fn of(attributes: &Attributes) -> Self {
+        // `identity` is the device and the inode number.
         FileVersion { inode: attributes.identity.1, ctime: attributes.status_changed }
     }
 
