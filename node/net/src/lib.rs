@@ -34,6 +34,7 @@ pub mod dns;
 mod dnsmasq;
 mod error;
 mod firewall;
+// Detects other programs' firewalls that block guests.
 mod foreign;
 mod forward;
 mod host;
@@ -42,17 +43,23 @@ mod netlink;
 mod netns;
 mod new_addresses;
 mod packet;
+// Rate limits, source filters and isolation of guest interfaces on bridges.
 mod ports;
+// Recognises the processes that outlive the agent.
 mod process;
 mod proxy_nat;
 mod rates;
 mod spec;
+// The state directory of one bridge.
 mod state;
 mod sysctl;
+// nftables tables.
 mod table;
 mod table_changes;
+// Filters and rate limits for guest interfaces without a bridge.
 mod unbridged;
 
+// A DHCP lease.
 pub use dnsmasq::lease::Lease;
 pub use dnsmasq::reserved::{AddressPool, Reservations};
 pub use dnsmasq::resolvers::Resolvers;
@@ -64,6 +71,7 @@ pub use netns::netns_addresses;
 pub use new_addresses::NewAddresses;
 pub use ports::{PortRules, SourceFilter};
 pub use proxy_nat::Translation;
+// A `Span` joins a bridge with the bridges of other hosts, through VXLAN.
 pub use spec::{
     AclPolicy, AclRule, BridgeAcls, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict,
 };

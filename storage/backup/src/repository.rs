@@ -32,9 +32,11 @@
 mod chain;
 mod damage;
 mod files;
+// Backups of an instance that include its storage volumes.
 mod group;
 mod key;
 mod manifest;
+// Stores streams as sequences of objects.
 mod parts;
 mod restore;
 mod save;
@@ -154,6 +156,7 @@ impl Repository {
     pub async fn read_manifest(&self, series: VolumeId, backup: &BackupEntry) -> Result<Manifest, Error> {
         let name = backup.manifest_name(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
+        // `saved` repeats the information in the manifest's name.
         if manifest.saved == *backup {
             Ok(manifest)
         } else {
@@ -179,6 +182,7 @@ impl Repository {
     /// Removes the backups that have expired under `retention`.
     pub async fn prune(&self, series: VolumeId, retention: Retention, now: Timestamp) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
+        // An instance's backup also counts as damaged if the backup of one of its storage volumes is.
         let damaged_guids = self.list_damaged_groups(series, &backups, &self.list_series().await?).await?;
         for backup in expired_backups(&backups, &damaged_guids, retention, now) {
             self.discard(series, backup).await?;

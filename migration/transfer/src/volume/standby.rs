@@ -3,6 +3,9 @@
 //!
 //! Any other operation that needs the whole volume has priority: the transfer ends, and its receiver retries. Snapshots
 //! can be taken and removed during a transfer, because an initial copy may take longer than the snapshot interval.
+//! In a `Request`, `to` is the id of the copy, `have` lists the states (snapshots) that the receiver has, `replaces`
+//! those of a copy that is being replaced, and `describes` says whether it can describe existing content by checksums.
+//! A round state is a snapshot that `prepare_round` has recorded.
 
 mod round;
 
@@ -63,6 +66,7 @@ impl VolumeProvider for Exporter {
         match self.standby_member(request) {
             Some(standby_member) => {
                 let result = self.export_to(standby_member, request).await;
+                // `passes` means that the cause is temporary.
                 result.map_err(|error| Refusal { passes: error.is_transient(), why: self.with_member_name(&error) })
             }
             None => self.sender.export_volume(request).await,
@@ -287,6 +291,7 @@ async fn take_next_base(records: &TemporarySnapshots, store: &Store, request: &R
 /// have. Returns the pool of each volume, and the locks.
 pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
     let pools = &ctx.pools;
+    // The keeper is the member that keeps the standby copies.
     let records = base_snapshots(&ctx.pools, request.keeper);
     let mut stores = Vec::new();
     let mut locks = Vec::new();
