@@ -21,6 +21,8 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
     }
 }
 
+/// Returns the name of the router port of one network that leads to its peer. In OVN's names, `lr` is a logical router,
+/// and `lrp` is one of its ports.
 fn port_name(network_number: u32, peer_number: u32) -> String {
     format!("{}-lr-lrp-peer-net{peer_number}", basalt_model::network::northbound_prefix(network_number))
 }

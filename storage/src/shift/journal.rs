@@ -23,7 +23,8 @@ struct ClearedBits {
     capability: Option<Vec<u8>>,
 }
 
-/// Writes the journal of a tree that has no incomplete shift. The journal is durable on return.
+/// Writes the journal of a tree that has no incomplete shift. The journal is durable on return. `volume` is the
+/// directory that holds the journal, and `tree` is the root file system in it.
 pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
     remove(volume)?;
     let mut out = BufWriter::new(volume.create(FILE, 0o600)?);

@@ -66,7 +66,7 @@ fn validate_metadata(metadata: &ImageMetadata) -> Result<(), Error> {
         if !is_template_name(&template.template) {
             return Err(Error::invalid(field_name(), format!("{:?} is not the name of a template", template.template)));
         }
-        // Some images have an empty string in `trigger`, which is ignored.
+        // Some images have an empty string among the triggers in `when`, which is ignored.
         let valid_triggers = ["", "create", "copy", "rename", "start"];
         if let Some(invalid_trigger) = template.when.iter().find(|trigger| !valid_triggers.contains(&trigger.as_str()))
         {

@@ -102,6 +102,8 @@ pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
     }
     *agent.pending_starts.requests_at_startup.lock() = requests_at_startup;
     *agent.pending_starts.on_hold.lock() = queue.iter().map(|queued_start| queued_start.id).collect();
+    // The first agent after a boot records these instances. A later agent queues only those that are on that list with
+    // the same request.
     let currently_stopped: StoppedAtBoot = stopped_instances
         .iter()
         .filter_map(|queued_start| Some((queued_start.id, queued_start.latest_request?)))
@@ -143,6 +145,7 @@ fn was_paused(desired: &Desired, actual: &Actual) -> bool {
 
 /// Whether a created instance is stopped and has not run since the host booted. If it ran, it was stopped afterwards.
 fn is_stopped_since_boot(desired: &Desired, actual: &Actual) -> bool {
+    // `made` says that the root volume has been created.
     let last_report = desired.last_report.as_ref().filter(|last_report| last_report.made);
     let has_run = |guest: &GuestStatus| guest.started_in_this_boot && guest.start > 0;
     last_report.is_some_and(|last_report| matches!(last_report.phase, Phase::Stopped | Phase::Failed))

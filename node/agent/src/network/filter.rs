@@ -25,6 +25,7 @@ struct Addressing<'a> {
     addresses: (Vec<Ipv4Addr>, Vec<Ipv6Addr>),
 }
 
+/// Returns `None` for an interface on a managed network that is not a bridge.
 fn addressing<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic) -> Option<Addressing<'a>> {
     let network = state.network_of_nic(&instance.project, nic);
     if network.is_some_and(|network| network.kind != NetworkKind::Bridge) {
@@ -42,11 +43,11 @@ fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: 
     let Nic { filter, managed: managed_settings, .. } = device;
     let rates = state.enforced_rates(&instance.project, device.rates);
     let Addressing { network, mac, addresses: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
-    let has_acl_filters = managed_settings.has_acls();
-    let needs_source_filter = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || has_acl_filters;
+    let has_acls = managed_settings.has_acls();
+    let needs_source_filter = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || has_acls;
     // ACLs need address filters only for routed traffic. On a LAN, the guest gets its addresses from other servers.
     let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
-    let has_acl_filters = has_acl_filters && (is_addressed || device.addresses().next().is_some());
+    let has_acl_filters = has_acls && (is_addressed || device.addresses().next().is_some());
     // Confinement filters the same addresses with sets, whose cost does not grow with the number of guests.
     let is_confined = confinement::of(state, &instance.project)
         .is_some_and(|project_confinement| project_confinement.filters_addresses);
@@ -57,6 +58,7 @@ fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: 
         ipv4: (filter.ipv4 || has_acl_filters).then_some(ipv4),
         ipv6: (filter.ipv6 || has_acl_filters).then_some(ipv6),
         routes: managed_settings.routes.clone(),
+        // Whether the guest may answer DHCP requests.
         serves_dhcp: !network.is_some_and(Network::spans_cluster),
     });
     let unbridged = match device.parent {

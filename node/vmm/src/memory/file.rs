@@ -32,6 +32,7 @@ impl std::error::Error for OverLimitError {}
 /// Saves the VM to an empty file, using at most `limit` bytes, and syncs the file.
 pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u64>) -> Result<()> {
     let mut written_bytes = state.len() as u64;
+    // `None` selects all pages that are not zero.
     for_each_page_run(memory, None, |offset, bytes| {
         written_bytes += bytes.len() as u64;
         match limit.filter(|limit| written_bytes > *limit) {
@@ -63,6 +64,7 @@ pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
         }
         let hole_start = lseek(file, data_start.cast_signed(), Whence::SeekHole)?.cast_unsigned();
         let start = (data_start / granule * granule).max(position);
+        // A mapping must not cross `MMIO_START`, where the guest's RAM is interrupted by the window for devices.
         position =
             hole_start.next_multiple_of(granule).min(if start < MMIO_START { size.min(MMIO_START) } else { size });
         sys::map_file(memory, guest_address(start).0, (position - start) as usize, file.as_fd(), start)

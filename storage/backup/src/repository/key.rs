@@ -112,6 +112,7 @@ impl Key {
         let decrypt_result = self
             .derive_object_key(salt)
             .and_then(|key| key.open_in_place(zero_nonce(), aad, body).map(|plaintext| plaintext.len()));
+        // The marker is the repository's first object, and only the repository's key decrypts it.
         let length = decrypt_result.map_err(|Unspecified| match name {
             MARKER_OBJECT => invalid_error(WRONG_KEY_MESSAGE),
             _ => invalid_error("is damaged, or was made with another key"),

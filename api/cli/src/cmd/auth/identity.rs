@@ -92,6 +92,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Enable(args) => patch(&args, IdentityPut { disabled: Some(false), ..IdentityPut::default() }).await,
         Command::Delete(args) => object::delete(context, args.path()?, &format!("identity {}", args.identity)).await,
         Command::Group(Change::Add { identity: args, group }) => {
+            // A `PATCH` adds these groups to those that the identity has.
             patch(&args, IdentityPut { groups: Some(vec![group]), ..IdentityPut::default() }).await
         }
         Command::Group(Change::Remove { identity: args, group }) => {

@@ -4,8 +4,9 @@
 //! ```text
 //!   source QEMU --> memory.sock == main and channels ==> memory/in.sock --> target QEMU
 //! ```
-//! A single connection is passed to QEMU as a descriptor. For multifd, QEMU needs an address, and opens the main connection
-//! first. On the source, a [`ChannelHolder`] accepts the connections.
+//! A single connection is passed to QEMU as a descriptor. For multifd, QEMU needs an address, and opens the main
+//! connection first. On the source, a [`ChannelHolder`] accepts the connections: a process that keeps them open even if
+//! the agent is killed.
 
 use std::fs::{DirBuilder, File};
 use std::io;
