@@ -17,8 +17,8 @@ use crate::request::{Base, Offer, Request};
 pub(super) struct StateToSend {
     pub(super) point: Point,
     /// The id of the snapshot that the receiver makes of this state. `None` for the last state.
-    /// The state's content has this id in every copy.
     pub(super) snapshot: Option<SnapshotId>,
+    /// The state's content has this id in every copy.
     pub(super) guid: Guid,
 }
 
