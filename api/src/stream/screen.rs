@@ -25,7 +25,6 @@ use super::socket;
 use crate::error::Error;
 
 /// Maximum number of concurrent connections. Viewers need about ten.
-/// DUMMY
 const MAX_CONNECTIONS: usize = 32;
 
 /// Parameters of a session with the screen.
