@@ -47,8 +47,8 @@ pub(super) struct BaseTree {
     _state: State,
 }
 
-/// Returns the second from which the ctimes in a state are unreliable. In a live state, which is the current content
-/// and not a snapshot, all are reliable.
+/// Returns the second from which the ctimes in a state are unreliable. In a live state, whose files may change while
+/// they are read, all are reliable.
 fn ctimes_reliable_before(state: &State) -> i64 {
     if state.is_live { i64::MAX } else { state.view.started_at().unwrap_or(i64::MIN) }
 }
