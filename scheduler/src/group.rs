@@ -6,8 +6,9 @@ use crate::capacity::ClusterCapacity;
 use crate::score::Score;
 use crate::{Request, filter};
 
-/// Commits all `requests` on the member with the lowest rank that has capacity for them. A member for which
-/// `rank_member` returns `None` is not a candidate. The error lists why each candidate cannot take the requests.
+/// Allocates the resources of all `requests` in `capacity`, on the member with the lowest rank that has room for them.
+/// `Score` breaks ties. A member for which `rank_member` returns `None` is not a candidate. The error lists why each
+/// candidate cannot take the requests.
 pub(crate) fn allocate(
     capacity: &mut ClusterCapacity<'_>,
     requests: &[Request],

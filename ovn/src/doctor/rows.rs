@@ -43,6 +43,7 @@ fn foreign_row_findings(unit_name: &str, actual: &ActualRows<'_>) -> Vec<Finding
         for column in table.columns() {
             let Kind::Refs(target_table, _) = column.kind else { continue };
             let refs = actual_row.column(column.name).into_iter().flat_map(Datum::uuids);
+            // Only Basalt's own rows have a key.
             let count = refs.filter(|uuid| actual.key(target_table, *uuid).is_none()).count();
             if count > 0 {
                 let name = actual_row.column("name").and_then(Datum::as_str).unwrap_or(key).to_owned();

@@ -16,7 +16,8 @@ use crate::instance::{Config, Spec};
 use crate::snapshot::Stage;
 use crate::{BackupName, ClusterState, SnapshotId, Timestamp, VolumeId};
 
-/// One backup. Its stages are those of snapshots; none is ever `Receiving` or `Former`.
+/// One backup. Its stages are those of snapshots, except `Receiving` and `Former`, which snapshots have while a
+/// volume's content is copied or replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// Also the id of the snapshot on disk.

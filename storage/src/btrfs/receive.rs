@@ -64,7 +64,7 @@ impl Build for BtrfsBuild {
 impl NativeBuild for BtrfsBuild {
     async fn receive(
         &mut self,
-        point: SnapshotId,
+        snapshot_id: SnapshotId,
         guid: Guid,
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
@@ -76,7 +76,7 @@ impl NativeBuild for BtrfsBuild {
             never = feed::pump(input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
         let stream_uuid = receive_result?;
-        self.build.snapshot(point, guid).await?;
+        self.build.snapshot(snapshot_id, guid).await?;
         // Streams of other servers identify states by their own UUIDs.
         self.state_uuids = vec![guid.0, stream_uuid];
         Ok(())
@@ -103,6 +103,8 @@ impl BtrfsBuild {
             Some(root) if !fs::is_dir(&root.path) => {
                 Err(Error::invalid("stream", "does not contain the files of a volume"))
             }
+            // `state` is the UUID of the state that the stream produces, as `parent` is that of the state that it
+            // changes.
             Some(_) | None => Ok(header.state),
         }
     }
@@ -154,6 +156,7 @@ impl<'a> Receiver<'a> {
         self.apply(self.volume, true, header, stream)?;
         let mut next_number = staged_by_path.len();
         let mut read_only_paths = Vec::new();
+        // A stream for each nested subvolume follows. Its `frame` has the subvolume's path, and its read-only flag.
         while let Some((frame, header)) = stream.read_nested_header()? {
             let staged_path = match (staged_by_path.remove(&frame.path), header.parent) {
                 (Some(staged_path), Some(_)) => staged_path,

@@ -41,7 +41,8 @@ pub(crate) fn operation_end_record(event: &SerializedEvent) -> Option<Record> {
     Some(record)
 }
 
-/// Returns the record for a side effect of a request on an object other than the one in the request path.
+/// Returns the record for a side effect of a request on an object other than the one in the request path. `trace`
+/// describes that effect and the caller.
 pub(crate) fn side_effect_record(trace: &AuditTrace, view: &StateView) -> Record {
     let project = ProjectName::new(trace.project.as_str()).ok();
     let address = trace.caller.principal.address.parse::<SocketAddr>();

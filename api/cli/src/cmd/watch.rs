@@ -67,6 +67,7 @@ impl PrintedState {
 }
 
 fn format_row(name: &str, row: &Row) -> String {
+    // `activity` is the request in progress, if there is one.
     let state = if row.activity.is_empty() { &row.status } else { &row.activity }.to_uppercase();
     let location = if row.location == "none" { "" } else { &row.location };
     let details: Vec<&str> = row.addresses.iter().chain([&row.error]).map(String::as_str).collect();

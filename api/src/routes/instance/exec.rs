@@ -92,6 +92,7 @@ fn exec_operation(call: &HttpCall, instance: &Instance, class: Class, body: &Exe
     OperationSpec {
         class,
         metadata: [("interactive".to_owned(), json!(body.interactive))].into_iter().collect(),
+        // Only this caller may attach the streams, even if another knows their secrets.
         stream_owner: Some(call.caller.requestor()),
         ..call.instance_operation("Executing command", instance)
     }
@@ -108,7 +109,8 @@ fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request
     let operation_spec = exec_operation(call, instance, Class::Websocket, body);
     let api = call.api.clone();
     let id = instance.id;
-    let lease = call.rights_lease();
+    // Ends the program's streams when the caller loses its rights.
+    let rights_lease = call.rights_lease();
     let descriptor_names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
     let operation = call.start_operation(operation_spec, |handle| {
         // Created before the response is sent: the client attaches with these secrets.
@@ -127,7 +129,7 @@ fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request
             let access_revoked = CancellationToken::new();
             let sockets = Sockets { data, control, access_revoked: access_revoked.clone() };
             let program = exec::run(&*api.ports.guests, api.tasks.spawner.clone(), id, request, sockets);
-            let outcome = lease.run_stream(&access_revoked, program).await;
+            let outcome = rights_lease.run_stream(&access_revoked, program).await;
             if outcome.is_err() {
                 handle.set_metadata("return", json!(-1));
             }

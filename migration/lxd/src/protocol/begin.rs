@@ -9,8 +9,7 @@ use basalt_transfer::{Error, Target};
 pub struct StartedBuild {
     /// The build starts empty, or with the volume's current content in a refresh.
     pub build: Box<dyn Build>,
-    /// A temporary snapshot to remove afterwards, on success or failure: see
-    /// [`Scratch::remove_snapshot`](basalt_transfer::Scratch::remove_snapshot).
+    /// A temporary snapshot to remove afterwards, on success or failure, with `TemporarySnapshots::remove_snapshot`.
     pub temporary_snapshot: Option<SnapshotId>,
 }
 
@@ -26,6 +25,8 @@ pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
     if let Some(build) = store.streams.begin_refresh(new_volume).await? {
         return Ok(Some(StartedBuild { build, temporary_snapshot: None }));
     }
+    // Snapshots are cheap in this pool, so a temporary one serves as the base. `scratch` records the temporary
+    // snapshots.
     let base_snapshot = scratch.record_new(new_volume.id).await?;
     let start_build = async {
         store.snapshots.take(new_volume.id, base_snapshot).await?;

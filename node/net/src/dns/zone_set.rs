@@ -54,7 +54,8 @@ pub struct ZoneSet {
 }
 
 impl ZoneSet {
-    /// Encodes every zone, with serials that continue from earlier sets.
+    /// Encodes every zone, with serials that continue from earlier sets. `observed_addresses` are those seen on the
+    /// interfaces of running guests.
     pub fn build(view: &StateView, observed_addresses: &ObservedAddresses, serials: &mut Serials) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::build_at(view, observed_addresses, serials, now.as_secs())

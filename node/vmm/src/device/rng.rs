@@ -18,10 +18,12 @@ impl Device for Rng {
     fn kind(&self) -> DeviceKind {
         DeviceKind {
             name: "entropy source",
+            // The virtio device id of an entropy source, and the PCI class for unclassified devices.
             id: 4,
             class: 0xff00,
             queue_count: 1,
             queue_size: 16,
+            // Selects the thread's seccomp filter: this device needs nothing of the host.
             thread_role: Role::SelfContained,
         }
     }

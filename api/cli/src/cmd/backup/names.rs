@@ -21,7 +21,7 @@ const SERIES_SUFFIX_LENGTH: usize = 8;
 /// The backups of a target, oldest first.
 pub(super) struct BackupNames<'a> {
     backups: &'a [StoredBackup],
-    /// For each project and source name, the qualified names that it can refer to.
+    /// For each project and `source_name`, the results of `qualified_name` that this name can refer to.
     qualified_names: BTreeMap<(&'a str, String), BTreeSet<String>>,
 }
 

@@ -55,6 +55,7 @@ async fn describe_location(client: &Client, name: &str, request: &Rename) -> Res
     };
     let instance = match client.instance(name).await {
         Err(error) if error.is_not_found() => {
+            // The move may have given the instance another name or project.
             let project = if request.project.is_empty() { client.project() } else { &request.project };
             client.in_project(Some(project)).instance(&request.name).await?.value
         }
