@@ -1,5 +1,6 @@
 //! Writes the log of `basaltd` to standard error.
 
+// Keeps the last lines in memory, for support bundles.
 mod recent;
 
 use std::io::{IsTerminal, stderr};

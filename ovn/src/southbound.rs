@@ -57,7 +57,7 @@ pub struct Chassis {
     pub encaps: BTreeMap<String, String>,
     /// Bridges by uplink name.
     pub mappings: BTreeMap<String, String>,
-    /// The last configuration that it has applied (`nb_cfg`); 0 if unknown.
+    /// The sequence number (`nb_cfg`) of the last northbound configuration that it has applied; 0 if unknown.
     pub applied_nb_cfg: i64,
 }
 
@@ -90,7 +90,7 @@ pub struct Bindings {
     pub chassis: BTreeMap<String, Chassis>,
     /// By name.
     pub ports: BTreeMap<String, Binding>,
-    /// The last northbound configuration that northd has translated.
+    /// The sequence number of the last northbound configuration that northd has translated.
     pub translated_nb_cfg: i64,
 }
 

@@ -1,5 +1,6 @@
 //! Identities of all kinds: listing them, changing their groups, disabling and deleting them.
 
+// Shows the caller its own identity and permissions.
 pub mod current;
 pub mod tls;
 
@@ -67,8 +68,10 @@ pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
         Credential::Bearer(token) => {
             wire_identity.expires_at = Some(clock::text(token.expires_at));
             wire_identity.subnets = Some(token.subnets.iter().map(ToString::to_string).collect());
+            // The maker is the identity that created the token, and whose current rights limit it.
             wire_identity.maker = token.maker.as_ref().map(ToString::to_string);
             let is_refused = |creator: &IdentityId| view.access.rights(creator, &**view, clock::now()).is_none();
+            // The token descends from an OpenID Connect user who is not logged in.
             if view.access.awaits_login(id, &**view, clock::now()) {
                 wire_identity.maker_logged_out = Some(true);
             } else if token.maker.as_ref().is_some_and(is_refused) {

@@ -8,6 +8,7 @@ mod failover;
 pub mod job;
 pub(crate) mod pool;
 mod progress;
+// Waits for root volumes that are moved, rebuilt or restored.
 mod root;
 pub mod snapshot;
 mod transfer;
@@ -135,6 +136,7 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
     };
     let reason_text = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
+        // `made` means that the root file system exists.
         Phase::Failed if !report.made => {
             Some(Err(Error::Refused(format!("Failed creating instance: {}", reason_text()))))
         }

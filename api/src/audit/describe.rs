@@ -92,6 +92,7 @@ pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, state_before: St
         record.error = DISCONNECTED_MESSAGE.into();
     } else if !outcome.error.is_empty() {
         let query = attempt.query();
+        // Remove the values that the request has sent from the error text, as they may be secret.
         let mut scrubber = Scrubber::default();
         query.iter().for_each(|(name, value)| scrubber.add(name, value));
         scrubber.add_json("", &body);

@@ -127,6 +127,7 @@ impl IncomingVolumes {
             return Err(Problem::new(Cause::NeverArrived, NEVER_ARRIVED).into());
         };
         let fill = async {
+            // On the disk of the state directory, the transfer must not use up the reserve.
             match store.volumes.directory_on_state_disk() {
                 Some(directory) => reserve::run_while_space_remains(directory, content.fill(store, to)).await,
                 None => content.fill(store, to).await,

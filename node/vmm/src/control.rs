@@ -74,8 +74,10 @@ fn handle_request(machine: &Machine, request: Request, file: Option<OwnedFd>) ->
     match request {
         Request::Status => return Ok(to_value(machine.status())?),
         Request::Processor => return Ok(to_value(machine.describe_processor()?)?),
+        // The next changed ranges of a disk that is being tracked, from the byte offset `from` on.
         Request::TakeChanges { name, from } => return Ok(to_value(machine.disk(&name)?.take_changes(from)?)?),
         Request::SendMemory { all } => return Ok(to_value(machine.send_memory(&file()?.into(), all)?)?),
+        // `serve` has handled this request.
         Request::Watch => {}
         Request::Boot => machine.boot()?,
         Request::Restore => machine.restore(&File::from(file()?))?,
@@ -88,6 +90,7 @@ fn handle_request(machine: &Machine, request: Request, file: Option<OwnedFd>) ->
         Request::UpdateDisk { name, limits } => machine.update_disk(&name, limits)?,
         Request::Save { limit } => machine.save(&File::from(file()?), limit)?,
         Request::Track { name } => machine.disk(&name)?.start_tracking()?,
+        // Halts the processors for this time, to throttle a guest that is being sent.
         Request::Stall { milliseconds } => machine.stall(Duration::from_millis(milliseconds.into())),
         Request::PauseToSend => machine.pause_to_send()?,
         Request::SendRest => machine.send_rest(&file()?.into())?,

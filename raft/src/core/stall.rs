@@ -59,11 +59,13 @@ impl Core {
         let mut has_resigned = false;
         loop {
             sleep(TICK).await;
+            // Record which followers have answered.
             self.followers.tick(&self.engine_metrics(), self.election_max);
             let blocked_time = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), true);
             let write_progress = self.log.write_progress();
             let disk_hang_time = disk_timer.tick(write_progress.completed, write_progress.is_writing);
             let view = self.published.state.view.borrow().clone();
+            // The lease lasts as long as the offline threshold.
             let lease = Duration::from_secs(OFFLINE_THRESHOLD.of(&view.config));
             if blocked_time.max(disk_hang_time) < stall_limit(lease, self.election_max) {
                 if std::mem::take(&mut has_resigned) {

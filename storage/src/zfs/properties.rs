@@ -26,6 +26,7 @@ impl Stamps {
     /// Returns all properties. The first two must be the id and the epoch, because datasets that only hold a volume's
     /// snapshots get just those two.
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
+        // The property `INSTANCE` holds the id of any volume, also of a storage volume.
         let stamps: [argv::Property<'_>; 3] = [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.owner)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));
         stamps.into_iter().chain(limits).chain(self.record_size.as_deref().map(|size| ("recordsize", size))).collect()

@@ -24,6 +24,7 @@ pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &Gu
     {
         check_shell_safe(nic, &[&nic.host_name, &nic.name])?;
         config.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_name, &nic.name, guest_mtu))?;
+        // On a bridge, a hook sets the MTU.
     }
     let mut set = |key: &str, value: &str| config.set(&format!("lxc.net.{index}.{key}"), value);
     let kind = match &nic.attachment {

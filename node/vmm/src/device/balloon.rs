@@ -11,6 +11,7 @@ use crate::jail::Role;
 use crate::layout::PAGE_BYTES;
 use crate::sys;
 
+/// The feature bit `VIRTIO_BALLOON_F_PAGE_REPORTING`.
 const FREE_PAGE_REPORTING: u64 = 1 << 5;
 const INFLATE_QUEUE: usize = 0;
 const DEFLATE_QUEUE: usize = 1;
@@ -69,6 +70,7 @@ impl Device for Balloon {
     }
 
     fn write_config(&mut self, offset: u64, value: u64) {
+        // The driver writes the actual size, the second field of the configuration space.
         if offset == 4 {
             self.0.actual_pages.store(value as u32, SeqCst);
         }
