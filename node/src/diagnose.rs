@@ -1,7 +1,6 @@
 //! Diagnostics of logical networks: how OVN has implemented them, as seen from this member.
 //!
-//! ```text
-//!  southbound database of [ovn], else of Open vSwitch (ovn-remote) --connection--> port bindings of one network
+//! placeholder-none
 //! ```
 //! **Which member reads.** The member that receives the request reads the southbound database itself. Every chassis
 //! must reach that database anyway, or none of its guests' interfaces work, so the response also shows whether this
