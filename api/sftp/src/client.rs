@@ -59,7 +59,7 @@ mod request_code {
     pub(super) const EXTENDED: u8 = 200;
 }
 
-/// Files of the guests whose SFTP servers `S` connects to.
+/// Files of the guests whose SFTP servers `S` connects to. The `Tree` of a call selects the guest.
 #[derive(Debug)]
 pub struct ServedFiles<S>(pub S);
 
@@ -111,6 +111,7 @@ impl Session {
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, servers.connect(tree).await?);
         let mut session =
             Session { stream, requests: PacketWriter::default(), last_request_id: 0, has_unread_responses: false };
+        // Packet type 1 is `SSH_FXP_INIT`, which the server answers with type 2, `SSH_FXP_VERSION`.
         session.requests.packet(1, |writer| writer.u32(VERSION));
         let greeting = async {
             session.flush().await?;
@@ -308,6 +309,7 @@ fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), M
     let mut fields = PacketReader(packet);
     let kind = fields.byte()?;
     let id = fields.u32()?;
+    // The types are `SSH_FXP_STATUS` (101), `HANDLE` (102), `DATA` (103), `NAME` (104) and `ATTRS` (105).
     let response = match kind {
         101 => match fields.u32()? {
             0 => Ok(Response::Done),

@@ -63,6 +63,7 @@ pub(crate) async fn check_user_lines(
     let write_files = move |state: &StateDirectory| {
         state.create()?;
         state.write(CANDIDATE_LINES, configured_lines(&candidate))?;
+        // dnsmasq reads the file of DHCP tags even with `--test`.
         write_tags(state, &candidate)
     };
     state.run_blocking(write_files).await?;

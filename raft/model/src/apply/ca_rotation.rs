@@ -27,6 +27,7 @@ pub(super) fn record_progress(state: &mut ClusterState, id: NodeId, progress: &P
     if !rotation.members.get(&id).is_some_and(is_further_along) {
         rotation.members.insert(id, progress.clone());
     }
+    // At `Retired`, the last stage, a member trusts only the new CA.
     if rotation.common_stage(state.members.keys()) == Some(Stage::Retired) {
         finish(state);
     }

@@ -22,6 +22,7 @@ pub fn allows_pool(state: &ClusterState, project: &Project, pool: &Pool) -> bool
     } else {
         required_alternative_pool(state, project, pool).is_some()
     };
+    // A limit of zero hides a pool from a project.
     !hides_pool(project, &pool.name) && !is_forbidden
 }
 
@@ -121,7 +122,9 @@ fn file_systems(state: &ClusterState, project: &Project) -> BTreeMap<(VolumeId, 
         }
     }
     for volume in counted_volumes(state, &project.name, &Resource::Disk) {
+        // An abandoned volume is a disk that its former owner has kept after a failover.
         if volume.content == Content::Files && volume.origin != Origin::Abandoned {
+            // A volume that is the destination of a move counts under the id of the volume that it replaces.
             let id = stored::predecessor(state, volume).unwrap_or(volume).id;
             descriptions.insert((id, volume.pool.clone()), format!("storage volume {:?}", volume.name.as_str()));
         }
