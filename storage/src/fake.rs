@@ -44,6 +44,7 @@ struct State {
 
 #[derive(Debug)]
 struct Volume {
+    /// Whether the volume is the root of an instance, or a storage volume. This is not a member.
     owner: Owner,
     epoch: Epoch,
     /// Oldest first.
@@ -84,6 +85,7 @@ impl FakeStore {
     }
 
     fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
+        // The fake pool claims to support id-mapped mounts.
         disk::attach(&self.path(id), true).map_err(host_error)
     }
 

@@ -35,21 +35,21 @@ fn set_template(bar: &ProgressBar, template: &str) {
 /// Waits for `operation` with `activity` as the progress message. Ctrl-C cancels the operation if it can be cancelled.
 pub(crate) async fn wait_for(client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
     let bar = spinner(activity);
-    let shared_bar = bar.clone();
+    let operation_bar = bar.clone();
     let wait_task = async move {
-        if shared_bar.is_hidden() {
+        if operation_bar.is_hidden() {
             return client.wait(operation).await;
         }
         let show_progress = |operation_state: &Operation| {
             if let Some(text) = progress_text(operation_state) {
                 let percentage = parse_percent(&text);
                 set_template(
-                    &shared_bar,
+                    &operation_bar,
                     if percentage.is_some() { "{spinner} {bar:20} {msg}" } else { "{spinner} {msg}" },
                 );
-                shared_bar.set_length(100);
-                shared_bar.set_position(percentage.unwrap_or_default());
-                shared_bar.set_message(format!("{activity}: {text}"));
+                operation_bar.set_length(100);
+                operation_bar.set_position(percentage.unwrap_or_default());
+                operation_bar.set_message(format!("{activity}: {text}"));
             }
         };
         client.wait_with_progress(operation, show_progress).await

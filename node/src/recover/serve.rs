@@ -182,6 +182,7 @@ impl Recovery {
             ));
         }
         let mut config = pool.config.clone();
+        // Drop the known keys that are not member-specific.
         config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_none_or(|entry| entry.local));
         if let Err(errors) = keys::validate(keys::pool::TABLE, &config, view.feature_level) {
             return Err(invalid_field("config", errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")));
@@ -245,6 +246,7 @@ impl Recovery {
         for note in &findings.notes {
             tracing::warn!(%note, "recovery");
         }
+        // This member must hold a shared volume before it is recovered.
         for volume in &unheld_volumes {
             let adoption_error =
                 |why| Error::Failed(vec![format!("volume {} in pool {}: {why}", volume.id, volume.pool)]);

@@ -41,6 +41,7 @@ const RELAY_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) fn relays(member_id: u64, raft_metrics: &Metrics, state: &ClusterState) -> Vec<u64> {
     let membership = raft_metrics.membership_config.membership();
     let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_confirmed_online);
+    // The consensus engine's "non-write voters" are the learners.
     let mut relays: Vec<u64> =
         membership.non_write_voter_ids().filter(is_healthy).chain(membership.voter_ids()).collect();
     // A member that is far behind may have heard of a leader that is not in its group.
@@ -118,6 +119,7 @@ impl Core {
         loop {
             sleep(RELAY_REVIEW_INTERVAL).await;
             if let Some(preferred_relay) = self.relays().first().filter(|preferred_relay| **preferred_relay != relay)
+                // A stream that ends at index 0 only tests that the relay answers.
                 && self.follow(*preferred_relay, Purpose::Follow, Some(0)).await.is_ok()
             {
                 return;

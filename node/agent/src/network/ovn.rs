@@ -123,15 +123,16 @@ impl Overlay {
         id: InstanceId,
         is_running: bool,
     ) -> Result<(), String> {
+        // The name of the logical port for each host interface.
         let desired_ports: BTreeMap<String, String> = match instance {
             Some(instance) if is_running => port::logical_ports_of(view, instance)
                 .iter()
-                .map(|p| (nic::host_interface_name(id, &p.device), p.name()))
+                .map(|logical_port| (nic::host_interface_name(id, &logical_port.device), logical_port.name()))
                 .collect(),
             Some(_) | None => BTreeMap::new(),
         };
-        // A switch that has never answered must not delay instances on bridges. After its first answer, its settings
-        // are cached.
+        // A switch that has never answered must not delay instances on bridges. `facts` returns the host's OVN
+        // settings, which are cached after the switch's first answer.
         if desired_ports.is_empty()
             && timeout_at(self.created_at + FIRST_RESPONSE_TIMEOUT, self.switch.facts()).await.is_err()
         {
@@ -140,8 +141,8 @@ impl Overlay {
         let bound_ports: BTreeMap<String, BoundPort> = match self.list_instance_ports().await {
             Ok(ports) => ports
                 .into_iter()
-                .filter(|p| instance_of_port(&p.iface_id) == Some(id))
-                .map(|p| (p.interface.clone(), p))
+                .filter(|logical_port| instance_of_port(&logical_port.iface_id) == Some(id))
+                .map(|logical_port| (logical_port.interface.clone(), logical_port))
                 .collect(),
             // The switch is unreachable, but an instance that needs no ports does not need the switch.
             Err(_) if desired_ports.is_empty() => return Ok(()),
@@ -216,7 +217,7 @@ impl Overlay {
 
     /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
     async fn uses_userspace_datapath(&self) -> bool {
-        let reported_datapath = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
+        let reported_datapath = self.switch.facts().await.ok().and_then(|settings| datapath(&settings));
         // A running guest gets its new configuration even while the switch is unreachable.
         reported_datapath.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
     }
@@ -299,8 +300,8 @@ async fn wait_for_addresses(cluster: &dyn Cluster, id: InstanceId) -> StateView 
 }
 
 /// Returns the datapath type for the integration bridge, as set on the host.
-fn datapath(facts: &SwitchSettings) -> Option<String> {
-    facts.external_ids.get(DATAPATH_TYPE_KEY).cloned()
+fn datapath(settings: &SwitchSettings) -> Option<String> {
+    settings.external_ids.get(DATAPATH_TYPE_KEY).cloned()
 }
 
 /// Returns the instance of a logical port whose name has the form `basalt-netN-instance-ID-DEVICE`.

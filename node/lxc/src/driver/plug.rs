@@ -92,6 +92,7 @@ impl RunningGuest<'_> {
             InterfaceKind::Macvlan => self.add_macvlan(interface).await?,
         }
         self.run(self.ip_command_in_guest(&["link", "set", "dev", &interface.name, "up"])).await?;
+        // The hook is a shell command that connects the interface to a userspace switch.
         if let Some(hook) = &interface.switch_hook {
             let pid = self.init.pid.to_string();
             self.run(command_without_module_loading("/bin/sh").args(["-c", hook]).env("LXC_PID", pid)).await?;
@@ -100,6 +101,7 @@ impl RunningGuest<'_> {
     }
 
     async fn add_veth_pair(&self, interface: &Interface) -> Result<(), ExecError> {
+        // `link` is the bridge, if the interface has one.
         let Interface { host_name, name, mac, link, .. } = interface;
         let pid = self.init.pid.to_string();
         let bridge_mtu = match link {
@@ -119,6 +121,7 @@ impl RunningGuest<'_> {
     }
 
     async fn add_macvlan(&self, interface: &Interface) -> Result<(), ExecError> {
+        // `link` is the parent interface on the host.
         let Interface { name, mac, mtu, link, .. } = interface;
         let pid = self.init.pid.to_string();
         let link: Vec<&str> = link.iter().flat_map(|link| ["link", link]).collect();

@@ -52,7 +52,8 @@ impl MicroDriver {
         }
         match self.check_and_build_hardware(guest).await {
             Ok(desired_hardware) => errors.extend(self.change_hardware(id, &record.hardware, &desired_hardware).await),
-            // The VM will next start in QEMU, which supports this configuration.
+            // A configuration without `micro` is no longer that of a microVM. The VM will next start in QEMU, which
+            // supports it.
             Err(error) if vm.micro.is_none() => errors.push(change_error(id, error.user_message())),
             Err(error) => errors.push(error),
         }
@@ -123,7 +124,8 @@ impl MicroDriver {
         }
     }
 
-    /// Enables or disables the guest API.
+    /// Enables or disables the guest API: in the guest agent, and in the share, the directory from which that agent
+    /// starts.
     async fn update_guest_api_access(&self, guest: &GuestSpec, record: &VmRecord) -> Result<(), Error> {
         let id = guest.id;
         let config_share = record.state.join("config");

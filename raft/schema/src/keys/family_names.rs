@@ -11,6 +11,7 @@ impl Entry {
         }
         let Some(wildcard_part) = self.wildcard_part(name) else { return Ok(()) };
         let is_sysctl_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
+        // The format of the values also shows what the wildcard names: an environment variable or a sysctl setting.
         if self.check == Check::Variable && wildcard_part.contains('=') {
             return Err(format!("{wildcard_part:?} is not the name of a variable: it contains ="));
         }
