@@ -19,12 +19,12 @@ pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &Gu
         config.set("lxc.hook.pre-start", &cleanup_command)?;
     }
     let is_bridge_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::Vlans(..));
+    // On a bridge, a hook sets the MTU.
     if let Some(guest_mtu) = nic.mtu
         && is_bridge_port
     {
         check_shell_safe(nic, &[&nic.host_name, &nic.name])?;
         config.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_name, &nic.name, guest_mtu))?;
-        // On a bridge, a hook sets the MTU.
     }
     let mut set = |key: &str, value: &str| config.set(&format!("lxc.net.{index}.{key}"), value);
     let kind = match &nic.attachment {
