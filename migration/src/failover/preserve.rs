@@ -22,6 +22,7 @@ use crate::context::Context;
 
 /// Preserves the root volumes that this member has of the instance, if they were lost with it.
 pub async fn preserve_root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+    // `abandoned` has the epochs of the root volumes that were lost with former owners.
     if instance.pending.abandoned.is_empty() {
         return Ok(());
     }
@@ -42,6 +43,7 @@ pub async fn preserve_volume(
     pool: &PoolName,
     volume: &FoundVolume,
 ) -> Result<(), StepError> {
+    // A volume is abandoned if it was lost with its owner under this epoch.
     if !volume.complete || !view.was_abandoned(volume.id, volume.epoch) {
         return Ok(());
     }

@@ -88,6 +88,7 @@ impl Drivers {
     /// remain, and no longer match the disk.
     pub async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
         for other_driver in self.alternatives(guest.engine()) {
+            // `stateful` is the engine's support for saved memory, if it has any.
             if let Some(engine) = other_driver.stateful()
                 && engine.saved_memory_name(&guest.vm()?.state_directory).await?.is_some()
             {

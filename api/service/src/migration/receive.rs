@@ -64,7 +64,8 @@ pub(crate) struct PendingRecords<R> {
 pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: W) -> Outcome {
     let operation_spec = request.operation_spec(&call)?;
     let payload_kind = request.payload_kind();
-    let lease = call.rights_lease();
+    // The transfer is aborted if the caller loses its rights.
+    let rights_lease = call.rights_lease();
     match mode {
         Mode::Pull(peer) => {
             // Connect before responding: if this fails, clients try the next address of the other server.
@@ -73,7 +74,7 @@ pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: 
             let (incoming, mut pending_records) = abort_transfer_on_error(incoming, pending_records).await?;
             let warnings = std::mem::take(&mut pending_records.warnings);
             let operation = call.continue_in_operation(operation_spec, |call, handle| async move {
-                transfer_content::<W>(&call, incoming, pending_records, &lease, &handle).await
+                transfer_content::<W>(&call, incoming, pending_records, &rights_lease, &handle).await
             });
             outcome::with_warnings(operation, warnings)
         }
@@ -84,11 +85,11 @@ pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: 
                 async move {
                     let mut call = call;
                     let mut incoming =
-                        while_permitted(&lease, call.ports.migrations.open(transport, payload_kind)).await?;
+                        while_permitted(&rights_lease, call.ports.migrations.open(transport, payload_kind)).await?;
                     call.view = call.latest_view();
                     let pending_records = request.create_records(&call, &mut *incoming).await;
                     let (incoming, pending_records) = abort_transfer_on_error(incoming, pending_records).await?;
-                    transfer_content::<W>(&call, incoming, pending_records, &lease, &handle).await
+                    transfer_content::<W>(&call, incoming, pending_records, &rights_lease, &handle).await
                 }
             })
         }
@@ -99,12 +100,12 @@ async fn transfer_content<W: ReceiveRequest>(
     call: &Call,
     incoming: Box<dyn IncomingCopy>,
     pending_records: PendingRecords<W::Record>,
-    lease: &RightsLease,
+    rights_lease: &RightsLease,
     handle: &OperationHandle,
 ) -> OperationResult {
     let PendingRecords { record, volume, snapshots, mut warnings } = pending_records;
     let incoming_volume = incoming.receive_as(volume, snapshots, progress_reporter(handle));
-    let delivery = Box::pin(while_permitted(lease, incoming_volume.deliver()));
+    let delivery = Box::pin(while_permitted(rights_lease, incoming_volume.deliver()));
     let transfer_result = W::await_content(call, record, delivery, handle).await;
     incoming.report_result(transfer_result.as_ref().err().map(Error::to_string)).await;
     transfer_result?;

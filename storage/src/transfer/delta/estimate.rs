@@ -60,10 +60,12 @@ struct Estimate {
     /// Checksums from the last comparison, which stand in for a state that the pool does not have.
     checksum_cache: ChecksumCache,
     sampling: Sampling,
+    /// Whether the files of the new state may change while they are read.
     is_live: bool,
     cancellation: Cancellation,
 }
 
+/// Estimates the bytes to send for `new_state`, a snapshot or the current content of a volume.
 pub(super) fn bytes_to_send(baseline: &Baseline, new_state: &State, cancellation: &Cancellation) -> io::Result<u64> {
     let mut estimate = Estimate::new(baseline, new_state, cancellation)?;
     let mut bytes = estimate.disk_bytes(new_state)?;
@@ -110,6 +112,7 @@ impl Estimate {
                 for_each_file(state, cancellation, |_, node| {
                     estimate.seen_files.insert(identity(node.attributes()));
                     if node.attributes().size > PIECE_BYTES as u64 {
+                        // Opens the file for reading only.
                         shared_extents.add(&node.reopen(true, false, false)?)?;
                     }
                     Ok(())

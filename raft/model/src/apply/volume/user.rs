@@ -225,6 +225,7 @@ pub(super) fn redirect_users(
         }
     }
     if !has_namesakes {
+        // Rename the volume in saved configurations too, also in those of instances that no longer use it.
         crate::apply::renamed::volume(state, old_volume, new_volume);
     }
     for id in affected_instances {
