@@ -8,6 +8,7 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    // `Need::Guest` is the right to access the data of guests.
     vec![
         Route::get("/{name}/logs", Access::Projects, Need::Guest, list, "Logs of an instance.")
             .returns::<Vec<String>>(),

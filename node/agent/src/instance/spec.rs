@@ -4,7 +4,9 @@
 mod cloud_init;
 mod container;
 mod disk_limits;
+// Shifts the uids and gids of the files in storage volumes.
 mod owners;
+// Disks with `shift=true`, whose uids and gids the kernel translates.
 mod shift;
 mod vm;
 
@@ -141,6 +143,7 @@ pub(crate) async fn build(
     Ok(GuestSpec {
         id: instance.id,
         epoch: desired.epoch,
+        // This generation changes with everything that the guest is built from, including its profiles.
         generation: desired.combined_generation,
         start: desired.run.start,
         hostname: instance.name.to_string(),
@@ -181,6 +184,7 @@ fn update_volatile_and_get_id(
         return keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.text(&instance.spec.config).unwrap_or_default().to_owned();
     }
     let is_boot = matches!(purpose, Purpose::Start) && !resumes_from_memory(view, instance, desired);
+    // The key records that the guest has reported through its API that it is ready.
     if is_boot && keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config) {
         volatile_changes.set(keys::VOLATILE_LAST_STATE_READY.name(), "false".to_owned());
     }

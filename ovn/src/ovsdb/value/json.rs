@@ -1,4 +1,5 @@
-//! Reads and writes OVSDB values as JSON.
+//! Reads and writes OVSDB values as JSON (RFC 7047, section 5.1). An atom is a scalar, a datum is the value of a
+//! column, and a `Name` is that of a table or a column.
 
 use std::collections::BTreeMap;
 use std::fmt;

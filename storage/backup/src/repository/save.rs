@@ -49,6 +49,7 @@ impl Repository {
     /// Stores the data of a state that the series does not have. Returns `None` if this backup is already complete.
     /// `progress` counts the stored bytes before compression. A failed call removes what it has stored.
     pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
+        // From now on, calls wait for the end of an outage of the store instead of failing.
         self.store.begin_transfer();
         self.remove_unreferenced_data(source.series, |_| true).await?;
         let backups = self.list_backups(source.series).await?;
@@ -132,8 +133,8 @@ impl Repository {
         self.store.clear(&manifest::data_directory(draft.series, draft.manifest.saved.guid)).await
     }
 
-    /// Removes the leftovers of killed runs from series that get no more backups: data without a manifest, which is too
-    /// old to belong to a running backup.
+    /// Removes the leftovers of killed runs from the series that get no more backups, for which `is_finished` returns
+    /// true: data without a manifest, which is too old to belong to a running backup.
     pub async fn remove_stale_data(&self, now: Timestamp, is_finished: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
         let names = self.store.list(manifest::DATA_DIRECTORY).await?;
         let series: Vec<VolumeId> =
@@ -311,8 +312,9 @@ impl Repository {
         Ok(names.iter().filter(|name| name.starts_with(kind)).count())
     }
 
-    /// Removes the leftovers of killed runs: data that no manifest names. A manifest with an unparsable name counts,
-    /// too: a later release may have written it, or a file copying tool may have renamed it.
+    /// Removes the leftovers of killed runs: data that no manifest names, of the backups for which `is_finished` says
+    /// that they are no longer being made. A manifest with an unparsable name counts, too: a later release may have
+    /// written it, or a file copying tool may have renamed it.
     pub(super) async fn remove_unreferenced_data(
         &self,
         series: VolumeId,

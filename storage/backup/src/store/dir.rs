@@ -54,8 +54,7 @@ impl Directory {
 
 /// Creates the parent directories of an object. Each is made durable before anything is put into it.
 fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
-    let ancestors: Vec<&Path> =
-        name.ancestors().skip(1).filter(|ancestors| !ancestors.as_os_str().is_empty()).collect();
+    let ancestors: Vec<&Path> = name.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()).collect();
     for directory in ancestors.into_iter().rev() {
         match tree.mkdir(directory, DIRECTORY_MODE) {
             Ok(()) => sync(tree, directory)?,

@@ -27,8 +27,8 @@ impl<'a> Group<'a> {
         Group { layout, path: Path::new(prefix).join(name) }
     }
 
-    /// Creates the guest's `payload` group in all hierarchies, for an engine that does not create it. Returns the
-    /// `cgroup.procs` files through which a process enters the group.
+    /// Creates the `payload` group, the subgroup that holds the guest's processes, in all hierarchies, for an engine
+    /// that does not create it. Returns the `cgroup.procs` files through which a process enters the group.
     pub fn create(&self) -> io::Result<Vec<PathBuf>> {
         let unified_mount = self.layout.v2.as_ref().map(|(mount, _)| mount.as_path());
         let cpuset_mount = self.layout.v1.get("cpuset").map(PathBuf::as_path);
@@ -61,6 +61,8 @@ impl<'a> Group<'a> {
 
     /// Path of the control file that a setting is for.
     pub fn setting_path(&self, setting: &Setting) -> Option<PathBuf> {
+        // The kernel compares the weights of sibling groups, so a weight is set on the instance's group, not on
+        // `payload`.
         if setting.is_weight() {
             Some(self.layout.mount(setting.controller)?.join(&self.path).join(setting.file))
         } else {
@@ -105,6 +107,7 @@ impl<'a> Group<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
             result => result.map_err(to_error)?.trim().to_owned(),
         };
+        // The kernel refuses an empty CPU set while the group has processes, so all CPUs are written instead.
         let changes = if setting.empties_cpu_set() && !old_value.is_empty() {
             vec![self.all_cpus()]
         } else {
