@@ -28,6 +28,7 @@ pub struct Index {
     pub snapshots: Vec<String>,
     /// Whether the data is in the native format of the pool's file system.
     pub optimized: bool,
+    /// A field of the format of LXD and Incus. Basalt writes `false`, and does not use it.
     pub optimized_header: bool,
     /// `container`, `virtual-machine` or `custom`.
     #[serde(rename = "type")]

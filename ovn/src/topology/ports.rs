@@ -23,6 +23,7 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
         add_rate_limits(rows, net, port);
         keys.push(key);
     }
+    // `ls-int` is the network's internal switch.
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-int"));
     for key in &keys {
         switch.add_reference("ports", key.as_str());
@@ -130,6 +131,7 @@ fn add_port_routes(rows: &mut Rows, net: &Network, port: &Port) {
         let key = net.key(&format!("route/{}/{subnet}", port.key));
         let route = rows.add(Table::StaticRoute, key.as_str());
         route.set_text("ip_prefix", subnet.to_string()).set_text("nexthop", hop.to_string());
+        // `lr` is the network's router, and `lrp-int` its internal port.
         route.set_texts("output_port", [format!("{}-lr-lrp-int", net.prefix())]);
         rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
     }

@@ -36,6 +36,7 @@ impl Inner {
         to: &NewVolume,
     ) -> Result<bool, Error> {
         self.finish_rename(from)?;
+        // The volume may already exist under its new id.
         if self.attach_existing_or_clean_up(to)?.is_some() {
             return Ok(true);
         }
@@ -43,6 +44,7 @@ impl Inner {
         if stamp.layered || to.layered {
             return Ok(false);
         }
+        // Release the files that were kept for periodic copies of the volume.
         self.regular_drafts.forget(from);
         let directory = self.base.join("snapshots").join(stamp.snapshots_name());
         for snapshot_stamp in self.list_snapshot_stamps(from)? {

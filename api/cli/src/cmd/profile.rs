@@ -99,6 +99,7 @@ fn table(profiles: &[Profile]) -> Table {
 }
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {
+    // Reads the YAML on standard input, if there is any.
     let stdin_fields: Put = crate::edit::wait_for_object(&Profile::default())?;
     let profile = Profile {
         name: name.clone(),

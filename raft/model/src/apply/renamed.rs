@@ -38,7 +38,7 @@ pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) 
     replace_placement_target(state, &Target::Group(name.clone()), &Target::Group(to.clone()));
 }
 
-/// Renames a member in evacuation marks and in placement targets.
+/// Renames a member in `volatile.evacuate.origin` (`ORIGIN_KEY`) of evacuated instances, and in placement targets.
 pub(super) fn member(state: &mut ClusterState, name: MemberName, to: &MemberName) {
     if state.feature_level >= LEVEL_11 {
         change_instances(state, |instance| {
@@ -64,6 +64,7 @@ pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &Pr
         }
     }
     change_instances(state, |instance| {
+        // The configuration to which the instance reverts if its restore fails.
         if let Some(former_spec) = &mut instance.pending.former_spec
             && is_affected(&instance.project)
         {

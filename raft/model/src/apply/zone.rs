@@ -9,6 +9,7 @@ use crate::level::LEVEL_9;
 use crate::network::zone::{self, Record, Zone};
 use crate::{ClusterState, ProjectName, Rejected, ZoneName};
 
+/// The names of the object types in messages.
 const ZONE_TYPE: &str = "network zone";
 const RECORD_TYPE: &str = "network zone record";
 
@@ -46,6 +47,7 @@ impl Change for ZoneCommand {
         2
     }
 
+    /// Returns the project whose limits and restrictions the command could violate, if any.
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             // Members of earlier releases know no restrictions on zones.
@@ -59,6 +61,7 @@ impl Change for ZoneCommand {
 
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |zone: &Zone| ProjectObject {
+            // The category under which clients see the object in its project.
             section: Section::Zones,
             object_type: ZONE_TYPE,
             collection: "network-zones",
@@ -114,6 +117,7 @@ pub(super) fn check_feature_change(
     project: &ProjectName,
     config: &BTreeMap<String, String>,
 ) -> Outcome {
+    // `FEATURE` is the project key that enables a project's own zones.
     let has_own_zones = *project == ProjectName::default_project() || zone::FEATURE.of(config);
     match state.zones.values().find(|zone| zone.project == *project) {
         Some(zone) if !has_own_zones => Err(Rejected::Busy(format!(

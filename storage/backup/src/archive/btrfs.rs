@@ -45,6 +45,7 @@ pub(super) struct StreamApplier<'a> {
     tree: &'a Tree,
     /// The previous state, if it can still be read.
     previous_state: Option<Tree>,
+    /// How the exporting server had shifted the user and group IDs of the files.
     ids: &'a ForeignIdMap,
     /// For a storage volume, the directory that receives all files of the stream.
     target_directory: Option<&'static str>,
@@ -186,6 +187,7 @@ impl<'a> StreamApplier<'a> {
         }
     }
 
+    /// Applies one command of the stream. `K` is the kind of a command, and `A` one of its attributes.
     fn apply_command(&mut self, command: &Command<'_>, state_uuid: Uuid) -> io::Result<()> {
         let path = command.value(A::Path)?;
         let tree = self.tree;
@@ -233,6 +235,7 @@ impl<'a> StreamApplier<'a> {
         let (_, inode) = node.attributes().identity;
         match command.kind {
             K::Owner => apply::set_owner(&node, *command, self.ids),
+            // `small` reads a number of at most 32 bits.
             K::Mode => node.chmod(command.small(A::Mode)? & self.mode_limits.get(&inode).unwrap_or(&0o7777)),
             K::Times => node.set_modified(command.time(A::Modified)?),
             _ if command.value(A::XattrName)? == b"system.posix_acl_access" => {
