@@ -6,10 +6,12 @@
 //!  POST …               [`restore`]: unpacks an uploaded file into an instance or a volume while it arrives
 //! ```
 
+// Preserves an instance's assigned IPv4 addresses across a backup and restore.
 pub(crate) mod addresses;
 pub(crate) mod index;
 pub mod progress;
 pub(crate) mod restore;
+// Records the larger size of a restored volume whose content did not fit.
 mod size;
 
 use basalt_model::backup::{Backup, Options};
@@ -113,6 +115,7 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
     let may_be_written = volume.users().iter().any(|user| user.may_run());
     let options = Options {
         with_volumes,
+        // `alone` means without snapshots.
         alone: body.instance_only || body.container_only || body.volume_only,
         // LXD and Incus store custom volumes as directories, and cannot read an optimized stream of one.
         optimized: body.optimized_storage && volume.instance().is_some() && pool_kind.has_common_streams(),
@@ -253,6 +256,7 @@ pub async fn export(
     let name = backup.name.clone();
     let mut export_plan = plan_export(&call.view, volume, backup)?;
     if !without_volumes {
+        // The backups of the storage volumes that were made together with this one.
         for group_volume in call.view.group_volumes(export_plan.backup.volume, export_plan.backup.id) {
             let volume = call.view.volumes.get(&group_volume.volume).ok_or_else(volume_deleted_error)?;
             host_access::check_volume(&call.caller, &call.view, volume)?;
@@ -277,6 +281,7 @@ fn plan_export(view: &StateView, volume: Volume<'_>, backup: Backup) -> Result<E
     let pool = find_pool(volume)?;
     let (mut index, snapshots) = index::build_index(view, volume, &backup, pool);
     index.volumes = attached_volumes(view, backup.volume, backup.id).ok_or_else(volume_deleted_error)?;
+    // This is the backup of a storage volume that is part of an instance's backup.
     if view.group_root((backup.volume, backup.id)).is_some() {
         index.backup_id = backup.name.to_string();
     }

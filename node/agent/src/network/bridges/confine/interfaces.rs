@@ -17,6 +17,7 @@ use crate::device::nic::{MAC_PREFIX, host_interface_name};
 use crate::network::bridges::spec::{names, stays_stopped};
 
 /// What confinement needs to know about an instance.
+/// x
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Guest {
     pub(super) project: ProjectName,
