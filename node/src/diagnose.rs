@@ -1,6 +1,7 @@
 //! Diagnostics of logical networks: how OVN has implemented them, as seen from this member.
 //!
-//! placeholder-none
+//! ```text
+//!  southbound database of [ovn], else of Open vSwitch (ovn-remote) --connection--> port bindings of one network
 //! ```
 //! **Which member reads.** The member that receives the request reads the southbound database itself. Every chassis
 //! must reach that database anyway, or none of its guests' interfaces work, so the response also shows whether this
@@ -66,6 +67,7 @@ impl Diagnostics {
     async fn southbound_address(&self) -> Option<String> {
         match (&self.options.southbound, &self.switch) {
             (Some(remotes), _) => Some(remotes.clone()),
+            // `facts` returns the switch's OVN settings, in which `remote` is the southbound database.
             (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.facts()).await.ok()?.ok()?.remote,
             (None, None) => None,
         }

@@ -123,6 +123,7 @@ impl Ranking {
                 refusals.push((candidate.member.name.clone(), reason));
                 continue;
             }
+            // The lowest score is the best.
             let score = Score::of(capacity, candidate, request);
             if leading_candidate.is_none_or(|(best, _)| score < best) {
                 runner_up = leading_candidate.replace((score, index)).map(|(previous_best, _)| previous_best);
@@ -163,7 +164,8 @@ pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max: usize)
     next_placements_with(&mut Ledger::default(), view, liveness, max)
 }
 
-/// Like [`next_placements`], but looks only at the instances that have changed since the last call with this `ledger`.
+/// Like [`next_placements`], but `ledger` keeps the sums of each member's committed resources between calls, so that
+/// only the instances that have changed are counted again.
 pub fn next_placements_with(
     ledger: &mut Ledger,
     view: &ClusterState,

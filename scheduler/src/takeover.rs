@@ -65,7 +65,8 @@ pub fn choose_successors(
     ids.into_iter().zip(requests).map(choose).collect()
 }
 
-/// Returns the member that takes over all instances of a group, the stopped ones included.
+/// Returns the member that takes over all instances of a group (instances that share storage volumes), the stopped ones
+/// included.
 fn choose_group_successor(
     capacity: &mut ClusterCapacity<'_>,
     group: &InstanceGroup<'_>,
@@ -79,6 +80,7 @@ fn choose_group_successor(
     };
     let (_, requests) = takeover_requests(capacity.view, &group.instances);
     let planned_member = capacity.view.planned_member(group.first());
+    // The lowest rank wins: the planned member first, then those with the newest copies.
     let rank = |node: NodeId| oldest_copy_age(node).map(|age| if Some(node) == planned_member { 0 } else { age + 1 });
     group::allocate(capacity, &requests, rank).map_err(|reasons| match reasons.is_empty() {
         true => "no member that is online has copies of all instances that share its storage volumes".to_owned(),
@@ -94,6 +96,7 @@ pub(crate) fn takeover_requests(view: &ClusterState, lost_instances: &[&Instance
         let layers = profiles.layers(instance);
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
+            // A target that names one member is widened to any member.
             target: target_elsewhere(&instance.target),
             excluded_member: instance.placement.owner().map(|(owner, _)| owner),
             // The standby copy already occupies its disk space.

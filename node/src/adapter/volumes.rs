@@ -27,6 +27,7 @@ use crate::peer::estimates::Estimates;
 pub struct NodeVolumes {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
+    /// Estimates the sizes of volumes on any member.
     pub estimates: Estimates,
     pub image_cache: Arc<ImageCache>,
     pub incoming_volumes: Arc<IncomingVolumes>,
@@ -60,6 +61,7 @@ impl Volumes for NodeVolumes {
         self.estimates.minimum_size(id).await
     }
 
+    /// Returns how many Btrfs subvolumes of a received volume had to be stored as plain directories.
     fn flattened_subvolumes(&self, id: VolumeId) -> u64 {
         self.pools.transfers.flattened_subvolumes(id)
     }

@@ -39,6 +39,7 @@ pub(super) fn copy_directory(from: &Path, to: &Path) -> Result<(), Error> {
 #[async_trait]
 impl Snapshots for FakeStore {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
+        // Fails if a test has requested a fault for the method of this name.
         let mut state = self.lock_or_inject_fault("take")?;
         require_volume(&state, id)?;
         if self.guid(&state, id, snapshot).is_ok() {

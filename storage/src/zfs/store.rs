@@ -1,4 +1,7 @@
 //! Creates, finds, resizes, measures and destroys the volumes of a ZFS pool.
+//!
+//! A view is a temporary dataset, which is released when its guard is dropped. A base is a hidden snapshot that is kept
+//! for the next incremental backup.
 
 use std::path::Path;
 
@@ -262,6 +265,7 @@ impl Volumes for ZfsStore {
         }
         let dataset = self.names.volume(id);
         let is_size_unchanged = match (self.attach(&dataset).await?, size) {
+            // The disk is a file in the dataset here, and a zvol in the next arm.
             (Attached::Device { disk, size: length, .. }, Some(size)) if disk.starts_with(&dataset.mount) => {
                 self.grow(id, size).await?;
                 disk::aligned_size(size) == length
@@ -291,12 +295,13 @@ impl Volumes for ZfsStore {
         self.destroy_released_views().await;
         let dataset = self.names.volume(id);
         let properties = self.zfs.get(&dataset.name, &["origin"]).await?;
-        let has_deferred = self.remove_datasets(id).await?;
+        // Datasets that clones of other volumes need are only moved to `deleted`, for the garbage collection.
+        let has_deferred_removals = self.remove_datasets(id).await?;
         self.unfinished_volumes.lock().remove(&id);
         let images_prefix = format!("{}/", self.names.directory("images"));
         let origin = properties.as_ref().and_then(|properties| properties.get("origin"));
         // An image is removed only on request. Any other origin snapshot may have been kept only for this clone.
-        if has_deferred || origin.is_some_and(|origin| !origin.starts_with(&images_prefix)) {
+        if has_deferred_removals || origin.is_some_and(|origin| !origin.starts_with(&images_prefix)) {
             self.collect_garbage().await?;
         }
         Ok(())

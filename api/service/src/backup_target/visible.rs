@@ -35,7 +35,7 @@ pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<S
 }
 
 /// Opens a backup. Access is decided by the backup's own index, as an instance may have changed projects within a
-/// series.
+/// series. With `verifies_content`, a restore fails unless its result matches the saved data.
 pub(super) async fn open(
     call: &Call,
     target: &BackupTargetName,

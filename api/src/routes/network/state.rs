@@ -44,7 +44,8 @@ pub(super) fn applied_routes() -> Vec<Route> {
     vec![route.returns::<BTreeMap<String, String>>()]
 }
 
-/// Returns the networks or guests to which this member failed to apply the state version, each with the reason.
+/// Returns the networks or guests to which this member failed to apply the state version, each with the reason. `part`
+/// names a subsystem of the host, such as its networks, its DNS zones or its running guests.
 async fn get_apply_errors(call: HttpCall, part: String, version: String) -> Reply {
     let version = version.parse().map_err(|why| Error::invalid("path", why))?;
     let part = if call.caller.is_from_member { HostPart::from_name(&part) } else { None };
@@ -91,6 +92,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
         if let Some(bridge) = &mut state.bridge
             && !call.caller.has_full_access()
         {
+            // `upper_devices` is the API's name for the ports.
             bridge.upper_devices.clear();
         }
         reply::sync(state)

@@ -66,10 +66,7 @@ impl Processor {
     pub(crate) fn parse(cpuinfo: &str) -> Self {
         let text_field = |key: &str| {
             let mut lines = cpuinfo.lines().filter_map(|line| line.split_once(':'));
-            lines
-                .find(|(name, _)| name.trim() == key)
-                .map(|(_, text_field)| text_field.trim().to_owned())
-                .unwrap_or_default()
+            lines.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
         };
         let numeric_field = |key: &str| text_field(key).parse::<u32>().ok();
         let parse_model = || {
