@@ -141,8 +141,8 @@ impl Overlay {
         let bound_ports: BTreeMap<String, BoundPort> = match self.list_instance_ports().await {
             Ok(ports) => ports
                 .into_iter()
-                .filter(|logical_port| instance_of_port(&logical_port.iface_id) == Some(id))
-                .map(|logical_port| (logical_port.interface.clone(), logical_port))
+                .filter(|bound_port| instance_of_port(&bound_port.iface_id) == Some(id))
+                .map(|bound_port| (bound_port.interface.clone(), bound_port))
                 .collect(),
             // The switch is unreachable, but an instance that needs no ports does not need the switch.
             Err(_) if desired_ports.is_empty() => return Ok(()),
