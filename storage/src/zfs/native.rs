@@ -68,6 +68,7 @@ impl Native for ZfsStore {
         let (Some(part), true) = (part, has_safe_characters) else {
             return Err(Error::invalid("token", "is not a ZFS token"));
         };
+        // Remove the one-character prefix that names the part; the rest is the token of ZFS.
         let token = &token[1..];
         self.check_token(token, &part.dataset_name(&request.point.name())).await?;
         let out = Output { out, progress, in_pieces: request.point.has_zvol };
@@ -207,6 +208,7 @@ impl NativeBuild for ZfsBuild {
         let has_zvol = head == ZVOL_STREAM_MAGIC;
         let mut input = Input { from: input, progress, in_pieces: has_zvol, remaining_in_piece: 0 };
         let name = names::user_snapshot(&self.dataset.name, point);
+        // In place means directly into the volume's dataset. The snapshot then gets its name only once it is complete.
         let receive_name = if self.is_in_place() { names::incoming_snapshot(&self.dataset.name) } else { name.clone() };
         let parts = if has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
         for part in parts {
@@ -228,6 +230,7 @@ impl NativeBuild for ZfsBuild {
         }
         // The disk stays a zvol or a file, as on the sender.
         self.makes_zvol = has_zvol;
+        // A dataset that this stream has just created has no size limit yet.
         self.is_limited = self.has_dataset && self.is_limited;
         self.has_dataset = true;
         let guid = guid.to_string();

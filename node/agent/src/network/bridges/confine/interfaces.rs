@@ -17,7 +17,6 @@ use crate::device::nic::{MAC_PREFIX, host_interface_name};
 use crate::network::bridges::spec::{names, stays_stopped};
 
 /// What confinement needs to know about an instance.
-/// x
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Guest {
     pub(super) project: ProjectName,
@@ -127,6 +126,7 @@ impl Attachment<'_> {
     }
 
     fn ipv4_assignment(&self) -> Ipv4Assignment {
+        // The interface has `ipv4.address=none`.
         if self.nic.filter.no_ipv4 {
             return Ipv4Assignment::None;
         }
