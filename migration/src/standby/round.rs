@@ -18,9 +18,10 @@ use super::update::Update;
 use crate::context::Context;
 
 /// Brings the copies of an instance and its group up to date. `is_first` marks the initial copy, which takes too long
-/// to be restarted after a network outage.
+/// to be restarted after a network outage. `contact` tracks whether the owner is reachable.
 pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_first: bool) -> Result<(), StepError> {
     let view = ctx.cluster.view();
+    // The originals are the group's volumes on their owner.
     let (group, originals) = updatable_group(&view, ctx.me, id).ok_or(StepError::Superseded)?;
     let transfer = async {
         let result = tokio::select! {
@@ -40,6 +41,7 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     };
     // This step is not cancelled, and runs under the locks: in a failover, all volumes must use the same recorded
     // round, even across a restart.
+    // Root volumes have no name. `moment` is the point in time that an update has copied.
     let root_updates = updates.iter().filter(|update| update.original.name.is_none());
     let capture_times: Vec<_> = root_updates.map(|root| (InstanceId(root.original.id.0), root.moment)).collect();
     let volumes = updates.iter().map(|update| (update.original.id, update.next_record.clone())).collect();
@@ -63,6 +65,8 @@ async fn until_originals_change(ctx: &Context, id: InstanceId, originals: &[Orig
     }
 }
 
+/// Locks the copies and fetches the changes of each volume. If the copies must be from one point in time, the owner is
+/// first asked to snapshot all volumes.
 async fn fetch<'a>(
     ctx: &'a Context,
     view: &ClusterState,

@@ -85,6 +85,7 @@ impl Estimates {
     }
 
     async fn local_bytes_to_move(&self, id: VolumeId, target: NodeId, pool: &PoolName) -> Option<u64> {
+        // Only a member that is assigned a standby copy of the volume is asked.
         let standby_copy = if self.sender.cluster.view().is_copied_to(target, id) {
             let path = path_of(VOLUME_COPY, &[&id, pool]);
             self.peers.get_json(target, &path, STANDBY_COPY_TIMEOUT).await.unwrap_or(None)

@@ -12,7 +12,8 @@ use super::{Identity, Principal, Protocol, Trust};
 use crate::error::Error;
 
 impl Trust {
-    /// Returns the scope in which `rights` grant `need`. For `Need::Nothing`, only administrators are fully trusted.
+    /// Returns the scope in which `rights` grant `need`. For `Need::Nothing`, only administrators, who have
+    /// `Need::Cluster`, are fully trusted.
     fn from_rights(rights: &Rights, need: Need, view: &StateView) -> Self {
         let (need_for_full_trust, need) =
             if need == Need::Nothing { (Need::Cluster, Need::View) } else { (need, need) };
@@ -95,6 +96,8 @@ impl Principal {
     /// ignored: a project manager has rights on all tenants' projects, and its requests must survive the deletion of
     /// any of them.
     pub(super) fn keeps_trust(&self, current_trust: &Trust, view: &StateView) -> bool {
+        // `access` is the caller's recorded trust. `checked_at` is the state version that its rights were read from, or
+        // `None` if `access` describes them fully.
         current_trust
             .includes(&self.access, |project| self.checked_at.is_some() && !view.projects.contains_key(project))
     }

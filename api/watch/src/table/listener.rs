@@ -28,6 +28,7 @@ pub struct Listener {
     caller: Identity,
     /// `None` for all projects that the caller sees.
     project: Option<ProjectName>,
+    /// Receives the table's latest frame.
     frames: Frames,
     /// Keeps the table's weak reference to the frames valid, so that later listeners share the same feed task.
     _shared: Arc<Frames>,
@@ -119,6 +120,7 @@ impl Listener {
     /// Hides from tenants why a backup has failed: the reason may name paths and servers of the provider.
     fn redact_backup_errors(&self, mut row: Row) -> Row {
         let backup = if self.caller.has_full_access() { None } else { row.backup.as_mut() };
+        // `trial_error` is the error of the last trial restore.
         let errors = backup.into_iter().flat_map(|backup| [&mut backup.error, &mut backup.trial_error]);
         for error in errors.filter(|error| !error.is_empty()) {
             *error = "it has failed: contact the cluster administrators".into();

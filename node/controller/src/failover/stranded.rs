@@ -14,7 +14,7 @@ use crate::standby::without_numbers;
 /// hosts boot faster.
 const WARNING_DELAY_SECS: u64 = 600;
 
-/// Warning messages about instances, by cause.
+/// Warning messages about instances, by `Cause`, which identifies a warning.
 pub(super) type Stranded = BTreeMap<Cause, String>;
 
 pub(super) fn failover_cause(instance: &Instance) -> Cause {
@@ -24,8 +24,8 @@ pub(super) fn failover_cause(instance: &Instance) -> Cause {
 }
 
 /// Returns warnings about the unguarded instances of offline members. An unguarded instance is not killed when its
-/// owner's lease ends, so it cannot be taken over. The cause is that it had no usable standby copy, or that the agent
-/// was stopped cleanly.
+/// owner's lease ends, so it cannot be taken over. An instance is unguarded if it had no usable standby copy, or if the
+/// agent was stopped cleanly.
 pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> Stranded {
     let warning_for =
         |instance: &Instance| unguarded_message(view, instance, now).map(|why| (failover_cause(instance), why));

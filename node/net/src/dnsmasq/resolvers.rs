@@ -91,6 +91,7 @@ impl Resolvers {
         let mut idle_count = 0;
         for (id, group) in &policy.groups {
             let Some(settings) = bridge_settings.get(&id.bridge) else { continue };
+            // A group is active if it has running guests.
             idle_count += usize::from(!group.is_active);
             if group.is_active || idle_count <= MAX_IDLE_RESOLVERS {
                 desired_groups.insert(id, (settings, group));
@@ -108,6 +109,7 @@ impl Resolvers {
                 .running_resolvers
                 .get(id)
                 .is_some_and(|resolver| resolver.settings == *settings && resolver.names == group.names);
+            // With `CheckScope::Changes`, the host is assumed to be as the last pass left it.
             if is_current && scope == CheckScope::Changes {
                 continue;
             }
@@ -192,6 +194,7 @@ pub(crate) async fn recorded_ports(state: &StateDirectory) -> ResolverPorts {
 
 fn read_ports(state: &StateDirectory) -> Result<ResolverPorts, Error> {
     let mut ports = BTreeMap::new();
+    // `list_bridges` lists the subdirectories, which here are named after ports.
     for directory in state::list_bridges(&state.path(""))? {
         let group_text = state.subdirectory(directory.as_str()).read(GROUP_FILE)?.unwrap_or_default();
         if let Ok(port) = directory.as_str().parse()
@@ -300,6 +303,7 @@ async fn start_or_adopt(
     }
     let dnsmasq = Invocation::new(argv::PROGRAM).args(arguments).env(argv::TAG_VARIABLE, tag);
     runner.run(dnsmasq).await.map_err(|source| command_error(&id.bridge, "start dnsmasq", source))?;
+    // Remove the process from the netlink multicast groups, so that changes of routes do not wake it.
     let unsubscribe = |state: &StateDirectory| {
         if let Some(daemon) = process::from_pid_file(&state.path(PID_FILE))
             && let Err(error) = subscriptions::cancel(daemon.pid)

@@ -54,6 +54,9 @@ impl Change for ClusterCommand {
                     ))),
                     None => {
                         if state.feature_level < LEVEL_11 && *level >= LEVEL_11 {
+                            // Upgrade the stored state: give restricted projects a default `restricted.networks.access`
+                            // and limits on the numbers of their objects, and remove the private keys that release
+                            // 0.1.0 stored in certificates.
                             crate::restriction::set_default_access_for_all(state);
                             crate::quota::add_count_limits_to_all(state);
                             crate::exposed_keys::remove(state);

@@ -9,8 +9,8 @@ use crate::instance::{Instance, Live, Move, MovePlan, Placement};
 use crate::volume::InstanceGroup;
 use crate::{ClusterState, NodeId};
 
-/// Begins the move. The caller has checked that each instance can leave its member. `plan_move` must not change
-/// devices.
+/// Begins the move. The caller has checked that each instance can leave its member. `live` is set for a live migration
+/// or a failover. `plan_move` must not change devices.
 pub(super) fn begin(
     state: &mut ClusterState,
     group: &InstanceGroup<'_>,
@@ -26,7 +26,7 @@ pub(super) fn begin(
     let target_epoch = latest_epoch.unwrap_or_default().next();
     for old_instance in &group.instances {
         let Some((source, epoch)) = old_instance.placement.owner() else { continue };
-        // The last of the instances that use a volume transfers it.
+        // The last of the instances that use a volume overwrites the entries of the others, and so transfers it.
         for volume in state.volumes_of(old_instance).iter().map(|volume| volume.id).collect::<Vec<_>>() {
             state.volume_moves.insert(volume, (old_instance.id, target_epoch));
         }

@@ -9,7 +9,8 @@ use basalt_model::PoolName;
 use super::{POOL, PoolSetup, STATE_DIR, argv, parse, state_id};
 use crate::{Error, StorageHost, zpool};
 
-/// Transfers the pool to this state directory.
+/// Transfers the pool to this state directory. The pool's stamps, the ZFS properties `basalt:member`,
+/// `basalt:state-dir` and `basalt:pool`, record whom it belongs to.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if let Some(vdev) = setup.storage.vdev() {

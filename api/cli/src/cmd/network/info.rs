@@ -100,6 +100,7 @@ fn port_table(packet_path: &PacketPath) -> Table {
         };
         let addresses = port.addresses.join(" ");
         let device = port.device.clone();
+        // `location` is the instance's member, and `bound` the member whose switch actually has the port.
         table.add_row([name, device, addresses, port.location.clone(), port.bound.clone(), state.to_owned()]);
     }
     table

@@ -1,5 +1,6 @@
 //! The nftables set elements of all confined groups, a group being the guests of one restricted project on one bridge.
-//! Elements are recomputed only for the groups that have changed.
+//! Elements are recomputed only for the groups that have changed. The tables identify a group by a number. A port is a
+//! guest's interface on the bridge, and its `Record` is saved in a file for the next run of the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ struct Inputs {
     group: Arc<Group>,
     /// Whether the bridge has only the cluster's own guests.
     is_enclosed: bool,
-    /// The port of the group's name server.
+    /// The UDP and TCP port of the group's name server.
     resolver: Option<u16>,
 }
 

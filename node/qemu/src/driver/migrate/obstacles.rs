@@ -35,7 +35,8 @@ impl MemoryGrowth {
     }
 }
 
-/// Explains why this host cannot resume a VM.
+/// Explains why this host cannot resume a VM; `None` if it can. `source_description` describes the running VM, whose
+/// `board` is its machine type, and whose `processor` is `None` if it is emulated. `host_cpu` is `None` without KVM.
 pub(super) fn resume_obstacle(
     source_description: &Description,
     local_description: &Description,
