@@ -78,6 +78,7 @@ impl Northbound for LiveNorthbound {
         match self.monitor.current_tables() {
             Some(tables) => Ok(Snapshot {
                 version: tables.generation(),
+                // The epoch is the number of the connection from which the tables were read.
                 epoch: tables.epoch(),
                 northd_release: northd_release(&tables),
                 tables: tables as Arc<dyn RowSource>,

@@ -15,6 +15,7 @@ pub struct StoredVolume {
     /// The lowest epoch under which a new owner fences all earlier owners and clients of the volume.
     pub next_epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
+    /// The volume's current content, opened for reading.
     pub view: Result<TreeView, Error>,
 }
 

@@ -68,7 +68,8 @@ pub enum Segment {
     Hole {
         length: u64,
     },
-    /// Streams are numbered from 0, in the order in which they were applied.
+    /// Streams are numbered from 0, in the order in which they were applied. `offset` is in the stream, not in the
+    /// file.
     Data {
         stream: usize,
         offset: u64,
@@ -81,6 +82,7 @@ impl Layout {
     pub fn segment(&self, offset: u64) -> Option<Segment> {
         (offset < self.size).then(|| match self.extents_in(offset..self.size).next() {
             Some(Extent { start, end, stream, position }) if start == offset => {
+                // The payload is stored in blocks, so a segment ends with its block at the latest.
                 let (offset, length) = block::locate(position);
                 Segment::Data { stream, offset, length: length.min(end - start) }
             }

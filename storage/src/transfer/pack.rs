@@ -49,6 +49,7 @@ impl Packer<'_> {
     pub(super) fn write_data(&mut self, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
         if attributes.size > 0 {
+            // Open the file for reading only.
             self.write_content(
                 &node.reopen(true, false, false)?,
                 attributes.size,
@@ -58,6 +59,7 @@ impl Packer<'_> {
         Run::END.write(self.out)
     }
 
+    /// Writes the runs of a file. `is_dense` says that the file has no holes.
     fn write_content(&mut self, file: &File, size: u64, is_dense: bool) -> io::Result<()> {
         let mut offset = 0;
         while offset < size {
@@ -116,6 +118,7 @@ pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Rec
             xattrs.push((name, value));
         }
     }
+    // Flags and Btrfs subvolumes are encoded as additional extended attributes.
     xattrs.extend(Properties::read(node)?.encode());
     // Sort the attributes, because file systems list them in any order and records are compared for equality.
     xattrs.sort();

@@ -98,6 +98,7 @@ impl ZfsStore {
     ) -> Result<(), Error> {
         let new_quotas = match self.attach(dataset).await? {
             Attached::Directory(_) => Quotas::of_files(size, accounting),
+            // A disk inside the mounted dataset is a file. Any other disk is a zvol.
             Attached::Device { disk, size, .. } if disk.starts_with(&dataset.mount) => {
                 Quotas::of_disk(size, accounting)
             }

@@ -48,6 +48,7 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
             "-p" => (meta("l4proto"), words.next().into()),
             "-s" => (payload(protocol, "saddr"), parse_prefix(words.next())),
             "-d" => (payload(protocol, "daddr"), parse_prefix(words.next())),
+            // `th` is nft's name for the transport header.
             "--dport" | "--dports" => (payload("th", "dport"), parse_ports(words.next())),
             "--ctstate" | "--state" => {
                 let states = words.next().unwrap_or_default().to_lowercase();
@@ -56,6 +57,7 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
             // Only options of the target follow.
             "-j" | "-g" => {
                 statements.push(verdict(option, words.next().unwrap_or_default()));
+                // The target ends the rule.
                 break;
             }
             "-m" | "--comment" => {

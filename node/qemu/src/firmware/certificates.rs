@@ -25,6 +25,7 @@ const VOLUME_HEADER_LENGTH_OFFSET: usize = 48;
 const STORE_HEADER_LENGTH: usize = 28;
 const SIGNATURE_LIST_HEADER_LENGTH: usize = 28;
 
+/// The first bytes of each variable. The following constants describe a variable's header.
 const VARIABLE_MARKER: [u8; 2] = [0xaa, 0x55];
 const STATE_OFFSET: usize = 2;
 const NAME_LENGTH_OFFSET: usize = 36;

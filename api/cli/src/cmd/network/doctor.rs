@@ -78,6 +78,7 @@ pub(super) async fn trace(client: &Client, args: &TraceArgs) -> Result<u8> {
     Ok(if succeeded { 0 } else { FAILURE_EXIT_CODE })
 }
 
+/// Formats each step as the component and what happens to the packet there, and then the outcome.
 fn format_trace(trace: &Trace) -> String {
     let mut text = String::new();
     let width = trace.steps.iter().map(|step| step.at.len()).max().unwrap_or_default();

@@ -23,6 +23,7 @@ pub(super) fn restore_root_inheritance(
         index.inherited_roots.iter().any(|listed_name| listed_name == name)
             || (!local_devices.values().any(is_root) && expanded_devices.values().any(is_root))
     };
+    // The empty name stands for the instance itself, and `config.container` describes it, even if it is a VM.
     if index
         .config
         .container
