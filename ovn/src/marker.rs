@@ -37,6 +37,7 @@ pub fn name(cluster_id: Uuid) -> String {
     format!("basalt_leader_{}", cluster_id.simple())
 }
 
+/// Returns the marker's `external_ids`: the cluster that owns the row, the row's key, and the term.
 fn external_ids(cluster_id: Uuid, term: u64) -> Datum {
     let entries = [(OWNER_TAG, cluster_id.to_string()), (KEY_TAG, MARKER_KEY.to_owned()), (TERM_KEY, term.to_string())];
     Datum::map(entries)

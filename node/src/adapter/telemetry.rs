@@ -58,6 +58,7 @@ impl Telemetry for NodeTelemetry {
     }
 
     async fn measure(&self, id: InstanceId) -> Option<LiveState> {
+        // `true` includes the disk usage.
         self.agent.get()?.measure(id, true).await
     }
 
@@ -89,6 +90,7 @@ impl Telemetry for NodeTelemetry {
         host::counters()
     }
 
+    /// Returns the DHCP leases of a network.
     async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)> {
         self.networks.leases(network).await
     }
@@ -121,6 +123,9 @@ impl Telemetry for NodeTelemetry {
         Ok(packets.into_iter().map(to_log_entry).collect())
     }
 
+    /// Waits until this member has configured `part` of its host for the state `version`. Returns the errors, by
+    /// network. `Tunnels` are those between members, `Zones` are the DNS zones of networks, and `Northbound` is OVN's
+    /// database.
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
         let applied_versions = &self.networks.applied_versions;
         match part {
@@ -154,6 +159,7 @@ impl Telemetry for NodeTelemetry {
 
 #[async_trait]
 impl TrafficSums for NodeTelemetry {
+    /// Returns the current month, and the traffic of all members in that month.
     async fn sums(&self) -> (u32, Traffic) {
         let month = clock::month(clock::now());
         let local_traffic = match self.agent.get() {

@@ -2,7 +2,8 @@
 //!
 //! A member claims a volume to become its holder, the only member that may write to it. Claims are keys in the volume's
 //! register, a key-value store in the shared storage. The register also has the manifest, which lists the volume's
-//! images. The record is this member's local copy of that state.
+//! images. The record is this member's local copy of that state. Custody is the access that the cluster state grants
+//! this member: to hold the volume, to join it, to discard its data up to an epoch, or to delete it.
 //!
 //! ```text
 //!   former holder   its guest has ended --> release: flush, close, remove its keys
@@ -128,6 +129,7 @@ impl LockedVolume<'_> {
         // Write the record first, so that the key is eventually removed even if this member crashes after adding it.
         self.set_record(Some(Record { epoch, ..self.record() })).await?;
         register.put(&Key { epoch, entry: Entry::Holder(node) }, b"").await?;
+        // Fails if another member has claimed the volume above this epoch.
         let keys = self.check_claim(epoch).await?;
         let is_former =
             |key: &&Key| key.node().is_some_and(|key_node| key.epoch < epoch || key.epoch == epoch && key_node != node);

@@ -34,7 +34,9 @@ impl ZfsBuild {
         for (snapshot_name, _) in snapshots.filter(|(_, properties)| is_newer_than_base(properties)) {
             store.zfs.destroy("destroy later state", snapshot_name).await?;
         }
+        // Free the data that the dataset holds beyond its snapshots.
         store.shrink_branch(self.new_volume.id, &volume).await?;
+        // `lease` is a guard that would destroy the build's dataset when it is dropped. Cancel that.
         self.lease.keep_dataset();
         self.dataset = volume;
         self.base = None;

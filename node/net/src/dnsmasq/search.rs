@@ -27,6 +27,7 @@ pub(super) fn tags_file() -> String {
 
 /// Returns the content for `--dhcp-optsfile`, in a stable order.
 pub(super) fn options_file(spec: &BridgeSpec) -> String {
+    // Only a bridge that spans the cluster has per-project subdomains, and `dns.search` overrides them.
     if spec.span.is_none() || !spec.dns_search.is_empty() {
         return String::new();
     }

@@ -41,6 +41,7 @@ pub enum MemberCommand {
         id: NodeId,
         duty: Duty,
     },
+    /// Records the health of a member, as the leader has determined it.
     SetHealth {
         id: NodeId,
         health: Health,

@@ -12,6 +12,7 @@ use basalt_runtime::chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
+// `BASE_DELAY` is the sender's unit for delays. It is unrelated to the bases of backups.
 use super::{BASE_DELAY, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 
@@ -34,6 +35,7 @@ impl Sender {
                 tracing::warn!(%volume, error = chain(&error), "cannot tell what has changed; reading the whole disk");
                 None
             }),
+            // The lock is recalled when another operation needs the whole volume.
             () = self.pools.lock(volume).wait_for_recall() => None,
         }
     }
@@ -43,6 +45,7 @@ impl Sender {
         let view = self.cluster.view();
         let local_member = self.cluster.raft_status().me;
         let Some(pending_backup) = PendingBackup::find(&view, key, id, local_member) else { return };
+        // Each attached volume has a series of its own, whose id is derived from the instance's series.
         let volumes =
             pending_backup.volumes.iter().map(|backup| (*backup, volume_series(pending_backup.series, backup.volume)));
         let regular_disks = backed_up_disks(&view, local_member, key, pending_backup.series);

@@ -146,6 +146,8 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
 /// Returns the policy without any guest.
 pub(super) fn without_guests(view: &StateView, local_member: NodeId) -> Policy {
     let mut services = confinement::services(view);
+    // These are the listen addresses of the forwards and load balancers of logical networks. Only a router answers
+    // there.
     let routers = confinement::router_listeners(view);
     services.retain(|service| !routers.contains(&service.address));
     for address in routers {
