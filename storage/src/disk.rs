@@ -146,8 +146,8 @@ pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
     File::options().write(true).create_new(true).mode(0o600).open(directory.join(name)).map(drop)
 }
 
-/// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` is named in
-/// errors.
+/// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` says in errors
+/// what the volume is made from, here and below.
 pub fn check_directory(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
     refuse_links(directory, origin)?;
     let (actual_content, size) = detect_content(directory).map_err(|error| prepare_error(directory, error))?;

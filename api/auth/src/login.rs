@@ -72,6 +72,7 @@ pub async fn identify(
     if certificate.is_some_and(|der| identity::check_certificate(&der).is_err()) {
         return Err(login_ended_error());
     }
+    // A login that was made with an API token is limited to that token's subnets.
     token::check_source_address(&view, &login.identity, client_address.ip())?;
     Ok(match store {
         LoginStore::Cluster => {

@@ -222,6 +222,7 @@ pub(crate) async fn get<T: Configurable>(client: &Client, path: Path, key: &Key)
 
 /// Sets keys.
 pub(crate) async fn set<T: Configurable>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
+    // With `--property`, this sets fields of the object in place of configuration keys, and nothing is left to do.
     let Some(keys) = pairs.keys_or_set_properties(client, path.clone()).await? else { return Ok(()) };
     change::<T>(client, path, |object| {
         object.config().extend(keys);

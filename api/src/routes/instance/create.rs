@@ -8,6 +8,7 @@ use super::import;
 use crate::call::HttpCall;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route, has_file_body};
 
+// The path is relative to the collection of instances.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::post(
@@ -29,6 +30,7 @@ async fn post(call: HttpCall) -> Outcome {
     if has_file_body(&call.headers) {
         return import::post(call).await;
     }
+    // The body's share of the buffer memory is held until the request has been handled.
     let _reservation = call.buffer_body().await?;
     let body = call.read_json_body().await?;
     service::post(call.into(), body).await

@@ -1,5 +1,6 @@
-//! Compares a directory tree with the receiver's content, and writes the changes as records. Output is held back until
-//! the first difference is found, so equal trees produce no stream. All functions do blocking I/O.
+//! Compares a directory tree with the receiver's content, and writes the changes as records. The writer holds its
+//! output back until the first difference is found and `release` is called, so equal trees produce no stream. All
+//! functions do blocking I/O.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -34,11 +35,13 @@ pub(super) fn write_changes(
     own_checksums: Option<ChecksumCache>,
     blocks: mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> io::Result<()> {
+    // The receiver has nothing, or a state that the sender also has as a tree, or content that it describes.
     let mut out = match receiver {
         ReceiverState::Nothing => Writer::new(blocks),
         ReceiverState::Tree(_) | ReceiverState::Described(_) => Writer::holding(blocks),
     };
     let view = &state.view;
+    // Translates the host's user and group ids to those of the guest.
     let ids = Unshift::of(view.id_map());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, must_be_complete: !state.is_live };
     let checksum_cache = match &receiver {
@@ -51,6 +54,7 @@ pub(super) fn write_changes(
     })?;
     comparison.compare_disk(view)?;
     let entries = comparison.end()?;
+    // `End` ends the tree, and `Last` the stream.
     Record::End { entries }.write(&mut out)?;
     Record::Last.write(&mut out)?;
     out.end()
@@ -72,6 +76,7 @@ impl Comparison<'_> {
         let is_root = path.as_os_str().is_empty();
         if visit == Visit::Leave {
             self.leave_directory(path)?;
+            // `Up` ends the current directory.
             return if is_root { Ok(()) } else { Record::Up.write(self.packer.out) };
         }
         if let Some(entries) = self.entry_counts.last_mut() {
@@ -124,6 +129,7 @@ impl Comparison<'_> {
             (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
+        // The description is of the original from which the compared state was restored.
         if matches!(&self.receiver, ReceiverState::Described(description) if description.is_original) {
             old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
@@ -183,6 +189,7 @@ impl Comparison<'_> {
         }
         let Comparison { packer, receiver, checksum_cache, .. } = self;
         let receiver_file = match (old_node, receiver) {
+            // The files are opened for reading only.
             (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
             (None, ReceiverState::Described(description)) if description.has_sums => {
                 ReceiverFile::Sums(description, checksum_cache.find(path, attributes))
@@ -220,6 +227,7 @@ impl Comparison<'_> {
         if self.unreported_bytes < PROGRESS_STEP_BYTES {
             return Ok(());
         }
+        // A `Mark` reports a number of unchanged bytes as progress.
         Record::Mark(std::mem::take(&mut self.unreported_bytes)).write(self.packer.out)
     }
 
