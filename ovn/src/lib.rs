@@ -21,13 +21,16 @@
 //!
 //! The client does not use locks (`lock`, `steal`), and does not convert or create databases.
 
+// Reads the packets that ovn-controller logged for ACL rules.
 pub mod acl_log;
 pub mod diff;
 pub mod doctor;
 pub mod error;
 pub mod fake;
+// The leader marker: a northbound row that makes the database refuse the transactions of a former leader.
 pub mod marker;
 pub mod monitor;
+// The tables and rows that Basalt writes in the northbound database.
 pub mod nb;
 pub mod northbound;
 pub mod ovsdb;
@@ -38,6 +41,7 @@ pub mod tables;
 pub mod topology;
 pub mod trace;
 pub mod vswitch;
+// Framing of the OVSDB protocol.
 pub mod wire;
 
 pub use error::{Error, Refusal};

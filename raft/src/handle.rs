@@ -47,6 +47,7 @@ pub struct RaftCluster {
     options: Options,
     supervisor: Supervisor,
     metrics: Metrics,
+    /// The channels through which the state, the leadership and this member's removal are published.
     published: StatusChannels,
     /// Locked for as long as the directory is open.
     _lock: File,

@@ -41,6 +41,7 @@ pub struct ProtectionAssessor<'a> {
     raft_status: &'a RaftStatus,
     /// `None` if the members have not been queried for their standby copies.
     copies: Option<&'a StandbyCopyAges>,
+    /// When scheduled backups were last due, cached by schedule.
     due_times: DueTimes,
     /// Instances that could not fail over because the other members lack the memory.
     short_of_memory: BTreeSet<InstanceId>,

@@ -21,14 +21,17 @@ pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(
     let lock_result = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfers, request)).await;
     let (stores, _locks) = lock_result.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+    // The keeper is the member that keeps the standby copies.
     let instance_and_owner = copyable_instance(&view, request.keeper, request.instance)
         .filter(|(_, owner)| *owner == (ctx.me, request.epoch));
     let (instance, _) = instance_and_owner.ok_or("the instance is being moved, or its disk is being replaced")?;
+    // Each of the `states` requests one snapshot: `volume` is its volume, and `state` the id for the snapshot.
     if request.states.is_empty() {
         return Ok(());
     }
     let mut guests = view.group_of(instance).instances;
     for requested_snapshot in &request.states {
+        // A VM may still write to a volume that was detached from it.
         guests.extend(ctx.transfers.volume_sender.writing_vms(&view, requested_snapshot.volume).await?);
     }
     guests.sort_by_key(|guest| guest.id);
@@ -37,5 +40,6 @@ pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(
     let snapshots = snapshots
         .map(|(store, requested_snapshot)| (store, requested_snapshot.volume, requested_snapshot.state))
         .collect();
+    // `Regular` lets a pool keep the snapshot's files for a while, so that the next update copies only changes.
     PreparedSnapshots::new(ctx, &guests, snapshots, Recurrence::Regular).await?.take(agent, &guests).await
 }

@@ -131,6 +131,7 @@ impl Change for AddressSetCommand {
                 violations
                     .push(format!("network address set {name} is kept under another name, or in a wrong project"));
             }
+            // `address_sets_numbered` is the number of the last set that was created.
             if set.number == 0 || set.number > state.address_sets_numbered {
                 violations.push(format!("network address set {name} has a number that was not given out"));
             }

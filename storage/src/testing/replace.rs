@@ -5,6 +5,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::streams::{CURRENT_MARKER, check_snapshots, create_origin};
 use super::transfer::{receive, send, truncated};
+// `id` returns a new volume id, `ok` unwraps a success, and `kind` returns the kind of an expected error.
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
@@ -12,6 +13,7 @@ pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
     let progress = Progress::new();
+    // A source volume with two snapshots, and a later change that has the marker `CURRENT_MARKER`.
     let (from, source_snapshots) = create_origin(store).await;
     let id = id();
     let old_snapshot = new_snapshot();
@@ -37,6 +39,7 @@ pub(super) async fn suite(subject: &Subject) {
         ErrorKind::NotFound
     );
     assert_untouched(store, id, old_snapshot).await;
+    // The image is not unpacked in the pool.
     let image = Origin::Image(&subject.image.0);
     assert_eq!(kind(store.volumes.ensure(&replacement_with_epoch(2), image).await), ErrorKind::NotFound);
     assert_untouched(store, id, old_snapshot).await;

@@ -44,6 +44,7 @@ impl Call {
         if image.public
             || image.cached
             || !self.caller.is_trusted()
+            // `Need::Guest` is the right to access the data of guests, including exports.
             || self.caller.has_right(Need::Guest, &image.project)
         {
             return Ok(());
@@ -128,7 +129,7 @@ pub async fn push(call: Call, fingerprint: String, body: ExportPost) -> Outcome 
         ..OperationSpec::default()
     };
     call.continue_in_operation(spec, |call, handle| async move {
-        let notify = |fingerprint: String| handle.set_progress("upload_progress", fingerprint);
+        let notify = |progress_text: String| handle.set_progress("upload_progress", progress_text);
         call.tasks.remotes.push(&image, &target, &notify).await?;
         call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
         Ok(Map::new())

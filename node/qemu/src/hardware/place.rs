@@ -32,8 +32,8 @@ pub(crate) struct DevicePositions {
     ports: usize,
     /// Position of each device, by its name in the instance's configuration.
     devices: BTreeMap<String, usize>,
-    /// Controllers of devices that are not on the default one: PCIe ports for interfaces, and the SCSI controller for
-    /// disks.
+    /// The controller of each device that is not on its default one. The defaults are PCIe ports for interfaces, and
+    /// the SCSI controller for disks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     rows: BTreeMap<String, Controller>,
     /// See [`HARDWARE_REVISION`]. 0 if the record has none.
@@ -46,6 +46,7 @@ pub(crate) struct DevicePositions {
 pub(crate) struct Devices {
     /// Number of PCIe ports that the VM was started with.
     pub(crate) ports: usize,
+    /// The devices that the VM has, each with its position.
     pub(crate) plugged: Vec<PluggedDevice>,
     /// Replacement devices that QEMU refused to hot-plug, each with the error.
     #[serde(default)]

@@ -14,6 +14,7 @@ use crate::jail::Role;
 use crate::protocol::Interface;
 use crate::sys;
 
+// Feature bits of VIRTIO (`VIRTIO_NET_F_*`). TSO is TCP segmentation offload.
 const HOST_CHECKSUM: u64 = 1 << 0;
 const GUEST_CHECKSUM: u64 = 1 << 1;
 const HAS_MTU: u64 = 1 << 3;
@@ -46,6 +47,8 @@ impl Tap {
     /// Broadcasts a reverse ARP request (RFC 903) from the guest's MAC address, so that switches learn its location.
     pub(crate) fn announce(&self) {
         let mac = &self.config.mac[..];
+        // The EtherType of RARP, then Ethernet and IPv4 with their address lengths, and the operation "request
+        // reverse".
         let request = [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3];
         let frame = [&[0; HEADER_BYTES][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
         // The write fails while the tap is down.
@@ -146,6 +149,7 @@ impl Device for Net {
     }
 
     fn config(&self) -> Vec<u8> {
+        // The link status (1 for up), the number of queue pairs, and the MTU.
         let u16_fields = [self.stale_mac.is_none().into(), 1, self.tap.config.mtu.unwrap_or(0)];
         self.tap.config.mac.into_iter().chain(u16_fields.into_iter().flat_map(u16::to_le_bytes)).collect()
     }

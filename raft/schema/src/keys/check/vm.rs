@@ -8,9 +8,9 @@ use crate::hardware::{HardwareId, NumaNodes, PciAddress};
 /// Format of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VmFormat {
-    /// The ID of a vendor or a product.
+    /// The ID of a hardware vendor or product.
     Id,
-    /// `limits.cpu.nodes`.
+    /// A set of NUMA nodes, for `limits.cpu.nodes`.
     Nodes,
     PciAddress,
     /// The name of one of QEMU's CPU models.
