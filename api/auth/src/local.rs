@@ -1,5 +1,5 @@
 //! Local users, who log in with a password. An administrator creates or resets a user by passing on a one-time link,
-//! and never learns the password.
+//! and never learns the password. The module `reach` decides which groups and identities a caller may manage.
 
 pub mod account;
 pub(crate) mod totp;

@@ -29,6 +29,7 @@
 
 mod accelerator;
 mod driver;
+// Asks QEMU which features a CPU model has on this host.
 mod expansion;
 mod firmware;
 mod hardware;

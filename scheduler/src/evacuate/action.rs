@@ -23,7 +23,7 @@ pub(super) enum Action<T> {
 }
 
 /// Returns what happens to the instance. `find_destination` looks for a member that can take it, and is called only if
-/// the instance is meant to move.
+/// the instance is meant to move. With `Mode::Own`, the instance's own `cluster.evacuate` decides.
 pub(super) fn decide_action<T>(
     view: &ClusterState,
     instance: &Instance,

@@ -7,7 +7,8 @@ use basalt_driver::{DeviceFile, Disk, Error, GuestSpec};
 use super::IDMAP_OPTION;
 use crate::{links, staged};
 
-/// The line for a disk. `directory` is the guest's runtime directory.
+/// The line for a disk. `directory` is the guest's runtime directory. The source is the disk's own, or a bind mount
+/// that the host has prepared for it (module `staged`).
 pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Result<String, Error> {
     let Some(path) = &disk.path else {
         return Err(Error::Unsupported(format!("device {}: containers do not have their own disks", disk.device)));

@@ -34,6 +34,7 @@ fn cpu_query_error(reason: String) -> Error {
 }
 
 impl QemuDriver {
+    /// Returns the tool that asks QEMU which features a CPU model has on this host.
     fn expander<'a>(&'a self, qemu: &'a Path) -> CpuModelExpander<'a> {
         CpuModelExpander { runner: &*self.host.runner, qemu, accelerator: "kvm" }
     }

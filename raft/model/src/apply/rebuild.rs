@@ -48,6 +48,7 @@ pub(super) fn begin(
     let incoming_snapshots = snapshots_to_copy(state, &planned_instance)?;
     super::address::update_for_instance(state, &planned_instance)?;
     let former_root = former_root(state, &old_instance, epoch);
+    // `Former` snapshots are removed if the rebuild succeeds. `None` drops a snapshot's record.
     snapshot_stage::update_stages(state, id.into(), |_, stage| match stage {
         _ if former_root.is_none() => None,
         Stage::Ready => Some(Stage::Former),
@@ -97,8 +98,10 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     let Some(former_root) = instance.pending.former_root.take() else {
         return Err(Rejected::Stale(format!("instance {} is not being rebuilt", instance.name)));
     };
+    // `kept_root` is the epoch of the root volume, which is now lower than the instance's epoch.
     instance.pending.kept_root = Some(former_root.epoch);
     instance.pending.rebuild = None;
+    // Restores the image keys, the architecture and the origin of the old root file system.
     former_root.restore_description(&mut instance.spec);
     let generation = instance.generation.next();
     instance.generation = generation;
@@ -107,6 +110,7 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
         instance.current_report().map_or((0, report.at), |existing| (existing.request, existing.at));
     let request = request.max(report.request);
     let reported_at = reported_at.max(report.at);
+    // `made` means that the root file system exists.
     instance.report =
         Some(Report { generation, phase: Phase::Stopped, made: true, request, at: reported_at, ..report.clone() });
     drop(instance);
