@@ -18,10 +18,12 @@
 //! quorum), the task retries with backoff. The agent may be killed at any instruction: its next start works from the
 //! state it finds.
 
+// Tracks the versions of the replicated state that this host has applied.
 mod applied;
 mod background;
 mod custom_volume;
 mod device;
+// Determines which instances need a pass after a change of the state.
 mod digest;
 pub mod guest;
 pub mod image;
@@ -85,6 +87,7 @@ pub struct Context {
     pub samples: Arc<Samples>,
     /// Lease deadlines of the guests that other members may take over.
     pub leases: Arc<Leases>,
+    /// Locks that let one task at a time pause and resume a guest.
     pub paused_guests: Arc<PauseLocks>,
     /// The lease guard.
     pub guard: Arc<Guard>,
@@ -178,6 +181,8 @@ impl Agent {
             self.ctx.supervisor.spawn("changed firewall tables", OnPanic::Log, watcher);
             self.ctx.supervisor.spawn("host addresses", OnPanic::Log, background::watch_addresses(Arc::clone(&self)));
         }
+        // Resume the guests that a killed agent has left paused, and end its migrations. Some containers need no quorum
+        // for that.
         basalt_migration::pause::thaw_containers(&self.migration).await;
         let Some(mut view) = self.wait_for_latest_state().await else { return };
         basalt_migration::pause::resume_all(&self.migration).await;
@@ -191,6 +196,7 @@ impl Agent {
         self.reconcile_networks(&view).await;
         let queue = autostart::build_queue(&self, &view).await;
         self.ctx.supervisor.spawn("start after boot", OnPanic::Log, autostart::run(Arc::clone(&self), queue));
+        // `guarded` tracks the guests that the lease guard watches. Tell it that the agent now manages its instances.
         self.migration.guarded.begin();
         self.ctx.supervisor.spawn(
             instance::shutdown::REPORT_TASK,
@@ -212,6 +218,7 @@ impl Agent {
                         self.background.wake_pools_and_networks();
                     }
                     self.background.wake_bridge_updates();
+                    // Images that the state now has need no more protection from the cache's cleanup.
                     self.ctx.images.release_registered(&new_view);
                     let has_removed_images = view.images.keys().any(|image| !new_view.images.contains_key(image));
                     let instances = digests.update_and_list_changed(&view, &new_view);
@@ -334,6 +341,7 @@ impl Agent {
             view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
         let inventory = observe::list_host_inventory(&self.ctx).await;
         ids.extend(inventory.instances);
+        // Leftovers are the disks of instances that were deleted while this member was fenced.
         ids.extend(view.leftovers.iter().filter(|(_, (node, _))| *node == self.ctx.me).map(|(id, _)| *id));
         for id in ids {
             self.wake(id);
