@@ -56,7 +56,7 @@ pub struct RefusedTransaction {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PassReport {
     pub transactions: u64,
-    /// The number of rows that were correct before and had to be repaired.
+    /// The number of rows that were correct before and had to be repaired, by the way in which they differed.
     pub repairs: BTreeMap<Fault, u64>,
     pub refused: Vec<RefusedTransaction>,
 }
@@ -143,6 +143,7 @@ impl Reconciler {
         match marker::holder(self.owner, term, marker_row) {
             Holder::Ours => Ok(false),
             Holder::Later(term) => Err(PassError::Superseded { term }),
+            // No leader holds the marker, or one of an earlier term does.
             Holder::Free => {
                 northbound
                     .transact(snapshot, marker::claim_operations(self.owner, term, marker_row))
@@ -189,6 +190,7 @@ impl Reconciler {
             Fault::Missing | Fault::Altered | Fault::Reference => {
                 desired.get(&change.row).is_some_and(|desired_row| written_rows.get(&change.row) == Some(desired_row))
             }
+            // A surplus row exists but is not wanted.
             Fault::Surplus => written_rows.get(&change.row).is_none() || desired.get(&change.row).is_some(),
         }
     }
@@ -213,6 +215,7 @@ async fn plan_changes(
             return Vec::new();
         }
         let mut actual = snapshot.actual_rows(owner);
+        // Reuse existing rows that match missing ones, such as rows whose tags another client has removed.
         actual.adopt(&desired);
         diff(&desired, &actual)
     });

@@ -1,15 +1,20 @@
 //! `Core` is the running consensus engine (openraft) with its log, connections and status. It is created when a member
 //! starts, and dropped when the member stops.
 
+// Group commit: commands that arrive during a commit enter the log together.
 mod batch;
 mod campaign;
+// Lets a spare member follow the log through a relay.
 mod follow;
 mod followers;
+// What members have recently reported to the leader about themselves.
 mod notices;
 mod reads;
 mod removals;
 mod shutdowns;
+// Limits the size of the log.
 mod size;
+// Makes a stalled leader resign.
 mod stall;
 mod status;
 mod thread;
@@ -93,6 +98,7 @@ pub(crate) struct Core {
     /// to spare members. `None` while no leader is known.
     pub(crate) relay_position: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
+    /// The limits on the size of the log.
     limits: Limits,
     /// The longest election timeout.
     pub(crate) election_max: Duration,
@@ -202,6 +208,7 @@ impl Core {
     /// Decodes an append request, and rejects entries if there is no space for them.
     pub(crate) fn decode_append_request(&self, body: &[u8]) -> Result<AppendRequest, Status> {
         let rpc: AppendRequest = decode(body)?;
+        // After a recovery by force, refuse a leader of the cluster's earlier history.
         if history::is_former_leader(&rpc, self.applied()) {
             return Err(history::former_history_error());
         }

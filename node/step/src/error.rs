@@ -162,6 +162,7 @@ impl From<basalt_driver::Error> for StepError {
                 StepError::Problems(error.problems())
             }
             basalt_driver::Error::Timeout { .. } => StepError::StillRunning(reason),
+            // A driver's `Host` error means that something is missing on the host.
             basalt_driver::Error::Host(_) => StepError::Missing(reason),
             basalt_driver::Error::Frozen { .. }
             | basalt_driver::Error::NoAgent { .. }

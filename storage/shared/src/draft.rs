@@ -52,6 +52,8 @@ impl Draft {
         &*self.scratch.pool.backend
     }
 
+    /// Returns the export of the draft's image, which makes it available on this host as a device or a mounted file
+    /// system.
     pub(crate) fn export(&self) -> Export<'_> {
         self.scratch.export()
     }
@@ -133,6 +135,7 @@ impl Draft {
             return Ok(());
         }
         export.start(Source::Writable(&self.state()?.image)).await?;
+        // Creates the link to the device, which marks the export as ready for use.
         export.publish()
     }
 

@@ -9,7 +9,7 @@ use basalt_model::Epoch;
 use super::build::begin;
 use super::snapshots::{new_snapshot, random_bytes};
 use super::transfer::{receive, send};
-use super::{Subject, expect_directory, id, kind, ok};
+use super::{Subject, expect_directory, id as new_volume_id, kind as error_kind, ok};
 use crate::{
     Accounting, Attached, Content, Error, ErrorKind, InitialPermissions, NewVolume, Origin, Owner, Point, Progress,
     Selection, Store,
@@ -23,7 +23,7 @@ pub(super) async fn suite(subject: &Subject) {
 async fn top_directories(store: &Store) {
     let custom_permissions = InitialPermissions { uid: 7, gid: 8, mode: 0o2750 };
     for (initial, expected) in [(InitialPermissions::default(), (0, 0, 0o711)), (custom_permissions, (7, 8, 0o2750))] {
-        let volume = NewVolume { initial, ..NewVolume::custom(id(), Epoch(2), Content::Files, None) };
+        let volume = NewVolume { initial, ..NewVolume::custom(new_volume_id(), Epoch(2), Content::Files, None) };
         let read_permissions = |attached: Result<Attached, Error>| {
             let metadata = std::fs::metadata(expect_directory(ok(attached)).path).expect("the root directory exists");
             (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777)
@@ -69,7 +69,7 @@ fn fill(disk: &Path, content: &[u8]) {
 
 async fn iso_images(store: &Store) {
     let content = random_bytes(ISO_BYTES + 8)[..ISO_BYTES].to_vec();
-    let new_iso = |size| NewVolume::custom(id(), Epoch(1), Content::Iso, size);
+    let new_iso = |size| NewVolume::custom(new_volume_id(), Epoch(1), Content::Iso, size);
     let volume = new_iso(None);
     let snapshot_id = new_snapshot();
     let mut build = begin(store, &volume, None).await;
@@ -83,7 +83,10 @@ async fn iso_images(store: &Store) {
     assert!(read_iso(build.finish().await) == content, "it keeps its exact length");
     ok(store.volumes.resize(volume.id, Some(ISO_BYTES as u64), Accounting::default()).await);
     ok(store.volumes.resize(volume.id, None, Accounting::default()).await);
-    assert_eq!(kind(store.volumes.resize(volume.id, Some(1 << 30), Accounting::default()).await), ErrorKind::Invalid);
+    assert_eq!(
+        error_kind(store.volumes.resize(volume.id, Some(1 << 30), Accounting::default()).await),
+        ErrorKind::Invalid
+    );
     ok(store.snapshots.take(volume.id, snapshot_id).await);
     assert!(read_iso(store.snapshots.restore(volume.id, snapshot_id).await) == content);
     let copy = new_iso(Some(ISO_BYTES as u64));
@@ -94,10 +97,10 @@ async fn iso_images(store: &Store) {
     let states = ok(send(store, volume.id, &selection).await);
     assert!(read_iso(receive(store, &received_volume, &states).await) == content);
     // A copy with another length or content type is refused.
-    let disk = NewVolume::custom(id(), Epoch(1), Content::Block, None);
+    let disk = NewVolume::custom(new_volume_id(), Epoch(1), Content::Block, None);
     for wrong_target in [new_iso(Some(1 << 20)), disk] {
         let result = store.streams.copy(volume.id, &selection, &wrong_target, &progress).await;
-        assert_eq!(kind(result), ErrorKind::Invalid);
+        assert_eq!(error_kind(result), ErrorKind::Invalid);
         ok(store.volumes.destroy(wrong_target.id).await);
     }
     for created_volume in [volume, copy, received_volume] {

@@ -38,6 +38,7 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     // Checked last, so that the user does not stop the guest for a request that then fails for another reason.
     let may_be_running = instance.runs() || !instance.is_settled();
     if snapshot.is_none() && may_be_running {
+        // `running::PUBLISH` is the error message for an instance that is running.
         return Err(Error::Refused(running::PUBLISH.into()));
     }
     call.forward_unless_local(node)?;

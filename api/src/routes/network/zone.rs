@@ -8,6 +8,8 @@ use basalt_types::zone as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
+/// Returns the routes. All trusted clients may read the zones of their projects (`Access::Projects`). Only unrestricted
+/// clients may change them (`Access::Admin`).
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-zones", Access::Projects, Need::View, list, "Network zones.")

@@ -8,6 +8,8 @@ use crate::metrics::{DaemonSample, InstanceSample, NamingScheme, protection, ren
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
+/// Returns the route. `Access::Metrics` admits trusted clients and metrics certificates, or all callers if
+/// `core.metrics_authentication` is off.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/metrics", Access::Metrics, Need::View, get, "Metrics of this member, for Prometheus.")

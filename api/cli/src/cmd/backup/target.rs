@@ -77,6 +77,7 @@ async fn list(client: &Client, output: Output) -> Result<()> {
         let headings = ["NAME", "DRIVER", "LOCATION", "DESCRIPTION", "FAILING", "VERIFIED AT", "STATUS"];
         let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));
         for target in &targets {
+            // `runs` has the result of the last backup of each instance and volume.
             let failure_count = target.runs.iter().filter(|run| !run.error.is_empty()).count().to_string();
             let verification_text = match &target.verified {
                 Some(verification) if verification.error.is_empty() => output::format_date_time(&verification.at),
