@@ -124,7 +124,7 @@ pub(super) fn reference_changes<'a>(
 
 impl<'a> ReferenceResolver<'a> {
     /// The reference to the row with a key. If the row is new, its unit is added to `units`.
-    /// If the row does not exist yet, the reference is its temporary name in the transaction.
+    /// The reference to a new row is its temporary name in the transaction.
     fn resolve(&self, table: Table, key: &'a str, units: &mut BTreeSet<&'a str>) -> Option<Atom> {
         if let Some(uuid) = self.actual.uuid(table, key) {
             return Some(Atom::Uuid(uuid));

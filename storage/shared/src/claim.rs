@@ -99,6 +99,7 @@ impl LockedVolume<'_> {
         if !is_joined && old_record.manifest.is_some() {
             // The record is from an earlier claim, whose guest is about to be destroyed. Other members may have changed
             // the volume since.
+            // The export is the file or block device through which this host presents the volume's image.
             self.export().force_close().await?;
             self.release().await?;
         }
