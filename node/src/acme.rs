@@ -25,6 +25,7 @@ use basalt_runtime::clock::Clock;
 
 use self::order::Settings;
 
+/// Time between two passes of this controller.
 const PERIOD: Duration = Duration::from_secs(2);
 /// Bounds of the time between two orders with the same configuration. Authorities limit the rate of failures.
 const MIN_ORDER_INTERVAL: Duration = Duration::from_secs(20 * 60);
@@ -107,6 +108,7 @@ impl Controller for WebCertificates {
         let warnings = warning::update_commands(&view, &problems, is_certificate_cause, self.clock.now(), || {
             WarningId(uuid::Uuid::new_v4())
         });
+        // No order is in progress at this point, so a stored answer to a challenge is a leftover.
         let clear_challenge = view.secrets.acme_challenge.as_ref().map(|_| ClusterCommand::SetAcmeChallenge(None));
         for command in warnings.into_iter().map(Command::Warning).chain(clear_challenge.map(Command::Cluster)) {
             if let Err(error) = self.cluster.propose(command).await {

@@ -1,5 +1,6 @@
 //! Trusted certificates, and the tokens for adding one.
 
+// Refuses client certificates with which the TLS handshake would fail.
 mod usable;
 
 use std::collections::BTreeSet;
@@ -160,6 +161,7 @@ fn validate_certificate(certificate: PeerCertificate) -> Result<PeerCertificate,
     Ok(certificate)
 }
 
+/// Returns the command that redeems a trust token for `certificate`.
 fn redeem_command(token_text: &str, certificate: Certificate) -> Result<IdentityCommand, Error> {
     let not_trusted = || Error::NotTrusted;
     let decoded_token: wire::AddToken = token::decode(token_text).ok_or_else(not_trusted)?;
@@ -227,7 +229,7 @@ pub async fn update(call: Call, fingerprint_prefix: String, body: wire::Put) -> 
     }
     let replacement = body.certificate.as_ref().filter(|c| !c.is_empty() && **c != current_record.certificate);
     let replacement = replacement
-        .map(|fingerprint_prefix| parse_peer_certificate(fingerprint_prefix))
+        .map(|certificate_text| parse_peer_certificate(certificate_text))
         .transpose()?
         .filter(|new_certificate| new_certificate.fingerprint != current_record.fingerprint);
     let old_record = current_record.clone();

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-/// Returns the cluster address of a member whose API is reached at `host`. `host` may be a name, or an address that NAT
-/// translates to the one in `listen`. It is used for the cluster port too, unless that port listens on a different
-/// address.
+/// Returns the cluster address of a member whose API is reached at `host`. `listen` and `cluster_listen` are the
+/// addresses on which the API and the cluster port listen. `host` may be a name, or an address that NAT translates to
+/// the one in `listen`. It is used for the cluster port too, unless that port listens on a different address.
 pub fn cluster_address(host: &str, listen: SocketAddr, cluster_listen: SocketAddr) -> String {
     if cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
         format!("{host}:{}", cluster_listen.port())

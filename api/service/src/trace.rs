@@ -35,6 +35,7 @@ impl Call {
     /// Records an action on a backup. The record is listed under the instance or volume that was backed up, which may
     /// have been deleted.
     pub fn trace_backup(&self, action: &'static str, index: &Index) {
+        // `container` is the saved instance, even if it is a VM.
         let object = match index.config.container {
             Some(_) => format!("/1.0/instances/{}", index.name),
             None => format!("/1.0/storage-pools/{}/volumes/custom/{}", index.pool, index.name),

@@ -21,6 +21,7 @@ pub(super) fn find(root: &Path, sends_xattrs: bool) -> Option<String> {
 
 fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io::Result<()> {
     let tree = Tree::open(root)?;
+    // `identity` is a file's device and inode number. A Btrfs subvolume has a device number of its own.
     let (device, _) = tree.stat("")?.identity;
     let mut seen_inodes = HashSet::new();
     tree.walk(&mut |path, node, visit| {

@@ -15,7 +15,8 @@ pub(super) fn outdated(state: &mut ClusterState) {
     // tokens.
     let mut access = Access { logins: Default::default(), ..old_state.access };
     old_state.tokens.keys().for_each(|token| access.remove_identity(&IdentityId::new(Method::Tls, token)));
-    // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it.
+    // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it. The `*_removed`
+    // fields count the removals that tombstones record, and the `*_numbered` fields hold the last number given out.
     *state = ClusterState {
         instances: Default::default(),
         instance_names: Table::default(),

@@ -115,6 +115,7 @@ pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> O
         ports: parse_ports(body.ports)?,
         generation: Generation(1),
     };
+    // The balancer's ports must be used neither by the cluster itself nor, below, by a proxy device.
     listen::check_cluster_ports(&call, &network, balancer.listen, &balancer_ranges(&balancer)).await?;
     let location = url(&network, balancer.listen);
     let event_source = path(&network, balancer.listen);
@@ -124,6 +125,7 @@ pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> O
     let expect = Expect::Absent;
     let command = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let commit = call.propose(Command::Network(command)).await?;
+    // Waits until the members have applied the change, and removes the balancer again if one of them cannot.
     let pending_members = call.await_network_or_undo(network, commit.version, Command::Network(removal)).await?;
     call.publish_project_event("network-load-balancer-created", event_source, &project);
     pending_members.add_warning(outcome::created(&location))

@@ -161,6 +161,7 @@ impl FakeHost {
         Ok(self.guests()?.iter().filter(|status| status.state != State::Stopped).count())
     }
 
+    /// Counts a call of `op`, and fails if it is scripted to fail without effect.
     pub(super) fn begin_operation(&self, id: InstanceId, op: Op) -> Result<(), Error> {
         self.edit_slot(id, |slot| {
             *slot.calls.entry(op).or_default() += 1;

@@ -1,4 +1,7 @@
 //! Plans the recovery of storage volumes, and of instances with their root volumes.
+//!
+//! A `ChosenCopy` is the volume as it was found in a member's pool (`volume`), with the recovery record that is stored
+//! in it (`record`). `record.of` is the instance or storage volume that the record describes.
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
@@ -46,6 +49,7 @@ impl Planner {
     pub(super) fn plan_instance(&mut self, copy: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
         let description = describe_subject(&copy.record.of);
         let root_volume = copy.volume;
+        // `running` is set if the guest still runs, and holds the number of its start.
         let should_run = root_volume.running.is_some() || self.starts_guests && instance.run.intent == Intent::Running;
         let intent = if should_run { Intent::Running } else { Intent::Stopped };
         let target = match &instance.target {
@@ -73,6 +77,7 @@ impl Planner {
         if !self.plan_recovery(copy, Command::Instance(recover_command)) {
             return;
         }
+        // This step waits until the owner has reported on the instance.
         self.plan.steps.push(Step::Instance(instance.id));
         // The remaining snapshots are proposed one by one. The owner finds that they already exist.
         let remaining_snapshots = remaining_snapshots.into_iter().map(|s| SnapshotCommand::Create {

@@ -54,6 +54,7 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
     if current_move.target_epoch <= current_move.epoch || current_move.target_epoch > instance.pending.highest_epoch {
         violations.push(format!("instance {name} is on its way to an epoch that was not given out"));
     }
+    // `Lost` is the stage of a failover, in which the guest was lost with its former owner.
     let is_lost = current_move.stage() == Some(LiveStage::Lost);
     let is_guest_active = match instance.run.intent {
         Intent::Running => true,
