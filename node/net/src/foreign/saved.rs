@@ -57,7 +57,6 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
             // Only options of the target follow.
             "-j" | "-g" => {
                 statements.push(verdict(option, words.next().unwrap_or_default()));
-                // The target ends the rule.
                 break;
             }
             "-m" | "--comment" => {
