@@ -68,6 +68,7 @@ impl LinkMode {
 pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: LinkMode, method: &Method) -> Reply {
     let path = decode_path(path)?;
     let to_api_error = |error| file_error(&path, error);
+    // The last argument says whether to follow a link at the end of the path.
     let mut file_attributes = files.stat(tree, &path, false).await.map_err(to_api_error)?;
     if file_attributes.kind == FileKind::Symlink && links == LinkMode::Follow {
         file_attributes = files.stat(tree, &path, true).await.map_err(|error| link_target_error(&path, error))?;
@@ -226,6 +227,7 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
     // Report errors over HTTP now, rather than on every request of the session.
     let root = Path::new("/");
     files.stat(tree, root, true).await.map_err(|e| file_error(root, e))?;
+    // The lease ends when the caller loses its rights, and with it the session.
     let rights_lease = request.extensions_mut().remove::<RightsLease>();
     spawner.spawn("api sftp", async move {
         let lease_ended = async {

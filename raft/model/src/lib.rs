@@ -22,16 +22,20 @@ pub mod backup;
 pub mod backup_target;
 mod bound_devices;
 pub mod ca_rotation;
+// The trait that the command type of each kind of object implements.
 pub mod change;
 pub mod codec;
 pub mod command;
 pub mod cpu;
 mod cpu_baseline;
+// Pure functions that decide what a controller or an agent should propose next.
 pub mod decision;
 pub mod device;
 pub mod evacuation;
+// Private keys that release 0.1.0 stored, and so exposed, as part of a certificate.
 pub mod exposed_keys;
 pub mod failover;
+// Disks and interfaces that a microVM holds until it stops.
 pub mod held_device;
 pub mod identity;
 pub mod image;
@@ -41,10 +45,13 @@ pub mod invariant;
 pub mod member;
 pub mod microvm;
 pub mod network;
+// Enforces `restricted.snapshots` for the commands that add snapshots.
 mod new_snapshots;
 pub mod pem;
+// Pools and networks that are created in two steps.
 pub mod pending;
 pub mod pool;
+// The traits through which services access the cluster.
 pub mod port;
 pub mod profile;
 pub mod project;
@@ -59,6 +66,7 @@ pub mod snapshot_group;
 mod standby;
 pub mod state;
 pub mod table;
+// Where a user wants an instance to be placed.
 pub mod target;
 pub mod testing;
 mod traffic;

@@ -114,14 +114,14 @@ impl VolumeCopies {
         host_access::check_volume(&call.caller, view, source)?;
         fail_if_some(wait::owner_offline_error(view, source.id))?;
         let pool = self.choose_pool(instance, source);
-        let keeps_name = view.volume_project(&instance.project) != source.project;
+        let may_keep_name = view.volume_project(&instance.project) != source.project;
         let name = new_volumes::choose_free_name(
             &self.preview,
             &pool,
             &instance.project,
             instance.name.as_str(),
             source.name.as_str(),
-            keeps_name,
+            may_keep_name,
         )?;
         let mut config = config::for_copy(view, source, Default::default())?;
         config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
@@ -245,6 +245,7 @@ impl VolumeCopies {
     ) -> Result<(), Error> {
         let Origin::Copy(copy) = &mut instance.spec.origin else { return Ok(()) };
         let may_be_written = call.view.group_of(&self.source).instances.iter().any(|user| user.may_run());
+        // `copy.point` is the snapshot to copy from, if the request has named one.
         if copy.point.is_some() || !may_be_written || call.view.volumes_to_back_up(&self.source).is_empty() {
             return Ok(());
         }
@@ -301,6 +302,7 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
         return Ok(());
     }
     let copy_volumes = view.volumes_of(copy);
+    // An automatic copy is a volume that was copied as part of making `copy`.
     let is_automatic_copy = |device_config: &Map| {
         copy_volumes.iter().any(|volume| {
             copied_from(copy, volume).is_some() && device::is_volume(device_config, &volume.pool, &volume.name)

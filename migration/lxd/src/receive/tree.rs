@@ -45,6 +45,8 @@ pub(super) async fn receive(
         Attached::Device { .. } => None,
     };
     let staging = volume.join(STAGING_DIRECTORY);
+    // The mounts that rsync sees: each name in `/volume`, with its path on the host. The empty name is `/volume`
+    // itself.
     let parts = match (payload_kind, root) {
         (PayloadKind::Files | PayloadKind::Disk, Some(root)) => vec![(String::new(), root)],
         (_, root) => {
@@ -58,6 +60,7 @@ pub(super) async fn receive(
     let job = Job { parts, sends: false, arguments: files::receiver_arguments(features, VOLUME_PATH) };
     let mut process = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_error_text(&error)))?;
     let (stdout, stdin) = process.stdout.take().zip(process.stdin.take()).ok_or("rsync has no input or output")?;
+    // `false` says that this side is not the source.
     let relay_result = files::relay(socket, stdout, stdin, false, on_bytes).await;
     let exit_result = process.wait().await;
     relay_result.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
