@@ -34,6 +34,7 @@ impl Api {
     /// Forwards a request and, if it succeeds, waits until this member has applied the state version that `node`
     /// reports.
     pub(crate) async fn forward_and_catch_up(&self, caller: &Identity, node: NodeId, mut request: Request) -> Reply {
+        // The placeholder value asks the other member to report the version that it has applied.
         request.headers_mut().insert(APPLIED_VERSION_HEADER, HeaderValue::from_static("?"));
         let (response, version) = self.proxy_to_member(caller, node, request).await?;
         if let Some(version) = version
@@ -83,8 +84,8 @@ impl Api {
     }
 }
 
-/// Whether a request may change the cluster's state. A request without the `Rules` of a route was made by this member
-/// itself.
+/// Whether a request may change the cluster's state. Routes with `Consistency::Local` never do. A request without the
+/// `Rules` of a route was made by this member itself.
 fn may_change_state(request: &Request) -> bool {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let is_local = request.extensions().get::<Rules>().is_some_and(|rules| rules.consistency == Consistency::Local);

@@ -2,6 +2,8 @@
 //! equal. Does no I/O. The plan is empty if the rows are already equal.
 //!
 //! A row is "managed" if it has Basalt's tag. A unit is the object that a row belongs to, such as a network or an ACL.
+//! If several actual rows have the same key, one is the primary row and the others are duplicates. The rows of root
+//! tables exist without being referenced.
 //!
 //! ```text
 //!  desired rows (keys) --+                                              +-- insert  with names r0, r1, ..

@@ -23,12 +23,15 @@ mod acl;
 mod confinement;
 mod desired;
 pub mod facts;
+// Network forwards and load balancers.
 mod listeners;
 mod network;
+// The connection of a network to its uplink.
 mod outside;
 mod peers;
 mod ports;
 pub mod read;
+// Address sets.
 mod sets;
 
 use uuid::Uuid;

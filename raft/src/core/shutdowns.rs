@@ -17,12 +17,14 @@ impl Core {
     pub(crate) async fn announce_shutdown(&self) {
         let raft_metrics = self.engine_metrics();
         let membership = raft_metrics.membership_config.membership();
+        // The consensus engine's "non-write voters" are the learners.
         if membership.non_write_voter_ids().next().is_none() || !self.is_in_group(raft_metrics.id) {
             return;
         }
         let other_voters: Vec<u64> = membership.voter_ids().filter(|id| *id != raft_metrics.id).collect();
         let calls = other_voters.into_iter().map(|id| async move {
             let mut client = self.dialer.client(id, &self.address(id), Purpose::Heartbeat)?;
+            // `depart` is the call that carries the notice; it has no body.
             client.depart(self.dialer.message(id, Bytes::new())).await
         });
         // Without a notice, the leader replaces this member once it is offline.

@@ -47,6 +47,7 @@ impl Growth {
             }
             Some(_) | None => lowest_threshold,
         };
+        // Hysteresis: the warning begins at one day until the pool is full, and ends at two.
         let days = if self.is_full_soon { 2 } else { 1 };
         let rate = self.fill_rate();
         self.is_full_soon = rate > 0 && is_below(50) && free_bytes / rate < days * DAY_SECS;

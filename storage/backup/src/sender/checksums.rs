@@ -27,6 +27,7 @@ pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: Volume
             return;
         }
     };
+    // The recall is another operation's request to release the export lock.
     if let Err(error) =
         delta::cache_checksums_until(State { view: tree, is_live: true }, pools.lock(volume).wait_for_recall()).await
     {
