@@ -38,7 +38,6 @@ struct TestResult {
     at: u64,
 }
 
-/// DROP
 /// Runs the test, or uses the last result.
 pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, boot_id: &str) -> Accelerator {
     if !fs::exists("/dev/kvm") {
