@@ -120,6 +120,7 @@ impl IncomingCopy for Transfer {
     }
 
     fn keeps_hard_links(&self) -> bool {
+        // Only another Basalt cluster offers a session of Basalt's own transfer protocol, which preserves hard links.
         self.offer.session().is_some()
     }
 
@@ -201,6 +202,7 @@ impl IncomingVolume for IncomingContent {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.transfer.incoming_volumes);
+        // Passes the content to the agent, which calls `fill`.
         incoming_volumes.offer(id, self).await.map_err(from_step_error)
     }
 }

@@ -15,7 +15,9 @@ mod process;
 mod release;
 pub(crate) mod reserved;
 pub(crate) mod resolvers;
+// DNS search domains for each client.
 mod search;
+// Cancels the netlink subscriptions of a dnsmasq process.
 mod subscriptions;
 
 use std::{collections::BTreeSet, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
@@ -65,6 +67,7 @@ pub(crate) async fn ensure(
     let hosts = Hosts::new(spec, &read_leases(state)?);
     state.write(HOSTS_FILE, &hosts.leases)?;
     state.write(NAMES_FILE, &hosts.names)?;
+    // `span` is set if the bridge spans the cluster.
     if spec.span.is_some() {
         state.write(OPTIONS_FILE, &hosts.options)?;
         if !fs::exists(state.path(ALL_NAMES_FILE)) {

@@ -101,9 +101,12 @@ impl LockedVolume<'_> {
         let key = Key { epoch, entry: Entry::Manifest(sequence) };
         register.put(&key, &json).await?;
         let keys = self.check_claim(epoch).await?;
+        // A state is the volume's current content or a snapshot. The archive of a disk holds its small files, such as
+        // the firmware state, under a key of the register.
         let states = new_record.manifest.iter().flat_map(Manifest::states);
         let archives: Vec<Key> = states.filter_map(|state| Some(state.files.as_ref()?.key())).collect();
         self.set_record(Some(Record { epoch, sequence, is_in_doubt: false, ..new_record })).await?;
+        // Keys that name a member, such as claims, are kept.
         let is_obsolete =
             |listed_key: &&Key| listed_key.node().is_none() && **listed_key != key && !archives.contains(listed_key);
         if let Err(error) = register.remove(keys.iter().filter(is_obsolete).collect()).await {

@@ -1,6 +1,8 @@
 //! `basalt copy` and `basalt move`.
 
+// Copies and moves between clusters.
 mod between;
+// Explains the state of an instance after contact was lost during its move.
 mod interrupted;
 
 use std::time::Duration;

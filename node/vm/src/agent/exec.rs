@@ -1,4 +1,5 @@
-//! Runs processes in a VM through its guest agent, with their streams on pipes or a socket of the host.
+//! Runs processes in a VM through its guest agent, with their streams on pipes or a socket of the host. "The agent" in
+//! this file is always the guest agent.
 //!
 //! ```text
 //!   POST exec --> operation --+-- control <---- resizes, signals; closed by the host to kill, by the agent at the exit
@@ -83,7 +84,7 @@ struct OperationMetadata {
 }
 
 #[derive(Deserialize)]
-struct EndedOperation {
+struct OperationStatus {
     status_code: u16,
     #[serde(default)]
     err: String,
@@ -96,7 +97,7 @@ struct ExitCode {
     code: Option<i32>,
 }
 
-impl EndedOperation {
+impl OperationStatus {
     /// The exit code as a shell reports it. `signal` is the last one sent.
     fn exit_code(self, signal: Option<i32>) -> Result<i32, Error> {
         match self.metadata.and_then(|metadata| metadata.code) {
@@ -117,7 +118,7 @@ struct AttachedProcess {
     streams: Streams,
     control: WebSocket,
     /// The result of the process, if it is already known. The guest agent does not keep it for long.
-    result: Option<EndedOperation>,
+    result: Option<OperationStatus>,
 }
 
 /// Creates an operation, and opens its websockets. The agent starts the process once it has all of them.
@@ -141,7 +142,7 @@ async fn attach(client: &Client, request: &ExecRequest) -> Result<AttachedProces
     // If the guest agent's timer expires during an upgrade, the agent accepts that websocket, but neither starts the
     // process nor closes the websocket. So after a slow attach, check whether the operation has failed.
     if started_at.elapsed() > SAFE_ATTACH_TIME {
-        let reply = client.get::<EndedOperation>(&operation.path(), CALL_TIMEOUT).await;
+        let reply = client.get::<OperationStatus>(&operation.path(), CALL_TIMEOUT).await;
         result = reply.ok().filter(|status| status.status_code >= FIRST_FINAL_STATUS);
     }
     match result {
@@ -175,6 +176,7 @@ pub(super) async fn start(
                 None => poll_until_ended(&client, &operation.path()).await?.exit_code(signal),
             }
         };
+        // The second value says whether the output is complete.
         let code = match Box::pin(streams.run(wait_for_exit_code)).await {
             // Report a failure: otherwise a script would mistake truncated output for complete output.
             (Ok(0), false) => {
@@ -189,10 +191,10 @@ pub(super) async fn start(
 
 /// Waits for the operation of a process that has ended. Polls, because not every guest agent supports waiting for an
 /// operation.
-async fn poll_until_ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
+async fn poll_until_ended(client: &Client, path: &str) -> Result<OperationStatus, Error> {
     let mut pause = MIN_POLL_INTERVAL;
     loop {
-        let operation: EndedOperation = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
+        let operation: OperationStatus = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
             Error::Refused(message) => Error::Refused(format!(
                 "the guest agent no longer has the exit code, which it keeps for 5 s: {message}"
             )),
@@ -278,7 +280,7 @@ mod tests {
     use super::*;
 
     fn code(ended: &str, signal: Option<i32>) -> Result<i32, String> {
-        serde_json::from_str::<EndedOperation>(ended).unwrap().exit_code(signal).map_err(|e| e.to_string())
+        serde_json::from_str::<OperationStatus>(ended).unwrap().exit_code(signal).map_err(|e| e.to_string())
     }
 
     #[test]

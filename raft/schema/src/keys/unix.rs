@@ -1,4 +1,5 @@
-//! Keys of devices of type `unix-char` and `unix-block`.
+//! Keys of devices of type `unix-char` and `unix-block`. Each entry has the constant, its type, the key, the accepted
+//! values, the default and the help. `live` means that a change affects a running guest at once.
 
 use super::check::{BOOL, LINE, MODE as PERMISSIONS, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};
