@@ -68,6 +68,7 @@ fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, S
     let (status, default_message) = match (member.health, member.duty) {
         (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::text(since))),
         (Health::Online, Duty::Evacuated) => {
+            // `order` is the evacuation or restore in progress.
             let default_message = match member.order {
                 Some(_) => "Its instances are still being moved or stopped",
                 None => "Unavailable due to maintenance",
@@ -189,6 +190,8 @@ async fn update(
     call.check_etag(|| compute_etag(member))?;
     spec::check_changed_config(&call.view, keys::member::TABLE, &config, &member.config)?;
     let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), parse_assignable_roles)?;
+    // The default group implicitly contains every member until it is stored. A request that omits it therefore stores
+    // it first, below.
     let omits_default_group = call.view.is_implicit_default_group(DEFAULT_GROUP)
         && body
             .groups
@@ -307,6 +310,7 @@ pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberSta
 }
 
 pub async fn set_state(call: Call, name: String, body: wire::MemberStatePost) -> Outcome {
+    // The request carries out a plan from `plan_state_change`.
     if body.plan.is_some() {
         call.forward_to_leader()?;
     }

@@ -12,7 +12,8 @@ pub fn health_check_address(subnet: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(subnet.broadcast()).saturating_sub(1))
 }
 
-/// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved.
+/// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved. `subnet` is the
+/// gateway's address with its prefix length, so `subnet.addr()` is the gateway.
 pub fn is_usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
     let reserved_addresses = [subnet.network(), subnet.broadcast(), subnet.addr()];
     subnet.contains(&ip)

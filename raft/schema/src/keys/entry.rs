@@ -7,6 +7,7 @@ use crate::kind::Kind;
 #[derive(Debug, Clone, Copy)]
 pub struct Entry {
     pub name: &'static str,
+    /// The format that values must have.
     pub check: Check,
     /// The value used if the key is not set, or a description of it for users.
     pub default: &'static str,

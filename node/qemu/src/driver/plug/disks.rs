@@ -92,6 +92,7 @@ impl DeviceChanger<'_> {
                 failures.entry(desired_drive.name.clone()).or_insert_with(|| deferral.into());
             }
             if *drive != previous_drive {
+                // Updates the VM's record of its devices.
                 self.write()?;
             }
         }
