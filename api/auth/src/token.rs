@@ -67,10 +67,11 @@ pub async fn create(call: Call, body: ApiTokenPost) -> ObjectResult<ApiToken> {
     let record = Identity { id, name: body.name, groups, disabled: false, created_at, generation, credential };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(record)))).await?;
     call.publish_event("identity-created", url, None);
+    // The response has no ETag.
     Ok((wire_token, None))
 }
 
-/// Returns the caller if it may create a token or a link. An OpenID Connect access token may not, because the new
+/// Returns the caller if it may create a token or a login link. An OpenID Connect access token may not, because the new
 /// credential would outlive it.
 pub(crate) fn require_credential_creator(call: &Call) -> Result<IdentityId, Error> {
     let caller = call.caller.id().ok_or(Error::NotTrusted)?;

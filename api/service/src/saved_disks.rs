@@ -49,6 +49,7 @@ pub(crate) fn long_pause_warning(view: &StateView, instance: &Instance) -> Optio
 
 /// Returns the directory, file or block device of the member that a disk refers to.
 pub(crate) fn host_path(properties: &basalt_types::Map) -> Option<&str> {
+    // `disk::TYPE` has a value only for a device of type `disk`.
     disk::SOURCE.text(properties).filter(|source| source.starts_with('/') && disk::TYPE.of(properties).is_some())
 }
 

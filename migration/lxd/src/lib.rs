@@ -11,10 +11,13 @@
 //! offered. **Failure.** The side that fails reports the reason to the other. No part of a volume is visible until all
 //! of it has been received.
 
+// Runs rsync in a mount namespace that exposes only one volume.
 mod confined;
 mod export;
 mod index;
+// Connects the two websockets to the other server.
 mod link;
+// Detects file properties that the protocol does not transfer.
 mod omission;
 pub mod protocol;
 mod receive;

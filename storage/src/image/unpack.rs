@@ -420,6 +420,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
+    /// Converts the error of an operation on the member at `path`, and names the pool and the path.
     fn with_context<T, E: Into<io::Error>>(&self, path: &Path, result: Result<T, E>) -> Result<T, Error> {
         result.map_err(Into::into).map_err(|error: io::Error| match error.kind() {
             io::ErrorKind::FileTooLarge => Error::invalid(

@@ -25,8 +25,10 @@ const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs the `zfs` and `zpool` commands of one pool.
 #[derive(Debug, Clone)]
 pub(super) struct Zfs {
+    /// The implementation of ZFS: the kernel module, or the zfs-fuse daemon.
     pub(super) flavour: Flavour,
     pub(super) runner: Arc<dyn CommandRunner>,
+    /// The names of the pool's datasets.
     pub(super) names: Names,
     /// `pool NAME`, for errors.
     pub(super) error_context: String,

@@ -31,6 +31,7 @@ impl Devices {
                     .is_some_and(|suffix| path_from_volume_directory(saved_path) == Some(suffix))
         };
         let mut plugged = Vec::new();
+        // `place` is the device's port or unit number on its controller.
         for PluggedDevice { place, device } in &saved_devices.plugged {
             let name = device.name();
             let index = configured_devices.iter().position(|candidate| candidate.name() == name);

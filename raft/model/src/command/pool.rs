@@ -12,6 +12,7 @@ pub enum PoolCommand {
     Add(Pool),
     Update {
         name: PoolName,
+        /// The generation that the pool must still have, if the change is conditional.
         expect: Option<Generation>,
         description: String,
         config: BTreeMap<String, String>,

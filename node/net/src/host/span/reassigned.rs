@@ -49,7 +49,8 @@ pub(super) fn record(state: &StateDirectory, assignments: &[Assignment]) -> Resu
     Ok(reassigned_addresses(&new_records) != reassigned_addresses(&old_records))
 }
 
-/// Applies the rules for the recorded addresses, and ends the leases that keep DHCP from serving their new owners.
+/// Applies the rules for the recorded addresses, and ends the DHCP leases that keep the addresses from their new
+/// holders.
 pub(super) async fn enforce(
     runner: &dyn CommandRunner,
     state: &StateDirectory,

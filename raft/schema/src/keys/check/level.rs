@@ -1,4 +1,5 @@
-//! Checks of values whose validity depends on the feature level of the cluster.
+//! Checks of values whose validity depends on the feature level of the cluster. A span is a calendar duration, as in
+//! `snapshots.expiry`.
 
 use super::Check;
 use crate::keys::parse::{Span, parse_span};
@@ -12,7 +13,8 @@ impl Check {
         if self == Check::Span && level >= LEVEL_9 && parse_span(value) == Ok(Span::default()) {
             return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));
         }
-        // A leader of an earlier release takes no snapshots at all if it cannot parse the schedule.
+        // A leader of an earlier release takes no snapshots at all if it cannot parse the schedule. `Schedule::since`
+        // is the lowest level that can parse it. The unit `S` of a span needs level 9.
         let needs_higher_level = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
             || self == Check::Span && level < LEVEL_9 && value.contains('S');
         if needs_higher_level {
