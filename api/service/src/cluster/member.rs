@@ -266,6 +266,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         .instances_on_or_moving_to(member.id)
         .filter(|instance| !view_after_removal.instances.contains_key(&instance.id))
     {
+        // Adds an audit record for the instance.
         call.trace_instance("deleted-with-member", instance);
     }
     for volume in call.view.volumes.values() {
