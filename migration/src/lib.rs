@@ -20,11 +20,13 @@ pub mod downtime;
 pub mod failover;
 pub mod lease;
 pub mod metrics;
+// Pauses guests while snapshots are taken.
 pub mod pause;
 pub mod pause_lock;
 mod precopy;
 pub mod source;
 pub mod standby;
+// The in-memory state of this member's migrations and guarded guests.
 mod state;
 pub mod target;
 pub mod vm_transport;

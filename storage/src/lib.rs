@@ -28,29 +28,38 @@
 
 pub mod btrfs;
 pub mod btrfs_kernel;
+// Builds volumes whose content comes from another member, a backup or an upload.
 mod build;
 mod cancellation;
 mod changed_blocks;
+// File access that cannot leave a tree which a guest or an image controls.
 pub mod confined;
 pub mod copy;
 mod dir;
 pub mod disk;
+// Point-in-time copies of a volume that is in use.
 mod draft;
 mod error;
 pub mod filesystem;
 mod host;
 pub mod image;
 mod loop_file;
+// Records where each pool was created, to detect a missing disk.
 mod memory;
+// The file systems' own send streams.
 mod native;
 mod pool;
 mod port;
 mod progress;
+// `chattr` flags, and other properties of files that are not extended attributes.
 mod properties;
+// A small image and volumes, for tests and benchmarks.
 pub mod samples;
+// Shifts the user and group ids of a tree.
 pub mod shift;
 mod space;
 mod sparse;
+// The name that identifies a state directory on its host.
 mod state_id;
 pub mod transfer;
 pub mod volume;

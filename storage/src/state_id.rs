@@ -2,7 +2,8 @@
 //!
 //! Several agents may share a host, so zpools and pool stamps name the state directory that they belong to. The name is
 //! stored in the directory itself: it survives a move, and does not depend on how the path is written. Releases without
-//! that file used a digest of the path as written; their name is taken from the pools in the directory.
+//! that file used a digest of the path as written; their name is taken from the pools in the directory. The name has
+//! the type `MemberName`, but is not the member's name in the cluster.
 
 use std::fs::File;
 use std::io;

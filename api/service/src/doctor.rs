@@ -43,6 +43,7 @@ pub fn build_checkup(
         members::compare(state, answers, &mut checkup);
         checkup.add("quorum", members::check_quorum(state, raft_status, answers));
         let is_about_target = |finding: &Finding| target.is_none_or(|member| finding.location == member);
+        // Problems of pools are reported as warnings below. Registering the check lets it be listed as passed.
         checkup.add("pools", []);
         checkup.add(
             "warnings",

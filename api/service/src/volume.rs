@@ -13,13 +13,18 @@ pub mod create;
 pub mod edit;
 pub mod find;
 pub mod import;
+// Transfers to and from other servers.
 mod migrate;
+// The description and the `user.*` keys of a root volume.
 pub mod notes;
+// Chooses the member that will own a volume.
 pub mod owner;
 pub(crate) mod record;
 mod refresh;
+// Renames a volume, or moves it to another pool, project or member.
 pub mod relocate;
 pub mod snapshot;
+// The space that a volume takes.
 pub mod state;
 pub mod upload;
 

@@ -68,7 +68,8 @@ enum StreamKind {
 }
 
 impl IncomingState<'_> {
-    /// Fetches the state. `last_failure` and the returned value record when ZFS streams last could not be applied.
+    /// Fetches the state. `last_failure` and the returned value record when ZFS streams last could not be applied, and
+    /// whether files were then compared (`is_compared`) or the whole copy was resent.
     pub(super) async fn receive(
         &self,
         ctx: &Context,
@@ -124,6 +125,7 @@ impl IncomingState<'_> {
         let (store, pool) = self.store_and_pool;
         let new_volume = NewVolume { epoch, ..*self.to };
         let store = match format {
+            // This store also records when receiving a stream rolls the copy back.
             StreamFormat::Native => with_rewind_recorder(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };

@@ -3,9 +3,11 @@
 
 mod acl;
 pub mod bridges;
+// Rate limits and filters of the guests' interfaces on bridges.
 mod filter;
 pub mod ovn;
 mod proxies;
 pub mod traffic;
+// Protects guests that run on this host but are missing from the cluster's state.
 pub(crate) mod unknown_guests;
 pub mod zones;

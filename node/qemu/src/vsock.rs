@@ -96,6 +96,7 @@ impl VsockHelper<'_> {
             format!("--uds-path={}", guest_socket(self.directory).display()),
         ];
         let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
+        // `Launch` passes `socket` as descriptor 3, which this program does not need.
         Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
         wait_for_socket(&program, &control_socket(self.directory), &log).await
     }

@@ -33,10 +33,11 @@ pub(super) struct Engines {
     pub(super) qemu: Option<Arc<QemuDriver>>,
     /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
+    /// The id of the host's current boot, and the file in which the agent records it.
     pub(super) boot: HostBoot,
 }
 
-/// Builds the drivers of the configured engine.
+/// Builds the drivers of the configured engine. `Engine::Lxc` stands for all real engines: LXC, QEMU and `basalt-vmm`.
 pub(super) fn build(
     config: &Config,
     runner: Arc<dyn CommandRunner>,

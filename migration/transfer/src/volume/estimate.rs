@@ -52,6 +52,7 @@ impl VolumeSender {
             let volume_lock = Arc::new(self.pools.lock(id).lock_for_estimate().await);
             tokio::select! {
                 biased;
+                // Completes when another operation needs the whole volume.
                 () = self.pools.lock(id).wait_for_recall() => {}
                 bytes = self.estimate_states(id, pool, copy.as_ref(), volume_lock) => return bytes,
             }
@@ -77,6 +78,8 @@ impl VolumeSender {
         let source_snapshots = store.snapshots.list(id).await?;
         // In a `dir` pool, the standby copy of a file system volume is newer than its last snapshot.
         let is_copy_at_snapshot = source_pool.kind.has_instant_clones() || volume.content() == Content::Block;
+        // What the target has before each state: a state to compare with, the base of a native stream, or (`Copied`)
+        // the volume as it was at some time, of which this pool has no snapshot.
         let mut baseline = match copied_snapshots
             .last()
             .filter(|last_snapshot| is_copy_at_snapshot && source_snapshots.contains(last_snapshot))

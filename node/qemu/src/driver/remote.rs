@@ -42,6 +42,7 @@ impl QemuDriver {
         }
         let open_error = |error| step_error(id, "open its root disk")(io::Error::other(error));
         let clients = self.disk_clients.get().ok_or_else(|| open_error("this process has no pools".into()))?;
+        // The pool fences the clients of earlier guests, and returns those that have the disk open before the launch.
         let clients_before = clients.before_open(id.into()).await.map_err(open_error)?;
         let launch_output = launch.await?;
         clients.after_open(id.into(), &clients_before).await.map_err(open_error)?;

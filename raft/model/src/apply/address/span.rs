@@ -16,7 +16,8 @@ use crate::{ClusterState, NetworkKey, Rejected};
 /// share of a subnet.
 const MAX_INTERFACES: usize = 32;
 
-/// Refuses new addresses for an instance that has too many interfaces on bridges that span the cluster.
+/// Refuses new addresses for an instance that has too many interfaces on bridges that span the cluster. A port is an
+/// interface with its network and settings, and `filter.no_ipv4` means `ipv4.address=none`.
 pub(super) fn check_interface_count(ports: &[port::Port<'_>]) -> Outcome {
     let ports_with_ipv4 = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
     if ports_with_ipv4().count() > MAX_INTERFACES && ports_with_ipv4().any(|port| port.address.is_none()) {
@@ -69,8 +70,8 @@ fn exhausted_error(network: &Network) -> Rejected {
 }
 
 /// Reassigns all addresses on a bridge that was added, changed or removed. An interface gets its fixed address; failing
-/// that, its current address or its address in `leases`, if that is valid and free; failing that, a new address. After
-/// an error, the caller must discard the state.
+/// that, its current address or its address in the DHCP `leases`, if that is valid and free; failing that, a new
+/// address. After an error, the caller must discard the state.
 pub(in crate::apply) fn reassign_addresses(
     state: &mut ClusterState,
     id: &NetworkKey,
@@ -113,7 +114,8 @@ pub(in crate::apply) fn reassign_addresses(
     Ok(())
 }
 
-/// Checks that no filter or access control list depends on an address that the network no longer assigns.
+/// Checks that no IPv4 address filter or access control list of an interface depends on an address that the network no
+/// longer assigns. Such an interface must set `ipv4.address`.
 pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -> Outcome {
     for instance in state.instances.values() {
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {
