@@ -1,6 +1,6 @@
 //! The error type of the ports.
 
-/// Error of a node port.
+/// Error of a call from the API to its member, through a port.
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
     /// Names what does not exist.

@@ -50,6 +50,7 @@ impl ImageUpload for Upload {
         let image_cache = Arc::clone(&self.image_cache);
         let cluster = Arc::clone(&self.cluster);
         let info = self.import.finish(None).await.map_err(from_storage_error)?;
+        // Keep the files from being removed as unused until the image is added to a project.
         image_cache.protect(info.fingerprint.clone(), &cluster.view());
         Ok(facts(info))
     }

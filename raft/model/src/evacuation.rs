@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::target::Target;
 use crate::{NodeId, Timestamp, keys};
 
-/// Instance configuration key that shows clients which member the instance belongs to.
+/// Instance configuration key that shows clients the member from which the instance was evacuated.
 pub const ORIGIN_KEY: &str = keys::instance::VOLATILE_EVACUATE_ORIGIN.name();
 
 /// How to treat the guests of an evacuated member.

@@ -10,8 +10,9 @@ use super::capacity::TargetChooser;
 use super::{Planner, StopProgress, abandon_move};
 
 impl Planner<'_> {
-    /// Moves a stopped instance once the rest of its group is stopped, too. `ordered_member` is the member that is being
-    /// evacuated or restored.
+    /// Moves a stopped instance once the rest of its group is stopped, too. `ordered_member` is the member that is
+    /// being evacuated or restored. Returns the command that begins or abandons the move, or `None` if there is nothing
+    /// to do for this instance yet.
     pub(super) fn depart_stopped(
         &self,
         instance: &Instance,
@@ -59,6 +60,7 @@ impl Planner<'_> {
         let is_affected =
             stage != Stage::Returning || evacuation.is_some_and(|evacuation| evacuation.origin == ordered_member);
         let order = self.view.members.get(&ordered_member).and_then(|member| member.order);
+        // Whether the member has an order, to evacuate or restore, that has yet to be applied to the other instance.
         let will_begin = order.is_some_and(|order| {
             evacuation.is_none_or(|evacuation| {
                 evacuation.order != order.at && matches!(evacuation.stage, Stage::Idle | Stage::Arrived)

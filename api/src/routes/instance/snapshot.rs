@@ -52,6 +52,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn list(call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance(&name)?;
     let snapshots = render::snapshots(&call.view, &instance);
+    // The path begins with `/1.0/instances`, or one of the older prefixes `containers` and `virtual-machines`.
     let collection = call.path.split('/').nth(2).unwrap_or("instances");
     let suffix = instance.project.query_suffix();
     match call.recursion() {

@@ -68,6 +68,7 @@ impl MicroDriver {
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
             return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
         }
+        // `discover` returns the record of the last start, and the monitor process if it is alive.
         let failure = match old_stamp.is_some() && self.discover(id, true).await?.1.is_some() {
             // Apply the changes before writing the stamp, so that an interrupted change is repeated.
             true => Error::from_failed_changes(self.change_guest(guest).await?),
@@ -207,6 +208,7 @@ impl MicroDriver {
             hardware,
             state: vm.state_directory.clone(),
             ignores_agent: vm.ignores_agent,
+            // Stays set until a VM that resumes from saved memory or a migration has run here.
             arrives: resumes_from_memory,
         };
         self.host.write_record(id, &record)?;
@@ -219,6 +221,7 @@ impl MicroDriver {
             ignore_missing(fs::rename(directory.file(LOG_FILE), directory.file("vmm.log.old")))?;
             fs::create_dir_all(directory.file(VSOCK_DIRECTORY))?;
             if matches!(plan.source, MemorySource::SavedFile(_)) {
+                // Marks that the guest's clock still shows the time at which its memory was saved.
                 fs::create(directory.file(CLOCK_BEHIND_MARKER))?;
             }
             identity::set_pending(&directory, if plan.is_copy { Some(guest) } else { None })?;
@@ -230,6 +233,7 @@ impl MicroDriver {
         let socket = prepare_directory().map_err(step_error(id, "write the runtime directory"))?.into();
         self.open_guest_api_socket(id)?;
         let arguments =
+            // The first part of the probe's result is the path of `basalt-vmm`.
             [self.probe_vmm_once().await?.0.clone(), "run".into(), directory.file(CONFIG_FILE), directory.file("pid")];
         let command = with_status_file(
             &directory.file("status"),
@@ -281,7 +285,7 @@ impl MicroDriver {
         cgroup.apply_all(&limit_settings).map(|()| procs_files).map_err(step_error(guest.id, "apply the limits"))
     }
 
-    /// Resumes a paused VM: after a pause, from saved memory, on the target, or on the source.
+    /// Resumes a paused VM: after a user's pause, from saved memory, or on the target or the source of a migration.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_record(id)?;
         // Delete the saved memory, which will no longer match the disk.

@@ -38,9 +38,11 @@ fn access_list(acl: &Acl) -> AccessList {
     AccessList { name: acl.id(), number: acl.number, rules: rules.collect() }
 }
 
-/// The access control lists and default actions of an interface and its network; `None` if neither has a list.
+/// The access control lists of an interface and its network, and for each direction the action and logging of traffic
+/// that no rule matches; `None` if neither has a list.
 pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
     let (network_lists, network_defaults) = port.network.acls();
+    // `logical` holds the interface's settings that need a managed network, such as its ACLs and their default actions.
     let port_defaults = port.logical.defaults;
     let port_lists = port.logical.acls.iter().map(|name| port.network.in_same_project(name.clone()));
     let lists: BTreeSet<AclKey> = network_lists.into_iter().chain(port_lists).collect();

@@ -10,6 +10,6 @@ pub struct Retained {
     /// In bytes.
     pub memory: u64,
     pub cpus: u64,
-    /// The value of `Run::start` when the guest was started.
+    /// The instance's count of starts (`Run::start`) when the guest was started.
     pub start: u64,
 }

@@ -42,7 +42,7 @@ pub(super) async fn perform(
         HostStep::UpdateRunning => update_running_guest(agent, view, instance, desired).await,
         HostStep::Start => start(agent, view, instance, desired, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::should_save_on_stop(desired) => {
-            // Exclude snapshots: resuming the VM after a snapshot would discard the saved memory.
+            // This lock excludes snapshots: resuming the VM after a snapshot would discard the saved memory.
             let _lock = agent.migration.paused.lock(instance.id).await;
             memory::suspend(
                 &**require_driver(ctx, instance)?,
@@ -72,12 +72,14 @@ pub(super) async fn perform(
             Ok(())
         }
         HostStep::Pause => {
+            // Record for migration plans whether the VM can be migrated while it is paused.
             spec::report_paused_migration(ctx, view, desired, instance).await?;
             Ok(require_driver(ctx, instance)?.pause(desired.id).await?)
         }
         HostStep::Resume => {
             match require_driver(ctx, instance)?.resume(desired.id).await {
-                // The migration paused the guest, not its user, so retry instead of reporting a failure.
+                // The guest has just been moved here, and the migration has paused it, not its user. So retry instead
+                // of reporting a failure.
                 Err(error) if agent.migration.downtimes.is_down(desired.id) => {
                     return Err(StepError::Busy(error.user_message()));
                 }
@@ -96,6 +98,8 @@ pub(super) async fn perform(
             if let Err(error) = memory::delete_unless_resumable(ctx, view, instance).await {
                 tracing::warn!(instance = %instance.name, why = %error, "cannot delete saved memory that it will not use");
             }
+            // A new generation ID tells a VM that its disk was rolled back, and other members that their standby copies
+            // are obsolete.
             spec::renew_generation_id(ctx, desired).await
         }
         HostStep::Destroy(leftover) => destroy(ctx, desired.id, Some(instance), leftover).await,
@@ -244,6 +248,7 @@ async fn prepare_networks(ctx: &Context, view: &StateView, instance: &Instance) 
         ctx.networks.unknown_guests.require_none(ctx).await?;
         ctx.networks.prepare_for_instance(ctx, view, instance).await?;
     }
+    // The overlay is this host's switch for logical networks, if it has one.
     if let Some(overlay) = &ctx.overlay {
         overlay.wait_for_addresses_and_bind(&*ctx.cluster, instance).await?;
     }
@@ -286,12 +291,13 @@ async fn start(
         apply_nat_proxies(ctx, desired.id).await?;
     }
     templates::render(ctx, view, instance, &spec).await?;
-    // While this lock is held, no move of the instance can begin: see `volume`.
+    // While this lock of the root volume is held, no move of the instance can begin: see `volume`.
     let lock_result = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.lock(desired.id).read()).await;
     let _guard =
         lock_result.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
     let _volume_guards = device::volume::lock_attached_volumes(ctx, desired.id, VOLUME_TIMEOUT).await?;
     let latest_view = ctx.cluster.view();
+    // During a move, the owner supervises the guest only in the precopy of a live migration.
     if latest_view.instances.get(&desired.id).is_some_and(|i| !i.placement.is_supervised()) {
         return Err(StepError::Superseded);
     }
@@ -315,6 +321,7 @@ async fn start(
         Guest::Container(_) => false,
     };
     ctx.drivers.start(&spec).await?;
+    // Drop the usage samples of the guest's previous run.
     ctx.samples.reset_after_start(desired.id);
     agent.migration.downtimes.end(&agent.migration, instance, Some(started_at));
     if instance.spec.kind == Kind::VirtualMachine
