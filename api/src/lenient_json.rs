@@ -1,7 +1,6 @@
 //! Lenient JSON parsing, compatible with Go's decoder. LXD and Incus use that decoder, and clients rely on it: field
-//! names match
-//! in any case (.NET clients write `Config`), unknown fields are ignored, and `null` is an empty value. Map keys are user
-//! data and stay unchanged.
+//! names match in any case (.NET clients write `Config`), unknown fields are ignored, and `null` is an empty value. Map
+//! keys are user data and stay unchanged.
 
 use std::cell::RefCell;
 use std::rc::Rc;

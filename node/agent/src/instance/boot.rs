@@ -34,7 +34,9 @@ struct BootRecord {
 }
 
 impl HostBoot {
-    /// Returns the list recorded for this boot. The agent's first run since the boot records and returns `currently_stopped`.
+    /// Returns the list recorded for this boot. The agent's first run since the boot records and returns
+    /// `currently_stopped`, unless no earlier boot was recorded or the record cannot be written: the list is then
+    /// empty.
     pub(super) fn load_or_record_stopped(&self, currently_stopped: StoppedAtBoot) -> StoppedAtBoot {
         let stored_record = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
         let stopped_instances = match stored_record {
