@@ -15,6 +15,7 @@ mod credentials;
 mod file;
 // Drops all instances and volumes from a restored state.
 mod forget;
+// Withdraws the access that needs no stored credential, such as public images.
 mod grants;
 mod members;
 

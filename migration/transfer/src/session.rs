@@ -84,6 +84,7 @@ impl Session {
                 Frame::Compressed { number, bytes } => self.window.accept(number, decompress_chunk(bytes).await?)?,
                 Frame::Acknowledged(chunk_count) => self.window.acknowledge(chunk_count)?,
                 Frame::Done => return Ok(()),
+                // `Unknown` answers a greeting for a session that the other end does not have.
                 Frame::Hello(_) | Frame::Unknown => return Err(invalid_frame_error("greets again")),
             }
         }

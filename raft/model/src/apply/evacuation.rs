@@ -67,5 +67,6 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
     }
     instance.pending.evacuation = step.to.clone();
     drop(instance);
+    // The mark is a volatile key that shows clients which member the instance belongs to.
     update_evacuation_mark(state, id)
 }
