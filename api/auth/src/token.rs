@@ -71,8 +71,8 @@ pub async fn create(call: Call, body: ApiTokenPost) -> ObjectResult<ApiToken> {
     Ok((wire_token, None))
 }
 
-/// Returns the caller if it may create a token or a one-time link. An OpenID Connect access token may not, because the new
-/// credential would outlive it.
+/// Returns the caller if it may create a token or a one-time link. An OpenID Connect access token may not, because
+/// the new credential would outlive it.
 pub(crate) fn require_credential_creator(call: &Call) -> Result<IdentityId, Error> {
     let caller = call.caller.id().ok_or(Error::NotTrusted)?;
     if caller.method == Method::Oidc && call.caller.principal.login.is_none() {
