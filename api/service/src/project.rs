@@ -1,7 +1,10 @@
 //! Requests about projects: list, show, create, change, rename and delete them, and report their resource use.
 
+// Empties a project that is deleted with `force`.
 mod clear;
+// Limits what a project manager may configure.
 mod managed;
+// Refuses settings that would let a restricted project store unlimited data despite its `limits.disk`.
 mod unbounded;
 
 use basalt_model::command::ProjectCommand;
@@ -41,6 +44,7 @@ const NETWORK_ACCESS_KEY: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
 
 fn to_wire(call: &Call, project: &Project) -> wire::Project {
     let mut objects = call.view.objects_in_project(&project.name);
+    // `section` determines where objects of a kind appear in the list.
     objects.sort_by_key(|object| object.section);
     let suffix = project.name.query_suffix();
     wire::Project {
@@ -192,6 +196,7 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         over_traffic: None,
         name: name.clone(),
     };
+    // A restricted project that lists no networks gets a default `restricted.networks.access`.
     set_default_access(&call.view, &mut project);
     if !call.caller.has_full_access() {
         managed::check(&project.config, &basalt_types::Map::new())?;
@@ -312,6 +317,7 @@ pub async fn state(call: Call, name: String) -> ObjectResult<wire::State> {
             wire::Resource { limit: limit_and_use.limit.map_or(-1, to_i64), usage: to_i64(limit_and_use.used) },
         )
     };
+    // Traffic is counted by the project's creation time, which identifies it across renames.
     let sent_bytes = call.ports.telemetry.traffic().await.remove(&project.created_at).unwrap_or_default();
     // The recorded total may be higher, because a member that counted part of it may be offline.
     let used_bytes = project.over_traffic.map_or(sent_bytes, |recorded_excess| sent_bytes.max(recorded_excess.sent));

@@ -39,6 +39,7 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
             PacketError::Invalid(format!("address: network {} has no {family} router", net.name))
         }
     })?;
+    // The network's internal logical switch, to which its guests are connected.
     let switch = format!("{}-ls-int", net.prefix());
     Ok(Packet {
         port: port.to_owned(),

@@ -12,6 +12,7 @@
 //! on disk and deleted after it, so data on disk always has a record. On disk the snapshot is named by its id, so a
 //! rename changes only the record.
 
+// The serialized forms of snapshots.
 mod stored;
 
 use std::fmt::Debug;

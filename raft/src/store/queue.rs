@@ -26,7 +26,9 @@ pub(crate) enum Op {
         done: IoFlushed,
     },
     Vote(Vote, Reply),
+    /// Removes the entries after this one, or all entries for `None`.
     Truncate(Option<LogId>, Reply),
+    /// Removes the entries up to and including this one.
     Purge(LogId, Reply),
     Committed(LogId),
     Stop(Reply),

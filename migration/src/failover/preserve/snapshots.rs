@@ -49,6 +49,8 @@ pub(super) async fn select_to_keep(
     let mut snapshot_ids = store.snapshots.list(original_id).await?;
     snapshot_ids.retain(|id| {
         let is_named = recorded_snapshots.contains_key(id) || view.snapshot((original_id, *id)).is_some();
+        // Snapshots that have records get time-ordered ids (UUID version 7), and the temporary ones of transfers random
+        // ids.
         is_named || id.0.get_version() == Some(Version::SortRand)
     });
     Ok(snapshot_ids.into_iter().map(|id| (id, translate_id(id, preserved_id))).collect())

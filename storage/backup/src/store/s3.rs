@@ -2,6 +2,7 @@
 //! addresses are checked like those of image servers.
 
 mod retry;
+// Deletes objects with all their versions (`erase_object`, `erase_below`).
 mod versions;
 
 use std::path::PathBuf;
@@ -116,6 +117,7 @@ impl S3Client {
         let view = self.cluster.view();
         let allowed_addresses = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
+            // No certificate is pinned, so any certificate of a trusted authority is accepted.
             tls: self.fetcher.tls_config("").await?,
             allowed: allowed_addresses,
             proxies: Proxies::from_config(&view.config),
