@@ -108,6 +108,7 @@ async fn get_file(call: HttpCall, name: String, backup: String) -> Reply {
     let open_result = call.ports.backup_targets.open(&target, &backup, false).await;
     // If the index cannot be read, reading the file fails too and reports the error.
     if let Ok(index) = open_result.map(|file| file.index().clone()) {
+        // Write an audit record, under the instance or volume that was backed up.
         call.trace_backup("file-read-from-backup", &index);
     }
     files::get_from_backup(

@@ -337,7 +337,7 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     };
-    // A later move may have sent the VM already.
+    // A later move may have sent the VM already. During a move, the owner supervises the guest only in the precopy.
     let supervised_instance =
         view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_supervised());
     let owner = supervised_instance.and_then(|instance| instance.placement.owner());
@@ -367,6 +367,7 @@ pub async fn resume_all(ctx: &Context, view: &StateView) {
     let should_run_here = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
             && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
+            // No move is in progress, or it is still in its precopy.
             && instance.placement.is_supervised()
             && matches!(
                 (instance.run.intent, instance.phase()),

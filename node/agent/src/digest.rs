@@ -76,6 +76,7 @@ impl Digests {
 
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
     fn update_digest(&mut self, old_view: &StateView, new_view: &StateView, id: InstanceId) -> bool {
+        // `concerns`: the instance is on this member, or is moving to it.
         let Some(instance) = new_view.instances.get(&id).filter(|instance| instance.placement.concerns(self.member))
         else {
             return self.by_instance.remove(&id).is_some();

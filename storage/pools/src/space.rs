@@ -17,7 +17,7 @@ use crate::Pools;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A running measurement of a pool: free bytes and size, or `None` if the pool cannot report them.
+/// A measurement of a pool, which yields its free bytes and size, or `None` if the pool cannot report them.
 pub type Measurement = BoxFuture<'static, Option<(u64, u64)>>;
 
 /// Last measured free bytes and size of each pool. Neither heartbeats nor metrics scrapes wait for a disk.

@@ -39,7 +39,7 @@ impl QemuDriver {
         })
     }
 
-    /// Records whether the agent of a running guest is queried for measurements.
+    /// Records whether the guest agent of a running VM is ignored, that is, not queried for measurements.
     pub(super) fn record_ignores_agent(&self, guest: &GuestSpec) -> Result<(), Error> {
         let ignores_agent = guest.vm()?.ignores_agent;
         let record = VmRecord { ignores_agent, ..self.host.read_vm_record(guest.id)? };
@@ -62,7 +62,8 @@ fn usage_by_disk(devices: &Devices, stats: &[BlockStats]) -> BTreeMap<String, Di
     let disks = devices.plugged.iter().filter_map(|plugged| {
         let Device::Drive(drive) = &plugged.device else { return None };
         let id = plugged.id();
-        // The path of a virtio-blk disk lies below that of its device.
+        // `qdev` is the name or path of the device that has the disk. The path of a virtio-blk disk lies below that of
+        // its device.
         let disk_stats = stats.iter().find(|entry| entry.qdev.split('/').any(|part| part == id))?;
         let counters = &disk_stats.stats;
         let disk_usage = DiskUsage {

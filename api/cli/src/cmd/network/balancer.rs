@@ -92,6 +92,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Create { network, listen_address, pairs, description } => {
             let address_text = listen_address.clone();
+            // Build the other fields from the options and, if there is any, from standard input.
             let request = Balancer { listen_address, ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, resource::collection_path(&network, "load-balancers"), &request).await?;
             context.report(format!("Created load balancer {address_text}"))

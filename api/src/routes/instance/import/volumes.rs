@@ -9,7 +9,7 @@ use crate::routes::peek;
 
 /// Returns the member that has the instance's volumes, without consuming the request body. Returns `None` if any member
 /// is suitable, or if the file cannot be read: the import reports that error later. `has_files` means that the request
-/// has separate files for the volumes.
+/// has separate files for the volumes. `without_volumes` ignores the volumes that the backup file itself encloses.
 pub(super) async fn member_with_volumes(
     call: &HttpCall,
     project: &ProjectName,

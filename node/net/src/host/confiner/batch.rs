@@ -91,6 +91,7 @@ fn encode_element(element: &Element) -> Option<Vec<u8>> {
 }
 
 fn encode_attribute(kind: u16, content: &[u8]) -> Vec<u8> {
+    // The header, a length and a type, takes four bytes.
     let length = (ALIGNMENT + content.len()) as u16;
     pad_to_alignment([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), content].concat())
 }

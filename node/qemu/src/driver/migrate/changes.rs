@@ -31,7 +31,8 @@ const TARGET_ROOT_NODE: &str = "new-home";
 /// Name of the second node of the root disk.
 const SECOND_ROOT_NODE: &str = "old-home";
 
-/// Returns the read-only variant of a disk, from which its changes are copied.
+/// Returns the read-only variant of a disk, from which its changes are copied. It is `Medium::Shared`, so that QEMU
+/// does not lock it.
 pub(super) fn read_only_twin(drive: &Drive) -> Drive {
     Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
 }
@@ -66,8 +67,9 @@ impl IncrementalCopy {
         self.node_name(SECOND_ROOT_NODE, "here-")
     }
 
-    /// Returns `root_name` for the root disk. For another disk, `prefix` replaces the prefix of the first node's name,
-    /// because that name may already have QEMU's maximum length.
+    /// Returns `root_name` for the root disk. The first node of a disk is named by `name_in_guest`. For a disk other
+    /// than the root disk, `prefix` replaces the prefix of that name, because the name may already have QEMU's maximum
+    /// length.
     fn node_name(&self, root_name: &str, prefix: &str) -> String {
         if self.device == ROOT {
             root_name.to_owned()

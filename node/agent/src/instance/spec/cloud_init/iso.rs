@@ -44,6 +44,7 @@ pub(super) fn build_image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
     );
     write_sector(VOLUME_DESCRIPTOR_SECTOR + 1, b"\xffCD001\x01");
     let start_sector = to_u32(DIRECTORY_SECTOR);
+    // A path table has one record, for the root directory: the length of its name, its sector, and its parent's number.
     write_sector(PATH_TABLE_SECTOR, &[&[1, 0][..], &start_sector.to_le_bytes(), &[1, 0, 0, 0]].concat());
     write_sector(PATH_TABLE_SECTOR + 1, &[&[1, 0][..], &start_sector.to_be_bytes(), &[0, 1, 0, 0]].concat());
     write_sector(DIRECTORY_SECTOR, &directory);
@@ -63,6 +64,7 @@ fn primary_volume_descriptor(label: &str, sectors: usize) -> Vec<u8> {
         vec![0; 32],
         // One volume, the first of its set, and the size of a sector.
         [both_endian_u16(1), both_endian_u16(1), both_endian_u16(SECTOR_BYTES as u16)].concat(),
+        // The size of a path table in bytes.
         both_endian_u32(10).to_vec(),
         to_u32(PATH_TABLE_SECTOR).to_le_bytes().to_vec(),
         vec![0; 4],
