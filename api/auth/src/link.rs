@@ -49,6 +49,8 @@ impl UnsavedLink {
         LoginCommand::AddLink { hash: self.hash(), link: self.link.clone() }
     }
 
+    /// Returns the link for the API. `store` says whether it is kept in the cluster's state or only in this member's
+    /// memory.
     pub(crate) fn into_wire(self, call: &Call, store: LoginStore) -> wire::Link {
         // The public URL may lead to another member, which does not know a link in this member's memory.
         let public_url =
@@ -69,6 +71,7 @@ pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Err
     let identity = token::require_credential_creator(call)?;
     let is_on_unix_socket = identity.method == Method::Unix && call.caller.principal.login.is_none();
     let mut new_link = UnsavedLink::new(identity, Source::Link);
+    // The new login ends no later than the caller's credential, so that no login can extend itself.
     new_link.link.login_until = call.caller.rights.until;
     if !is_on_unix_socket {
         call.caller.clone().revalidate(&call.confirmed_view().await?)?;

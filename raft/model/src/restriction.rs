@@ -7,10 +7,15 @@
 
 pub mod confinement;
 mod devices;
+// Finds the values of ordinary keys that would let a tenant's container escape its project or its limits.
 mod escapes;
+// The shared networks that a restricted project may use if its configuration lists none.
 mod given_networks;
+// Finds the settings that give an instance of an unrestricted project access to its host.
 mod host;
+// The host IDs that containers may map with `raw.idmap`.
 mod ids;
+// The rate limits and address filters that a project imposes on its instances' devices.
 mod imposed;
 mod networks;
 mod remedy;
@@ -97,7 +102,7 @@ fn allow_list<'a>(project: &'a Project, key: &str) -> Option<impl Iterator<Item 
     Some(value.split(',').map(str::trim).filter(|word| !word.is_empty()))
 }
 
-/// Returns the only groups whose members may run instances of the project; `None` for all.
+/// Returns the only cluster groups whose members may run instances of the project; `None` for all.
 pub fn allowed_groups(project: &Project) -> Option<BTreeSet<GroupName>> {
     Some(
         allow_list(project, project::RESTRICTED_CLUSTER_GROUPS.name())?
@@ -159,6 +164,7 @@ fn allows_uplink(project: &Project, uplink: &str) -> bool {
 /// project are exempt: they belong to the cluster's operators. An error names the restriction, and the object that
 /// violates it.
 pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
+    // Interfaces must not escape the project's traffic limit, even if the project is not restricted.
     imposed::check_metered(state, project)?;
     if !is_restricted(project) {
         return Ok(());
@@ -229,6 +235,7 @@ fn check_config_and_devices(
     }
     let lowlevel_key = project::RESTRICTED_CONTAINERS_LOWLEVEL;
     if blocks(project, &lowlevel_key) {
+        // `raw.idmap` is exempt if the project lists the IDs that may be mapped.
         let exempt_key =
             ids::check_idmap_exemption(project, object_description, config)?.then(|| instance::RAW_IDMAP.name());
         if let Some(key) =
