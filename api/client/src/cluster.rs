@@ -113,12 +113,12 @@ impl Client {
         self.apply(Method::DELETE, path, None::<&()>).await
     }
 
-    /// One group, with its `ETag`.
+    /// One group of members, with its `ETag`.
     pub async fn group(&self, name: &str) -> Result<Tagged<Group>> {
         self.get_tagged(groups_path().segment(name)).await
     }
 
-    /// Creates a group.
+    /// Creates a group of members.
     pub async fn create_group(&self, request: &Group) -> Result<()> {
         self.apply(Method::POST, groups_path(), Some(request)).await
     }

@@ -11,6 +11,7 @@
 
 pub mod block;
 pub mod cgroup;
+// Passes file descriptors between the agent and a process that outlives it.
 pub mod hand_over;
 mod interface;
 pub mod process;
@@ -93,7 +94,8 @@ pub fn total_memory_bytes() -> u64 {
     kib.map_or(0, |kib| kib * 1024)
 }
 
-/// Stamps of all instances in `root`, sorted by id. Removes the leftovers of an interrupted prepare or destroy.
+/// Returns the stamps (records with the epoch and generation) of all instances in `root`, sorted by id. Removes the
+/// leftovers of an interrupted prepare or destroy.
 pub fn list_stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
     let mut stamps = Vec::new();
     for id in list_instance_ids(root)? {

@@ -103,6 +103,7 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 
 async fn update(call: &Call, current_set: &AddressSet, set: AddressSet) -> Outcome {
     call.check_etag(|| compute_etag(current_set))?;
+    // Refuse the change if a member would not update its firewall. Only sets of the default project can affect bridges.
     call.check_members_can_apply(|_| current_set.project.is_default()).await?;
     let expect = Expect::Present(call.expected_generation(current_set.generation));
     let version = propose_put(call, set, expect).await?;

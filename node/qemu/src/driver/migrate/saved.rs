@@ -98,11 +98,13 @@ impl QemuDriver {
                 "disk {disk} would no longer match it: make it read-only, or remove it"
             )));
         }
+        // `vm.state` is the VM's state directory, on its root volume.
         let directory = description.vm.state.clone();
         let header_line =
             serde_json::to_string(&Header { name, vm: description }).map_err(|error| Error::Host(error.to_string()))?;
         let _allocation = self.reserve_memory(id).await?;
         let writer = MemoryWriter { id, directory: self.directory(id), process };
+        // Stop the task that could plug a new vsock device into the guest.
         self.event_listeners.stop(id);
         let write_result = writer.write(directory.clone(), header_line, max_bytes).await;
         if write_result.is_err() {
