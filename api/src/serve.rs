@@ -238,7 +238,7 @@ pub async fn serve_tls(
     limits: Limits,
     shutdown: CancellationToken,
 ) {
-    let make_origin = |certificate, remote| Some(Origin::TlsConnection { certificate, remote });
+    let make_origin = |certificate, remote| Some(Origin::Tls { certificate, remote });
     serve_tcp(listener, settings.into(), Listener::new(router, limits, shutdown), HttpVersions::Http1, make_origin)
         .await;
 }
