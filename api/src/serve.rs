@@ -294,9 +294,9 @@ async fn serve_tcp<F>(
         let other_protocol = settings.other_protocol.clone();
         shared_state.spawner.spawn_to_end("api tls connection", async move {
             let handshake_result = tokio::select! {
-            handshake_result = pending_handshake => handshake_result,
-                        () = slot.wait_for_eviction() => None,
-                    };
+                handshake_result = pending_handshake => handshake_result,
+                () = slot.wait_for_eviction() => None,
+            };
             let Some((stream, certificate, client)) = handshake_result else { return };
             let Some(origin) = make_origin(certificate, client) else { return };
             match other_protocol
