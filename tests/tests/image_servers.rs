@@ -299,6 +299,31 @@ fn with_basalt() {
     rows.done();
 }
 
+#[test]
+fn an_instance_is_created_from_an_image_in_a_project_of_another_cluster() {
+    require!(basalt_tests::facility::testbed());
+    let material = Material::new();
+    let bed = Testbed::start(&Options::fake(2)).unwrap();
+    bed.nodes.iter().try_for_each(|node| node.init()).unwrap();
+    let source = &bed.nodes[0];
+    let target = &bed.nodes[1];
+    source.basalt(&["project", "create", "shop", "-c", "features.images=true"]).unwrap();
+    source.basalt(&["image", "import", text(&material.unified), "--alias", "app", "--project", "shop"]).unwrap();
+
+    let cli = Cli::new(Client::Basalt, &bed).unwrap();
+    for (name, node) in [("source", source), ("target", target)] {
+        let output = node.basalt(&["trust", "token", "test"]).unwrap();
+        let token = output.split_whitespace().last().unwrap();
+        cli.run(&["remote", "add", name, &node.url(), "--accept-certificate", "--token", token]);
+    }
+    cli.run(&["remote", "switch", "source"]);
+    cli.run(&["project", "switch", "shop"]);
+    cli.run(&["remote", "switch", "target"]);
+    cli.run(&["create", "source:app", "c1"]);
+    let instance = target.api().get("/1.0/instances/c1").unwrap();
+    assert_eq!(instance["config"]["volatile.base_image"], sum(&material.unified));
+}
+
 /// Two single-node clusters; each client has them as the remotes `one` and `two`.
 #[test]
 fn between_servers() {

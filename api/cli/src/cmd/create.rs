@@ -220,9 +220,20 @@ async fn resolve_image(
     let kind = "image".to_owned();
     let image = remote::strip_current_remote(context, image)?;
     if let Some(remote_image) = remote::find(context, image, is_vm).await? {
-        let PostSource { mode, server, protocol, alias, fingerprint, certificate, secret, .. } = remote_image.source;
-        let source =
-            Source { kind, mode, server, protocol, alias, fingerprint, certificate, secret, ..Source::default() };
+        let PostSource { mode, server, protocol, alias, fingerprint, certificate, secret, project, .. } =
+            remote_image.source;
+        let source = Source {
+            kind,
+            mode,
+            server,
+            protocol,
+            alias,
+            fingerprint,
+            certificate,
+            secret,
+            project,
+            ..Source::default()
+        };
         return Ok((source, remote_image.image));
     }
     let image = image::find(client, image).await?.value;
