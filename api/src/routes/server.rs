@@ -113,8 +113,8 @@ fn environment(call: &HttpCall) -> Environment {
     let host = call.ports.membership.host_facts();
     let certificate = basalt_model::pem::without_private_keys(&call.view.secrets.api_certificate);
     let address = address::api_address_of(call);
-    let pools = call.view.pools.values().map(|p| p.kind.as_str());
-    let mut pool_drivers: Vec<&str> = pools.collect();
+    let mut pool_drivers: Vec<&str> = call.view.pools.values().map(|pool| pool.kind.as_str()).collect();
+    pool_drivers.sort_unstable();
     pool_drivers.dedup();
     let versions: Vec<&str> =
         pool_drivers.iter().map(|d| host.storage_drivers.get(*d).map_or("1", String::as_str)).collect();
