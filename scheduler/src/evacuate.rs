@@ -28,7 +28,7 @@ use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 use self::action::{paused_blocker, request_elsewhere};
 pub(crate) use self::action::{stays_running, target_elsewhere};
 pub use self::capacity::Destinations;
-pub use self::forecast::{Forecast, GuestEffect, forecast, forecast_return};
+pub use self::forecast::{Forecast, GuestEffect, forecast, forecast_restore};
 use crate::place::check_member;
 
 /// Returns the next steps for all members. `destinations` keeps the chosen targets from one call to the next.

@@ -17,7 +17,7 @@ pub fn explain(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String 
 
 /// Removes the capacity figures of members from a message. This function parses text, because refusals are stored as
 /// text.
-pub fn without_load(message: &str) -> String {
+pub fn remove_capacity_figures(message: &str) -> String {
     let find_figures = |part: &str| {
         let shortage_offset = part.find(": not enough ")? + 2;
         let colon_offset = part[shortage_offset..].find(": ")?;
@@ -74,7 +74,7 @@ mod tests {
             Reason::Offline,
         ];
         assert_eq!(
-            without_load(&format_reasons(&reasons.map(|reason| (MemberName::new("n").unwrap(), reason)))),
+            remove_capacity_figures(&format_reasons(&reasons.map(|reason| (MemberName::new("n").unwrap(), reason)))),
             "n: not enough memory; n: not enough huge pages (vm.nr_hugepages); n: not enough space in storage pool p; n: offline"
         );
     }

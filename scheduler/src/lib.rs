@@ -46,8 +46,8 @@ mod standby;
 // Chooses the members that take over the instances of a lost member.
 mod takeover;
 
-pub use evacuate::{Destinations, Forecast, GuestEffect, evacuations, forecast, forecast_return, give_up_move};
-pub use explain::{explain, without_load};
+pub use evacuate::{Destinations, Forecast, GuestEffect, evacuations, forecast, forecast_restore, give_up_move};
+pub use explain::{explain, remove_capacity_figures};
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{

@@ -183,10 +183,12 @@ impl Log {
             let write_result = log.write();
             let mut writer = log.writer.lock();
             let failure = write_result.and(writer.sync()).err().map(|error| error.to_string());
-            // If the log is full, `full_since` is the time of its oldest record.
-            LogHealth { failure, full_since: writer.full_since }
+            // If the log is full, `oldest_record_if_full` is the time of its oldest record.
+            LogHealth { failure, oldest_record_if_full: writer.oldest_record_if_full }
         });
-        write_task.await.unwrap_or_else(|error| LogHealth { failure: Some(error.to_string()), full_since: None })
+        write_task
+            .await
+            .unwrap_or_else(|error| LogHealth { failure: Some(error.to_string()), oldest_record_if_full: None })
     }
 
     /// Writes the queued records to the log files. This call blocks on disk I/O.

@@ -83,7 +83,7 @@ pub(crate) struct Writer {
     /// Whether old segments have been deleted since the last change of the size limit or of the open segment.
     is_pruned: bool,
     /// Time of the oldest record, if the log is full.
-    pub(crate) full_since: Option<Timestamp>,
+    pub(crate) oldest_record_if_full: Option<Timestamp>,
     pub(crate) unwritten: Records,
 }
 
@@ -96,7 +96,7 @@ impl Writer {
             min_next_sequence: 0,
             size_limit: 0,
             is_pruned: false,
-            full_since: None,
+            oldest_record_if_full: None,
             unwritten,
         }
     }
@@ -216,7 +216,7 @@ impl Writer {
             used_bytes -= oldest_segment.len;
         }
         let is_full = used_bytes + 2 * self.segment_size() > self.size_limit;
-        self.full_since = if is_full {
+        self.oldest_record_if_full = if is_full {
             closed_segments.front().map(|oldest_segment| Timestamp(oldest_segment.first_sequence))
         } else {
             None

@@ -19,7 +19,7 @@ const RETENTION_DAYS: u64 = 30;
 pub(crate) struct LogHealth {
     pub(crate) failure: Option<String>,
     /// Time of the oldest record, if the log is full.
-    pub(crate) full_since: Option<Timestamp>,
+    pub(crate) oldest_record_if_full: Option<Timestamp>,
 }
 
 pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<LogHealth>) {
@@ -53,8 +53,10 @@ fn warnings_for(health: &LogHealth, now: Timestamp) -> Vec<(Kind, String)> {
         let why = format!("The audit log cannot be written: {error}. Check the disk of the state directory");
         (Kind::AuditFailure, why)
     });
-    let retention =
-        health.full_since.filter(|oldest_time| oldest_time.plus_secs(RETENTION_DAYS * 24 * 3600) > now).map(|_| {
+    let retention = health
+        .oldest_record_if_full
+        .filter(|oldest_time| oldest_time.plus_secs(RETENTION_DAYS * 24 * 3600) > now)
+        .map(|_| {
             let key = keys::cluster::AUDIT_SIZE.name();
             (
                 Kind::AuditRetention,
@@ -70,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_full_log_must_cover_thirty_days() {
-        let full = LogHealth { failure: None, full_since: Some(Timestamp(1)) };
+        let full = LogHealth { failure: None, oldest_record_if_full: Some(Timestamp(1)) };
         let after = |days: u64| warnings_for(&full, Timestamp(1).plus_secs(days * 24 * 3600));
         assert_eq!(after(29)[0].0, Kind::AuditRetention);
         assert_eq!(after(31), []);

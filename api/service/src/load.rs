@@ -1,7 +1,7 @@
 //! Hides the load and the capacity of members from callers that may not inspect them.
 
 use basalt_model::access::Need;
-use basalt_scheduler::{Choice, Unplaceable, without_load};
+use basalt_scheduler::{Choice, Unplaceable, remove_capacity_figures};
 use basalt_types::operation::Operation;
 
 use crate::error::Error;
@@ -17,19 +17,23 @@ pub(crate) fn redact_choice(caller: &Identity, choice: Result<Choice, Unplaceabl
     match choice {
         _ if is_visible_to(caller) => choice.map_err(|refusal| refusal.to_string()),
         Ok(Choice { node, .. }) => Ok(Choice { node, why: String::new() }),
-        Err(refusal) => Err(without_load(&refusal.to_string())),
+        Err(refusal) => Err(remove_capacity_figures(&refusal.to_string())),
     }
 }
 
 /// Returns as much of an error as the caller may know. It may quote a refusal of the scheduler.
 pub(crate) fn redact_error(caller: &Identity, error: Error) -> Error {
     match error {
-        Error::Refused(why) if !is_visible_to(caller) => Error::Refused(without_load(&why)),
+        Error::Refused(why) if !is_visible_to(caller) => Error::Refused(remove_capacity_figures(&why)),
         other => other,
     }
 }
 
 /// Returns as much of an operation as the caller may know. A user with more rights may have started the operation.
 pub fn redact_operation(caller: &Identity, operation: Operation) -> Operation {
-    if is_visible_to(caller) { operation } else { Operation { err: without_load(&operation.err), ..operation } }
+    if is_visible_to(caller) {
+        operation
+    } else {
+        Operation { err: remove_capacity_figures(&operation.err), ..operation }
+    }
 }

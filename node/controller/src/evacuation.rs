@@ -14,7 +14,7 @@ use basalt_scheduler::Destinations;
 use futures_util::future::join_all;
 
 use crate::health::Heartbeats;
-use crate::placement::knows_liveness;
+use crate::placement::knows_which_members_are_up;
 use crate::{Controller, Wake};
 
 /// Delay after a rejected proposal. The obstacle, such as a snapshot being taken, usually clears quickly.
@@ -39,7 +39,7 @@ impl Controller for Evacuations {
             // `has_evacuations` reads all members, which is too expensive to repeat at every commit of a large cluster.
             return Wake::on_change(Duration::from_secs(2)).with_minimum_delay(IDLE_PAUSE);
         }
-        if knows_liveness(&self.heartbeats, view) {
+        if knows_which_members_are_up(&self.heartbeats, view) {
             let now = self.clock.now();
             let commands = basalt_scheduler::evacuations(view, &*self.heartbeats, &mut self.destinations, now);
             let acceptances =

@@ -43,7 +43,7 @@ impl Controller for InstancePlacement {
         if !has_unplaced(view) {
             return Wake::on_change(Duration::from_secs(2));
         }
-        if knows_liveness(&self.heartbeats, view) {
+        if knows_which_members_are_up(&self.heartbeats, view) {
             let _timer = self.metrics.pass_seconds.start_timer();
             self.metrics.passes.inc();
             self.place(view).await;
@@ -61,7 +61,7 @@ fn has_unplaced(view: &StateView) -> bool {
 }
 
 /// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
-pub(super) fn knows_liveness(heartbeats: &Heartbeats, view: &StateView) -> bool {
+pub(super) fn knows_which_members_are_up(heartbeats: &Heartbeats, view: &StateView) -> bool {
     let have_all_sent_heartbeats =
         || view.members.keys().all(|node| !view.is_online(*node) || heartbeats.has_heartbeat(*node));
     heartbeats.leading_for().is_some_and(|time| time > HEARTBEAT_WAIT || have_all_sent_heartbeats())

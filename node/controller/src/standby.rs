@@ -16,7 +16,7 @@ use basalt_model::{Cluster, ClusterState, Command, InstanceId, NodeId, StateView
 use basalt_runtime::clock::Clock;
 
 use crate::health::Heartbeats;
-use crate::placement::knows_liveness;
+use crate::placement::knows_which_members_are_up;
 use crate::{Controller, Wake};
 
 /// Time between two passes: each looks at all instances.
@@ -35,7 +35,7 @@ pub struct StandbyCopies {
 #[async_trait]
 impl Controller for StandbyCopies {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
-        if knows_liveness(&self.heartbeats, view) {
+        if knows_which_members_are_up(&self.heartbeats, view) {
             for command in commands(view, &self.heartbeats, &self.clock) {
                 if let Err(error) = self.cluster.propose(command).await {
                     // The next pass sees the current state.

@@ -62,7 +62,7 @@ pub fn forecast(view: &ClusterState, liveness: &dyn Liveness, node: NodeId, mode
 }
 
 /// Returns what a restore of `node` would do to the instances that an evacuation has moved away or stopped.
-pub fn forecast_return(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
+pub fn forecast_restore(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
     let undeleted_instances = view.instances.values().filter(|instance| instance.run.intent != Intent::Deleted);
     undeleted_instances.filter_map(|instance| forecast_instance_return(view, instance, node)).collect()
 }

@@ -6,7 +6,7 @@ use basalt_model::evacuation::{Mode, Order, Task};
 use basalt_model::instance::Kind;
 use basalt_model::member::Health;
 use basalt_model::{Command, NodeId, Timestamp, testing};
-use basalt_scheduler::{Destinations, GuestEffect, forecast, forecast_return};
+use basalt_scheduler::{Destinations, GuestEffect, forecast, forecast_restore};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, NODES, World, no};
@@ -78,10 +78,10 @@ fn a_restore_is_foretold() {
     world.add("rests", 1, false, no(), no());
     world.add("kept", 1, true, json!({"cluster.evacuate": "stop"}), no());
     world.add("other", 2, true, no(), no());
-    assert_eq!(forecast_return(&world.0, NodeId(1)), []);
+    assert_eq!(forecast_restore(&world.0, NodeId(1)), []);
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let reported = forecast_return(&world.0, NodeId(1));
+    let reported = forecast_restore(&world.0, NodeId(1));
     assert_eq!(reported.len(), 3, "{reported:?}");
     let of = |name: &str| reported.iter().find(|reported| reported.id == world.get(name).id).unwrap();
     assert_eq!((of("away").to, of("away").guest), (Some(NodeId(1)), GuestEffect::KeepsRunning));
@@ -89,7 +89,7 @@ fn a_restore_is_foretold() {
     assert_eq!((of("kept").to, of("kept").why.as_deref()), (None, Some("it starts again")));
     let (owner, _) = world.at("away");
     world.set_health(owner, Health::Offline { since: Timestamp(world.1) });
-    let reported = forecast_return(&world.0, NodeId(1));
+    let reported = forecast_restore(&world.0, NodeId(1));
     let away = reported.iter().find(|reported| reported.id == world.get("away").id).unwrap();
     assert!(away.to.is_none() && away.why.as_ref().is_some_and(|why| why.contains("offline")), "{away:?}");
 }

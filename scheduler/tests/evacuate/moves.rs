@@ -8,7 +8,7 @@ use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::target::Target;
 use basalt_model::{Command, MemberName, NetworkName, NodeId, testing};
-use basalt_scheduler::{forecast, forecast_return};
+use basalt_scheduler::{forecast, forecast_restore};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, World, no};
@@ -74,7 +74,7 @@ fn volumes_leave_and_come_back_with_their_instances() {
     assert_ne!(world.at("rests").0, 1);
     // Its name has been taken meanwhile.
     world.volume(("p", "logs"), 1);
-    let reported = forecast_return(&world.0, NodeId(1));
+    let reported = forecast_restore(&world.0, NodeId(1));
     assert!(why(&reported, world.get("rests").id).contains("node1 has another storage volume logs"), "{reported:?}");
     world.order(1, Task::Restore);
     world.work();

@@ -7,7 +7,7 @@ use basalt_model::evacuation::{Mode, Task};
 use basalt_model::instance::Phase;
 use basalt_model::level::LEVEL_10;
 use basalt_model::testing;
-use basalt_scheduler::{GuestEffect, forecast, forecast_return};
+use basalt_scheduler::{GuestEffect, forecast, forecast_restore};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, World, no};
@@ -84,7 +84,7 @@ fn a_paused_vm_that_its_member_cannot_send_is_skipped_as_planned() {
             let owner = paused_on(&world, "vm");
             let planned = match task {
                 Task::Evacuate(mode) => forecast(&world.0, &Idle, NodeId(1), mode).remove(0),
-                Task::Restore => forecast_return(&world.0, NodeId(1)).remove(0),
+                Task::Restore => forecast_restore(&world.0, NodeId(1)).remove(0),
             };
             assert!(planned.to.is_none() && planned.why.as_ref().unwrap().contains(reason), "{planned:?}");
             world.order(1, task);

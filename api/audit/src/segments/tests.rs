@@ -41,16 +41,16 @@ fn the_oldest_records_are_deleted_at_the_limit() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = writer(directory.path());
     write(&mut writer, 0..500);
-    assert_eq!(writer.full_since, None);
+    assert_eq!(writer.oldest_record_if_full, None);
     write(&mut writer, 500..2000);
     let used: u64 = list(directory.path()).unwrap().iter().map(|segment| segment.len).sum();
     assert!((MIN_LOG_BYTES / 8 * 7..=MIN_LOG_BYTES).contains(&used), "{used}");
     let kept = objects(directory.path());
     assert_eq!(kept, (kept[0]..2000).collect::<Vec<_>>());
-    assert!(writer.full_since.is_some());
+    assert!(writer.oldest_record_if_full.is_some());
     writer.set_size_limit(4 * MIN_LOG_BYTES, true).unwrap();
     writer.write().unwrap();
-    assert_eq!(writer.full_since, None);
+    assert_eq!(writer.oldest_record_if_full, None);
 }
 
 #[test]

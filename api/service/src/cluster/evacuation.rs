@@ -111,7 +111,7 @@ fn render_plans<'a>(
 fn forecast(call: &Call, view: &StateView, member: &Member, task: Task) -> Vec<Forecast> {
     match task {
         Task::Evacuate(mode) => basalt_scheduler::forecast(view, &call.member_loads(), member.id, mode),
-        Task::Restore => basalt_scheduler::forecast_return(view, member.id),
+        Task::Restore => basalt_scheduler::forecast_restore(view, member.id),
     }
 }
 

@@ -30,7 +30,7 @@ type InterfaceKey = (InstanceId, String);
 ///
 /// # Errors
 /// Refuses a fixed address that another interface has, and an interface for which a bridge has no address left.
-pub(super) fn update_for_instance(state: &mut ClusterState, instance: &Instance) -> Outcome {
+pub(super) fn update_instance_addresses(state: &mut ClusterState, instance: &Instance) -> Outcome {
     fixed::check(state, state, instance)?;
     if state.addresses.is_empty() && !state.networks.values().any(port::has_stored_addresses) {
         return Ok(());

@@ -122,7 +122,7 @@ fn store_instance(state: &mut ClusterState, instance: Instance, incoming_snapsho
         ..instance
     };
     super::volume::check_usable(state, &new_instance, new_instance.run.intent == Intent::Running)?;
-    super::address::update_for_instance(state, &new_instance)?;
+    super::address::update_instance_addresses(state, &new_instance)?;
     super::copy::begin(state, &new_instance, incoming_snapshots);
     if let Origin::Image(fingerprint) = &new_instance.spec.origin {
         super::image::record_use(state, &new_instance.project, fingerprint, new_instance.created_at);

@@ -126,7 +126,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile
             state.check_root_not_shrunk(&instance, &new_state, &instance.project, &instance.spec)?;
             // Checks the fixed addresses that the change gives to the instance's interfaces.
             fixed::check(state, &new_state, &instance)?;
-            super::address::update_for_instance(&mut new_state, &instance)?;
+            super::address::update_instance_addresses(&mut new_state, &instance)?;
             if new_state.root_pool(&instance.project, &instance.spec)
                 != state.root_pool(&instance.project, &instance.spec)
             {

@@ -46,7 +46,7 @@ pub(super) fn begin(
     }
     let planned_instance = instance_after_rebuild(state, &old_instance, spec)?;
     let incoming_snapshots = snapshots_to_copy(state, &planned_instance)?;
-    super::address::update_for_instance(state, &planned_instance)?;
+    super::address::update_instance_addresses(state, &planned_instance)?;
     let former_root = former_root(state, &old_instance, epoch);
     // `Former` snapshots are removed if the rebuild succeeds. `None` drops a snapshot's record.
     snapshot_stage::update_stages(state, id.into(), |_, stage| match stage {

@@ -196,7 +196,7 @@ fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan
     let spec = with_volatile_keys(&old_instance.spec, &plan.spec);
     let mut planned_instance = Instance { spec, project: plan.project.clone(), ..old_instance.clone() };
     remove_stale_interface_keys(state, old_instance, state, &mut planned_instance);
-    super::address::update_for_instance(state, &planned_instance)?;
+    super::address::update_instance_addresses(state, &planned_instance)?;
     state.instance_names.remove(&(old_instance.project.clone(), old_instance.name.clone()));
     state.instance_names.insert((plan.project.clone(), plan.name.clone()), old_instance.id);
     // A move to another pool or project on the same member does not cancel the return from an evacuation.

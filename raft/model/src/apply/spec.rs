@@ -1,6 +1,6 @@
 //! Validation and replacement of instance specs, and validation of the devices of instances and profiles.
 
-use super::address::update_for_instance;
+use super::address::update_instance_addresses;
 use super::lookup::find_instance_mut;
 use super::{Outcome, evacuation_mark, invalid, not_found};
 use crate::device::{self, Reference};
@@ -142,7 +142,7 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
         }
         super::volume::check_usable(state, &new_instance, old_instance.may_run())?;
         remove_stale_interface_keys(state, old_instance, state, &mut new_instance);
-        update_for_instance(state, &new_instance)?;
+        update_instance_addresses(state, &new_instance)?;
         new_spec = new_instance.spec;
     }
     let mut instance = find_instance_mut(state, old_instance.id)?;
@@ -192,7 +192,7 @@ pub(super) fn update_addresses_on_network(state: &mut ClusterState, network: &Ne
     let instances: Vec<Instance> = state.instances.values().filter(is_on_network).cloned().collect();
     for instance in instances {
         check_spec(state, &instance.project, &instance.spec)?;
-        update_for_instance(state, &instance)?;
+        update_instance_addresses(state, &instance)?;
     }
     Ok(())
 }
