@@ -91,10 +91,10 @@ pub enum Reason {
 impl Reason {
     /// Whether the reason is transient and may be gone in a few seconds: the member has just joined, or has just missed
     /// heartbeats.
-    pub fn passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Reason::Silent { .. } | Reason::PoolPending(_) => true,
-            Reason::VolumePool { why, .. } => why.passing(),
+            Reason::VolumePool { why, .. } => why.is_transient(),
             Reason::NotTarget
             | Reason::AlreadyThere
             | Reason::NotInGroup(_)

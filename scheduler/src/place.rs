@@ -27,8 +27,8 @@ pub struct Unplaceable {
 
 impl Unplaceable {
     /// Whether one of the reasons is transient, so that the caller may wait a few seconds and try again.
-    pub fn passing(&self) -> bool {
-        self.reasons.iter().any(|(_, reason)| reason.passing())
+    pub fn is_transient(&self) -> bool {
+        self.reasons.iter().any(|(_, reason)| reason.is_transient())
     }
 }
 
@@ -49,9 +49,9 @@ pub enum Decision {
         /// As in [`Choice`].
         why: String,
     },
-    /// No member can take the instance. `passing` says that a reason is transient, so that the caller may wait a few
+    /// No member can take the instance. `is_transient` says that a reason is transient, so that the caller may wait a few
     /// seconds and try again.
-    Refuse { id: InstanceId, reason: String, passing: bool },
+    Refuse { id: InstanceId, reason: String, is_transient: bool },
 }
 
 /// Returns the best member for `request`.
@@ -201,9 +201,11 @@ pub fn next_placements_with(
                 why: ranking.explain(request),
             }
         }
-        Err(unplaceable) => {
-            Decision::Refuse { id: instance.id, passing: unplaceable.passing(), reason: unplaceable.to_string() }
-        }
+        Err(unplaceable) => Decision::Refuse {
+            id: instance.id,
+            is_transient: unplaceable.is_transient(),
+            reason: unplaceable.to_string(),
+        },
     };
     unplaced_instances.iter().zip(&requests).map(decide).collect()
 }

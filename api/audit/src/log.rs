@@ -183,7 +183,6 @@ impl Log {
             let write_result = log.write();
             let mut writer = log.writer.lock();
             let failure = write_result.and(writer.sync()).err().map(|error| error.to_string());
-            // If the log is full, `oldest_record_if_full` is the time of its oldest record.
             LogHealth { failure, oldest_record_if_full: writer.oldest_record_if_full }
         });
         write_task

@@ -80,8 +80,7 @@ fn next_move_command(
     match current_move.to {
         None => match explained_choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
-            // `passing` means that one of the reasons is temporary.
-            Err(why) if why.passing() && may_wait(id, target_epoch) => None,
+            Err(why) if why.is_transient() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
         // The target may have received everything already. Its report then arrives after the abort, and it deletes its

@@ -75,7 +75,7 @@ fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now
         |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(GRACE_PERIOD_SECS));
     decisions.retain(|decision| match decision {
         Decision::Place { id, node, .. } => !(is_in_grace_period(id) && is_space_unknown(view, heartbeats, *id, *node)),
-        Decision::Refuse { id, passing: is_temporary, .. } => !(*is_temporary && is_in_grace_period(id)),
+        Decision::Refuse { id, is_transient, .. } => !(*is_transient && is_in_grace_period(id)),
     });
     decisions
 }
