@@ -30,7 +30,6 @@ pub fn name(volume: Volume<'_>, taken_at: Timestamp) -> Result<SnapshotName, Str
 pub fn expiry(volume: Volume<'_>, taken_at: Timestamp) -> Result<Timestamp, String> {
     match instance::SNAPSHOTS_EXPIRY.text(&volume.config()) {
         None => Ok(Timestamp::NEVER),
-        // The value is a span of time, which is added to the time of the snapshot.
         Some(text) => Ok(calendar::add_span(taken_at, &parse_span(text)?)),
     }
 }

@@ -241,7 +241,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         call.set_pending(object, kind.as_str(), member, body.config).await?;
         return outcome::created(&location);
     }
-    // A new bridge spans the cluster (`bridge.scope=cluster`) by default.
+    // A new bridge spans the cluster (`bridge.scope=cluster`) by default, unless it has its own link to other hosts.
     let requested_config = span::with_default_scope(kind, with_pending_parent(&call, &id, kind, body.config)?, None)?;
     let config = subnet::resolve_auto(&call.view, &id.project, kind, requested_config, None)?;
     let warnings = tunnel::incomplete_warnings(&config);

@@ -18,7 +18,7 @@ use basalt_types::network as wire;
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    // Restricted clients may do so only if their project has its own networks, instead of those of the default project.
+    /// Unrestricted clients, and restricted ones whose project has its own networks.
     const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
     vec![
         Route::get("/1.0/networks", Access::Projects, Need::View, list, "Networks.")

@@ -19,8 +19,8 @@ pub enum Kind {
     Cluster,
 }
 
-/// Relation of a caller to the project of a record: staff of the hosting provider, a tenant of the project, or an
-/// outsider without access to it.
+// The caller is staff of the hosting provider, a tenant of the project, or an outsider without access to it.
+/// Relation of a caller to the project of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "AuditRole"))]
 #[serde(rename_all = "lowercase")]

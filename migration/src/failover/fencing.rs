@@ -107,7 +107,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
             leased_guests = view.assigned_to(ctx.me).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
             locked_shared_volumes = locked_volumes(&view, &leased_guests);
         }
-        // `ctx.guarded` has the guests that the lease guard was last ordered to watch.
+        // Whether the agent has begun to manage instances, for which it first waits for a quorum.
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
         if !leased_guests.is_empty() && ctx.leases.kill_deadline().is_none() && lacks_guard(ctx, &view).await {
             ctx.leases.assume_short_lease(GRACE_PERIOD);

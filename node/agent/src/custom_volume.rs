@@ -37,7 +37,6 @@ use crate::volume::plan::snapshot_requests;
 /// What this agent knows of the volumes on its host.
 #[derive(Debug, Default)]
 pub(super) struct CustomVolumes {
-    /// The tasks of the volumes.
     tasks: Tasks<VolumeId>,
     sizes: AppliedSizes,
     /// Volumes that the cluster does not know. The value is `true` once the warning has been logged.

@@ -219,6 +219,7 @@ pub struct Object {
 /// Declares the keys of one kind of object. First come the fields of its `Object`, then a line for each key:
 /// `NAME: Key<type> = "key", accepted values, "default", "help", live, local, since(level), checked_since(level),
 /// only(type of instance);`
+///
 /// The flags after the help are optional. `live`: a change affects a running guest at once. `local`: the value may
 /// differ between members. `since` and `checked_since`: the feature levels from which the key is known, and from which
 /// its values are checked.

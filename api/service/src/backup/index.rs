@@ -77,9 +77,9 @@ pub(crate) fn build_index(
     (index, snapshot_ids)
 }
 
-/// Describes an instance or a volume for another server, with the configuration in `subject`, which is that at the time
-/// of the backup. Also returns the ids of the included snapshots, oldest first: those whose creation time
-/// `includes_snapshot` accepts.
+/// Describes an instance or a volume for another server, with the configuration in `subject`, which may be an earlier
+/// one, saved with a backup or a snapshot. Also returns the ids of the included snapshots, oldest first: those whose
+/// creation time `includes_snapshot` accepts.
 pub(crate) fn describe_for_export(
     view: &StateView,
     volume: Volume<'_>,

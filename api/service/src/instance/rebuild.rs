@@ -95,8 +95,8 @@ async fn propose_rebuild(call: &Call, instance: &Instance, spec: Spec) -> Result
     let command = rebuild_command(instance, spec);
     stopped::require_stopped(call, instance, &command, running::REBUILD)?;
     call.propose(command).await?;
-    // The rebuild may have failed by now, but no epoch is given out twice.
-    // `highest_epoch` is the last epoch that the instance was given, which is that of the rebuild.
+    // `highest_epoch` is the last epoch that the instance was given, which is that of the rebuild. The rebuild may have
+    // failed by now, but no epoch is given out twice.
     let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
     highest_epoch.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
 }

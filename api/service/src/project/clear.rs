@@ -73,7 +73,7 @@ async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Err
         };
         call.propose(Command::Profile(remove_devices)).await?;
     }
-    // The project uses the networks and ACLs of the default project.
+    // A project that uses the networks and ACLs of the default project has none of its own.
     if view.network_project(project) != *project {
         return Ok(());
     }

@@ -5,6 +5,7 @@ use basalt_types::backup as wire;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::backup::{create, delete, export, get, list, rename};
 
+/// Returns the routes. `Need::Protect` is the right to manage snapshots and backups.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{name}/backups";
     const OBJECT_PATH: &str = "/{name}/backups/{backup}";
@@ -26,8 +27,7 @@ pub(super) fn routes() -> Vec<Route> {
             .takes::<wire::Rename>()
             .starts_operation(),
         Route::delete(OBJECT_PATH, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
-        // `Need::Guest` is the right to the data of guests. `Need::Protect` is the right to manage snapshots and
-        // backups.
+        // `Need::Guest` is the right to access the data of guests.
         Route::get("/{name}/backups/{backup}/export", Access::Projects, Need::Guest, export, "The file of a backup.")
             .with_parameters(&[Parameter::WithoutVolumes])
             .returns_raw(OCTET_STREAM),

@@ -91,7 +91,7 @@ impl Resolvers {
         let mut idle_count = 0;
         for (id, group) in &policy.groups {
             let Some(settings) = bridge_settings.get(&id.bridge) else { continue };
-            // A group is active if it has running guests.
+            // A group is active if one of its guests may be running.
             idle_count += usize::from(!group.is_active);
             if group.is_active || idle_count <= MAX_IDLE_RESOLVERS {
                 desired_groups.insert(id, (settings, group));

@@ -1,8 +1,7 @@
 //! Records crashes of the guest operating system.
 //!
 //! The file `crash` exists from a crash until the guest reboots, and holds the reason. The guest decides whether to
-//! reboot: QEMU
-//! neither pauses nor stops the VM.
+//! reboot: QEMU neither pauses nor stops the VM.
 
 use std::io;
 

@@ -67,7 +67,6 @@ impl Machine {
         self.vm.set_entry_point(entry)
     }
 
-    /// Writes the VM generation ID to the guest's memory.
     pub(super) fn write_generation_id(&self) -> Result<()> {
         Ok(self.memory.write_slice(&self.generation_id, GuestAddress(GENERATION_ID))?)
     }

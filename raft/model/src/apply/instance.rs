@@ -271,7 +271,7 @@ fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generati
         return Err(Rejected::Busy(format!("instance {} is being restored", old_instance.name)));
     }
     if state.feature_level >= LEVEL_10 {
-        // The instance must keep its storage volumes under the new configuration.
+        // A running microVM must keep its storage volumes under the new configuration.
         crate::held_device::check_volumes(state, &old_instance, spec)?;
     }
     state.check_root_not_shrunk(&old_instance, state, &old_instance.project, spec)?;

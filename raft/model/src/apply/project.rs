@@ -1,4 +1,5 @@
 //! Applies the commands for projects.
+//!
 //! A `FEATURE` is the key that gives a project its own objects of one kind, instead of those of the default project;
 //! `own::FEATURE` is the one for networks. A crossing is the monthly traffic total with which a project has reached its
 //! limit. A `Section` is a category of a project's objects, such as its DNS zones.

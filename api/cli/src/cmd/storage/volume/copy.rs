@@ -66,8 +66,8 @@ async fn copy_within_cluster(
             kind: "copy".to_owned(),
             name: source.name,
             pool: source.pool,
-            // The option `--target` names the source member, and `--destination-target` names the member of the copy.
             project: client.project().to_owned(),
+            // The option `--target` names the source member, and `--destination-target` names the member of the copy.
             location: transfer_args.target.clone().unwrap_or_default(),
             ..options
         },
