@@ -185,7 +185,7 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Complete snapshots of the volume, oldest first. Empty for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
 
-    /// Like [`list`](Self::list), with the `Guid` of each snapshot: the identity of its content, which all its copies
+    /// Like [`list`](Self::list), with the [`Guid`] of each snapshot: the identity of its content, which all its copies
     /// keep.
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
         Ok(self.list(id).await?.into_iter().map(|snapshot| (snapshot, snapshot.into())).collect())

@@ -205,7 +205,7 @@ async fn delete(call: HttpCall, id: String) -> Reply {
             reply::empty()
         }
         OperationLocation::Token(token) => reply::from_accepted_change(revoke(&call, &token).await?),
-        // This error has the request sent to the member that runs the operation.
+        // This error forwards the request to the member that runs the operation.
         OperationLocation::OnMember(node) => Err(Error::Elsewhere(node)),
     }
 }

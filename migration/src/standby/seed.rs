@@ -41,13 +41,12 @@ pub(crate) async fn seed_from_copy(
             // `state` is the snapshot of this copy that is consistent with the copies of the other volumes.
             round_snapshot = round.get(&new_volume.id).and_then(|copied_volume| copied_volume.state);
         }
-    // A storage volume's copy is useless if a rebuild, refresh or restore has replaced its content (`DiskGeneration`)
-    // since.
     } else if let Some(volume) = view.volumes.get(&new_volume.id)
         && copies
             .last_copied(new_volume.id)
             .is_none_or(|copied_volume| copied_volume.disk != DiskGeneration::of_volume(volume))
     {
+        // The storage volume has no copy, or a refresh or restore has replaced its content since the copy was made.
         return Ok(false);
     }
     let error = match copy_state(ctx, view, round_snapshot, is_owner_lost, store, pool, new_volume).await {

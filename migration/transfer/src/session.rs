@@ -52,8 +52,8 @@ impl Session {
         (Session { id, window, limit: RateLimit::default(), compression: CompressionSwitch::default() }, input, output)
     }
 
-    /// Returns the greeting for a new connection. `next` is the number of the chunk that this end expects, `is_new`
-    /// would let the other end create the session, and `unpacks` would say that this end accepts compressed chunks.
+    /// Returns the greeting for a new connection. `next` is the number of the chunk that this end expects. The caller
+    /// may set `is_new`, which lets the other end create the session, and `unpacks`, to accept compressed chunks.
     pub(crate) fn hello(&self) -> Hello {
         Hello { version: VERSION, session: self.id, next: self.window.received_count(), is_new: false, unpacks: false }
     }

@@ -1,6 +1,5 @@
 //! Searches this member's pools for volumes that the cluster does not know. A recovery record is a file in a volume's
 //! directory, with the cluster's entry for the volume.
-//! With the lowest epoch, `may_remove_volume_data` tells whether the cluster knows a volume, or has deleted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -137,6 +136,7 @@ impl Search {
         // The volume may have been created during the search. Adopting it would then cut off its running guest from the
         // storage.
         let latest_state = self.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+        // With the lowest epoch, this tells whether the cluster knows the volume, or has deleted it.
         if latest_state.may_remove_volume_data(volume.id, Epoch::default()) {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use crate::nb::{Rows, Table};
 /// Adds the rows of one network.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     for listener in &net.listeners {
-        // The default target gets the traffic to all the rest of the ports, which have no mapping.
+        // The default target gets the traffic to all ports that have no mapping.
         if let Some(target) = listener.default_target {
             let balancer = Balancer { net, listener, name_suffix: "rest", protocol: None };
             balancer.add(rows, &BTreeMap::from([(address(listener.address), vec![address(target)])]));

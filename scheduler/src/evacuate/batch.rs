@@ -1,5 +1,6 @@
 //! Starts to move or stop the instances of an order (a request to evacuate or restore a member), in batches of
 //! `cluster.evacuation_parallelism`.
+//!
 //! In an instance's `Evacuation` record, `order` is the time of the order, and `starts` says whether the guest is
 //! started at the end. `run` is a request to start or stop the guest.
 

@@ -161,7 +161,7 @@ fn csv_table(records: &[Record]) -> Result<Table> {
         let format_cell = |name: &str| match &object[name] {
             Value::Null => String::new(),
             Value::String(text) => escape_line_breaks(text),
-            // `keys`, the names of the changed configuration keys, is the only array in a record.
+            // `keys`, the names of the changed keys, fields and devices, is the only array in a record.
             Value::Array(_) => escape_line_breaks(&record.keys.join(" ")),
             other => other.to_string(),
         };

@@ -8,7 +8,7 @@ mod doctor;
 mod forward;
 mod info;
 mod peer;
-// What the commands for access control lists, forwards and the other objects below share.
+// What the commands for access control lists, address sets, forwards, load balancers, peerings and zones share.
 mod resource;
 mod zone;
 

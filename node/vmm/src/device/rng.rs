@@ -18,7 +18,7 @@ impl Device for Rng {
     fn kind(&self) -> DeviceKind {
         DeviceKind {
             name: "entropy source",
-            // The virtio device id of an entropy source, and the PCI class for unclassified devices.
+            // The virtio device id of an entropy source, and the PCI class for devices that fit no defined class.
             id: 4,
             class: 0xff00,
             queue_count: 1,

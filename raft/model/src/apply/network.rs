@@ -100,10 +100,10 @@ impl Change for NetworkCommand {
             {
                 2
             }
+            // Level 1 in the default project, level 2 in any other.
             NetworkCommand::Add(Network { project, .. })
             | NetworkCommand::Update { name: NetworkKey { project, .. }, .. }
             | NetworkCommand::Rename { name: NetworkKey { project, .. }, .. }
-            // Level 1 in the default project, level 2 in any other.
             | NetworkCommand::Remove(NetworkKey { project, .. }) => 1 + u32::from(!project.is_default()),
             NetworkCommand::Allocate { .. }
             | NetworkCommand::AllocateUplink { .. }
