@@ -71,7 +71,7 @@ async fn admit_and_run(
         let (request, _reservation) =
             if takes_files { (request, None) } else { api.body_buffers.read(&caller, request).await? };
         let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
-        // Only the setup commands of `incus admin init` get here without a cluster. The first change creates one.
+        // Without a cluster, such a route serves only `incus admin init` and `lxd init`. The first change creates one.
         if is_change && rules.without_cluster == ServedWithoutCluster::Nobody && !api.latest_view().is_initialised() {
             bootstrap::create_cluster(&api, None).await?;
         }
@@ -143,7 +143,6 @@ async fn finish_response(State(api): State<Arc<Api>>, request: Request, next: Ne
     // state.
     let is_read = matches!(method, Method::GET | Method::HEAD);
     let is_stale = is_read && api.latest_view().is_initialised() && api.tasks.cluster.raft_status().stale;
-    // Whether a browser offers Basalt's websocket subprotocol.
     let has_subprotocol = browser::offers_subprotocol(request.headers());
     let mut response = next.run(request).await;
     if has_subprotocol {

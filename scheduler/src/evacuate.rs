@@ -1,8 +1,8 @@
 //! Plans the next steps for members that are being evacuated or restored.
 //!
 //! An order is a user's request to evacuate or restore a member. Planning depends only on the current state and on the
-//! `Destinations` chosen earlier. The leader plans after every change and proposes the resulting commands. A step that
-//! was planned for an outdated state is refused.
+//! [`Destinations`] chosen earlier; see [`basalt_model::evacuation`] for the stages. The leader plans after every
+//! change and proposes the resulting commands. A step that was planned for an outdated state is refused.
 //!
 //! Each affected instance has an `Evacuation` record: `origin` is the member to which it returns, and `starts` says
 //! whether to start it at the end. Its stages are `Leaving` (stop it, and move it away if `moves` is set), `Returning`,

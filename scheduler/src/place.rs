@@ -49,8 +49,8 @@ pub enum Decision {
         /// As in [`Choice`].
         why: String,
     },
-    /// No member can take the instance. `is_transient` says that a reason is transient, so that the caller may wait a few
-    /// seconds and try again.
+    /// No member can take the instance. `is_transient` says that a reason is transient, so that the caller may wait a
+    /// few seconds and try again.
     Refuse { id: InstanceId, reason: String, is_transient: bool },
 }
 

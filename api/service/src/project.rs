@@ -196,7 +196,7 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         over_traffic: None,
         name: name.clone(),
     };
-    // A restricted project that lists no networks gets a default `restricted.networks.access`.
+    // A restricted project that could use every network of the default project gets a `restricted.networks.access`.
     set_default_access(&call.view, &mut project);
     if !call.caller.has_full_access() {
         managed::check(&project.config, &basalt_types::Map::new())?;

@@ -70,7 +70,6 @@ impl Finding {
     pub fn new(severity: &str, check: &str, description: impl Into<String>, remedy: impl Into<String>) -> Self {
         Finding {
             severity: severity.to_owned(),
-            // `station` is the name of the check.
             station: check.to_owned(),
             location: String::new(),
             what: description.into(),

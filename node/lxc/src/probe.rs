@@ -36,8 +36,8 @@ fn is_parameter_enabled(path: &str) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.trim() == "Y")
 }
 
-/// Returns the LXC version, the features of the host, and the problems with their remedies. Runs only `lxc-start
-/// --version`.
+/// Returns the LXC version, the features of the host, and the problems with their remedies. Runs one program, for its
+/// version.
 pub(crate) async fn probe(host: &HostFacts, programs: &Programs, runner: &dyn CommandRunner) -> Probe {
     let mut problems = Vec::new();
     let missing_programs: Vec<_> = programs.all().into_iter().filter(|path| !fs::is_file(path)).collect();

@@ -44,7 +44,7 @@ impl Mount {
                 path: Path::new("/").join(device.get("path")?),
                 // The source of a volume is NAME or NAME/PATH. The root disk has none.
                 source_path: Path::new(device.get("source")?).iter().skip(1).collect(),
-                // The id is `VOLUME_ID.GUID`. The volume's id identifies the series of its backups.
+                // The id is `SERIES.GUID`: the series of the volume's backups, and the backup in it.
                 backup: id.and_then(|(series, guid)| series.parse().ok().zip(guid.parse().ok())),
             })
         });

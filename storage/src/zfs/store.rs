@@ -1,7 +1,7 @@
 //! Creates, finds, resizes, measures and destroys the volumes of a ZFS pool.
 //!
-//! A view is a temporary dataset, which is released when its guard is dropped. A base is a hidden snapshot that is kept
-//! for the next incremental backup.
+//! A view is a temporary dataset, which is released when its guard is dropped. A base is the snapshot of a disk from
+//! its last backup, which is kept for the next incremental backup.
 
 use std::path::Path;
 

@@ -143,9 +143,9 @@ async fn run(
 ) -> Result<()> {
     let mut source = SourceVm::read(&args.file, &pairs::parse_verbatim(&args.disks)?)?;
     let mut disks = Vec::new();
-    // A disk without a file has no reader, and becomes an empty volume.
     let mut disk_sizes = Vec::new();
     for (disk, file) in source.vm.disks.iter().zip(&source.disks) {
+        // A disk without a file has no reader, and becomes an empty volume.
         let Some(file) = file else {
             disk_sizes.push(disk.size.unwrap_or_default());
             disks.push(None);

@@ -65,10 +65,10 @@ pub(crate) fn merge_host_checkups(
 
 /// Describes which instances of an unresponsive member were taken over, and which are still on it.
 fn describe_instances(state: &ClusterState, node: NodeId) -> String {
+    // `placed` records why the instance is on its member.
     let was_taken_over = |instance: &&Instance| {
         instance
             .pending
-            // `placed` records why the instance is on its member.
             .placed
             .as_ref()
             .is_some_and(|placement| placement.cause == Cause::Failover && placement.from == Some(node))

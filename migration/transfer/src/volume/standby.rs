@@ -3,6 +3,7 @@
 //!
 //! Any other operation that needs the whole volume has priority: the transfer ends, and its receiver retries. Snapshots
 //! can be taken and removed during a transfer, because an initial copy may take longer than the snapshot interval.
+//!
 //! In a `Request`, `to` is the id of the copy, `have` lists the states (snapshots) that the receiver has, `replaces`
 //! those of a copy that is being replaced, and `describes` says whether it can describe existing content by checksums.
 //! A round state is a snapshot that `prepare_round` has recorded.

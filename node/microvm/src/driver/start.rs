@@ -232,8 +232,8 @@ impl MicroDriver {
         };
         let socket = prepare_directory().map_err(step_error(id, "write the runtime directory"))?.into();
         self.open_guest_api_socket(id)?;
+        // The first part of the probe's result is the path of `basalt-vmm`.
         let arguments =
-            // The first part of the probe's result is the path of `basalt-vmm`.
             [self.probe_vmm_once().await?.0.clone(), "run".into(), directory.file(CONFIG_FILE), directory.file("pid")];
         let command = with_status_file(
             &directory.file("status"),

@@ -30,8 +30,8 @@ use crate::{AclPolicy, AclRule, BridgeAcls, NicAcl, Verdict};
 
 /// The bit of the connection mark that lets replies pass. The other bits are left as they are.
 const ALLOWED_MARK: &str = "0x04000000";
-/// Bits of the packet mark, which a frame has only while it passes from one port of a bridge to another: that it does
-/// so, that a guest has sent it, and that it goes to a guest.
+/// Bits of the packet mark, which a frame has only while it passes from one port of a bridge to another. `BRIDGED`
+/// marks such a frame, `FROM_GUEST` one that a guest has sent, and `TO_GUEST` one that goes to a guest.
 const BRIDGED: u32 = 0x0100_0000;
 const FROM_GUEST: u32 = 0x0200_0000;
 const TO_GUEST: u32 = 0x0400_0000;

@@ -49,8 +49,8 @@ impl Planner {
         }
     }
 
-    /// Defines the pools that members have found and that the cluster lacks, and waits until those members have opened
-    /// them. `chosen_copies` has the newest copy of each volume, whose record describes its pool.
+    /// Plans to define the pools that members have found and that the cluster lacks, and to wait until those members
+    /// have opened them. `chosen_copies` has the newest copy of each volume, whose record describes its pool.
     pub(super) fn plan_pools(
         &mut self,
         search_results: &BTreeMap<NodeId, SearchResult>,

@@ -67,8 +67,8 @@ impl Vsock {
         self.connections.keys().filter(|ports| (ports.host >= FIRST_HOST_SIDE_PORT) == is_opened_by_host).count()
     }
 
-    /// Accepts host clients, and asks the guest to connect the ports that they request. Clients are disconnected at once
-    /// unless `has_driver`, which says that the guest's driver is ready for new connections.
+    /// Accepts host clients, and asks the guest to connect the ports that they request. Clients are disconnected at
+    /// once unless `has_driver`, which says that the guest's driver is ready for new connections.
     fn accept_clients(&mut self, has_driver: bool) {
         for client in std::iter::from_fn(|| accept_with(&self.listener, SOCKET_FLAGS).ok()).take(MAX_CONNECTIONS) {
             if has_driver && self.handshaking_clients.len() + self.count_connections(true) < MAX_CONNECTIONS {

@@ -8,7 +8,7 @@ use kvm_ioctls::{Cap, Kvm};
 
 use crate::protocol::Processor;
 
-// Feature bits of CPUID, named as in the manuals.
+// Feature bits of CPUID.
 const VMX: u32 = 1 << 5;
 const PDCM: u32 = 1 << 15;
 const TSC_DEADLINE: u32 = 1 << 24;

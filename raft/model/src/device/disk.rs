@@ -75,7 +75,6 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let path = PATH.text(device_config);
     let source = SOURCE.text(device_config);
     let options = MountOptions::parse(device_config)?;
-    // Checks the I/O settings.
     disk_io::check(device_config, path)?;
     if path == Some("/") {
         if let Some(source) = source {

@@ -1,4 +1,5 @@
 //! Keys of devices of type `nic`.
+//!
 //! Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
 //! change affects a running guest at once, and `since` is the feature level that introduced the key.
 

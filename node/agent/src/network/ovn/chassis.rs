@@ -57,8 +57,8 @@ impl Overlay {
 
     /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
     fn publish_chassis_name(&self, settings: &SwitchSettings) {
+        // `remote` is the address of the southbound database.
         let chassis =
-            // `remote` is the address of the southbound database.
             if settings.encap_ip.is_some() && settings.remote.is_some() { settings.system_id.clone() } else { None };
         self.chassis.send_if_modified(|published_name| {
             let has_changed = chassis.is_some() && *published_name != chassis;

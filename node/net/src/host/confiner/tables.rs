@@ -13,8 +13,8 @@ use crate::{Error, ForeignChange};
 
 pub(super) const RULES: &str = include_str!("rules.nft");
 
-/// A group of elements that change together; not an nftables set. No element is in two of these groups, and an
-/// unchanged group keeps its pointer.
+/// Elements that change together; not an nftables set. No element is in two `ElementSet`s, and an unchanged one keeps
+/// its pointer.
 pub(super) type ElementSet = Arc<BTreeSet<Element>>;
 
 /// What this process knows about the tables in the kernel.
@@ -25,7 +25,7 @@ pub(super) struct Tables {
     /// nft's listing of the tables with these elements. Listing gets slower with every guest, so starting a guest only
     /// clears this field.
     listing: Option<String>,
-    /// Whether `take_unsaved` has returned these elements, for the caller to store.
+    /// Whether [`Tables::take_unsaved`] has returned these elements, for the caller to store.
     is_saved: bool,
 }
 

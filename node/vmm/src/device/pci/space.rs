@@ -29,7 +29,7 @@ pub(super) struct ConfigSpace {
 }
 
 impl ConfigSpace {
-    /// Returns the registers of the header, one in each of the first 16 words, followed by the capabilities.
+    /// Returns the configuration space: the header, in the first 16 words, followed by the capabilities.
     pub(super) fn to_bytes(&self, kind: DeviceKind, slot: Slot, msix_control: u16) -> Vec<u8> {
         let mut words = vec![0; FIRST_CAPABILITY as usize / 4];
         words[0] = VIRTIO_VENDOR_ID | (0x1040 + u32::from(kind.id)) << 16;
