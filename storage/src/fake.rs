@@ -44,7 +44,7 @@ struct State {
 
 #[derive(Debug)]
 struct Volume {
-    /// Whether the volume is the root of an instance, or a storage volume. This is not a member.
+    /// Whether the volume is the root of an instance, or a storage volume. Here, the owner is not a member.
     owner: Owner,
     epoch: Epoch,
     /// Oldest first.

@@ -59,7 +59,7 @@ pub struct Ports {
 
 /// Ports and registries of one member.
 pub struct Service {
-    /// The ports and registries that long-running work needs too: the cluster, operations and image servers.
+    /// The ports and registries that long-running work needs too, such as the cluster, operations and image servers.
     pub tasks: Arc<TaskContext>,
     pub ports: Ports,
     /// The secrets for image downloads and uploads that this member has issued.

@@ -68,7 +68,7 @@ impl Original {
 
     /// Returns the epoch for the standby copy, which identifies the history that the volume's snapshots belong to. A
     /// new history begins with each change of owner, rebuild and restore, and an incremental stream cannot continue
-    /// from a snapshot of another history. The low 8 bits are left zero: `fetch` counts the full resends in them.
+    /// from a snapshot of another history. The low 8 bits are left zero: [`super::fetch`] counts full resends in them.
     pub(super) fn history_epoch(&self) -> Epoch {
         Epoch((self.owner.1.0 << 32) + (self.restore_count << 8))
     }

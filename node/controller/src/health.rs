@@ -27,8 +27,8 @@ use crate::{Controller, Wake};
 const PERIOD: Duration = Duration::from_secs(1);
 /// The shortest interval between two heartbeats of a member.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of members for which the interval between heartbeats grows by one second. It thus limits the heartbeats per
-/// second: each takes about 0.15 ms of the leader's CPU time.
+/// The interval between heartbeats grows by one second for each multiple of this number of members. That limits the
+/// heartbeats per second: each takes about 0.15 ms of the leader's CPU time.
 const BEATS_PER_SECOND: usize = 300;
 /// Minimum number of heartbeats during a lease, if their interval is longer than [`HEARTBEAT_INTERVAL`].
 const BEATS_PER_LEASE: u32 = 6;

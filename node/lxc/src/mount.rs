@@ -42,7 +42,7 @@ pub(crate) struct Disk {
 }
 
 /// Mounts the disk in the guest, creating the mount point if needed. Cleans up after a failure. `init` is the guest's
-/// init process, and `directory` is its runtime directory.
+/// init process, and `directory` is the guest's runtime directory.
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
     let created_mount_points = CreatedMountPoints::of(&directory);
     let path = disk.path.clone();

@@ -70,7 +70,7 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let shared = medium == Medium::Shared;
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
-    // A disk with qcow2 layers is a directory. `REMEDY` advises the engine QEMU.
+    // A disk with qcow2 layers is a directory. `REMEDY` tells the user to switch to QEMU.
     if fs::is_dir(&vm.disk) {
         return Err(Error::Unsupported(format!(
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
@@ -97,8 +97,7 @@ impl Hardware {
         let build_card = |nic| {
             let tap = Tap::from_nic(nic)?;
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
-            // A userspace switch, which a tap with `registration` commands belongs to, reads packets as the guest wrote
-            // them.
+            // A tap with `registration` commands is on a userspace switch, which reads packets as the guest wrote them.
             let offloads = tap.registration.is_empty();
             Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };

@@ -301,7 +301,7 @@ impl Host {
         link.is_kind("bridge") && (link.alias.as_deref() == Some(&self.alias) || state.exists())
     }
 
-    /// Creates the bridge interface if it is missing, and sets its MAC address, MTU and alias, and brings it up.
+    /// Creates the bridge interface if it is missing, sets its MAC address, MTU and alias, and brings it up.
     async fn ensure_link(&self, state: &StateDirectory, spec: &BridgeSpec) -> Result<Link, Error> {
         let name = &spec.name;
         let existing_link = find_link(name).await?;

@@ -2,7 +2,7 @@
 
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
-/// Physical addresses in the guest, from here to `HIGH_MEMORY`.
+// The constants from `GDT` to `HIGH_MEMORY` are physical addresses in the guest.
 pub(crate) const GDT: u64 = 0x500;
 pub(crate) const BOOT_PARAMETERS: u64 = 0x7000;
 pub(crate) const BOOT_STACK: u64 = 0x8ff0;
@@ -34,7 +34,7 @@ pub(crate) const PCI_DATA_PORT: u16 = 0xcfc;
 /// The sleep type that powers off the VM.
 pub(crate) const SLEEP_TYPE_POWER_OFF: u8 = 5;
 
-/// Interrupt lines.
+// Interrupt lines.
 pub(crate) const SERIAL_LINE: u32 = 4;
 pub(crate) const POWER_BUTTON_LINE: u32 = 5;
 /// Notifies the guest that its VM generation ID has changed.

@@ -1,4 +1,5 @@
 //! Generates the northbound rows for the internal side of a network: router, switch, DHCP, router advertisements, DNS.
+//!
 //! In the names and keys of rows, `lr` is a logical router, `ls` a logical switch, `lrp` and `lsp` are their ports, and
 //! `int` is the internal side.
 

@@ -28,8 +28,8 @@ enum Kind {
 #[derive(Debug)]
 struct Outage {
     kind: Kind,
-    /// The purpose of the last failed call, such as replication or a snapshot.
-    /// Calls for other purposes may keep succeeding.
+    /// The purpose of the last failed call, such as replication or a snapshot. Calls for other purposes may keep
+    /// succeeding.
     purpose: Purpose,
     started_at: Instant,
     last_failure: Instant,

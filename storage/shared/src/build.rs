@@ -184,7 +184,7 @@ impl SharedBuild {
             let epoch = new_volume.epoch;
             let is_custom = new_volume.owner == Owner::Custom;
             let content = new_volume.content;
-            // `layered` and `remote` both mean that QEMU opens the image with its own client.
+            // In a shared pool, `layered` and `remote` both mean that QEMU opens the image with its own client.
             let is_remote = new_volume.layered;
             Manifest {
                 version: Version::CURRENT,

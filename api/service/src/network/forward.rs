@@ -91,7 +91,6 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
     };
     listen::check_cluster_ports(&call, &network, forward.listen, &forward_ranges(&forward)).await?;
     listen::check_proxies(&call, &network, &forward_ranges(&forward), &BTreeSet::new())?;
-    // Checks that all members are ready to apply a change of this network.
     call.check_network_can_apply(&network).await?;
     let location = url(&network, forward.listen);
     let event_source = path(&network, forward.listen);

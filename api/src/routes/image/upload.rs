@@ -84,8 +84,8 @@ async fn post(call: HttpCall) -> Reply {
     };
     if let Err(error) = receive_result {
         drop(upload);
-        // Counting zero bytes tests whether the quota is exceeded.
-        // A client that is still sending would see a broken connection instead of the reason.
+        // A client that is still sending would see a broken connection instead of the reason. Counting zero bytes tests
+        // whether the quota is exceeded.
         if matches!(error, Error::NoSpace(_)) || tally.quota.count_bytes(0).is_err() {
             discard(&mut body).await;
         }

@@ -8,7 +8,7 @@ use super::import;
 use crate::call::HttpCall;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route, has_file_body};
 
-// The path is relative to the collection of instances.
+/// Returns the route, with a path relative to a prefix such as `/1.0/instances`.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::post(

@@ -106,7 +106,7 @@ struct Feed {
     is_cut_off: bool,
     /// Rows whose addresses have changed, or whose failover, standby or backup verdicts may have changed.
     outdated_rows: BTreeSet<InstanceId>,
-    /// Whether the listeners have not seen the latest samples, or that the quorum was lost or regained.
+    /// Whether there are samples, or a loss or return of the quorum, that the listeners have not seen.
     has_unsent_samples: bool,
     /// Guests without an address, and when they were seen to start.
     starting_guests: BTreeMap<InstanceId, Instant>,

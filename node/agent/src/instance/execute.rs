@@ -107,8 +107,8 @@ async fn report_failure(
         Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
-    // No user waits for a start after the host boots, and what the guest is missing may appear later, such as a disk
-    // that is mounted. The planner then starts the guest again: see `plan::keep`.
+    // No user waits for a start after the host boots, and what the guest is missing may appear later, for example when
+    // a disk is mounted. So the planner retries the start: see `plan::keep`.
     let retries_autostart = step == HostStep::Start
         && is_request_settled(desired)
         && error.is_host_condition()

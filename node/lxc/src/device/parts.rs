@@ -59,7 +59,7 @@ impl DeviceEntry {
                 }
             }
             Device::Interface(interface) if interface.start_only_settings.is_empty() => {
-                // `link` is the host's interface that the device uses: its bridge, or its parent interface.
+                // `link` is a host interface: the device's bridge, its parent, or the physical interface.
                 let has_lost_link = interface.link.take_if(|link| !host_has_interface(link)).is_some();
                 if has_lost_link && interface.kind == InterfaceKind::Macvlan {
                     return None;

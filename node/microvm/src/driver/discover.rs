@@ -24,6 +24,7 @@ impl MicroDriver {
     /// Returns the last start, and its monitor process if that is alive. Begins to watch a monitor that this driver did
     /// not know. An interrupted start is resolved only with `may_resolve_start`, which requires that no other operation
     /// works on the guest.
+    ///
     /// In the record of a start, `init` is the `basalt-vmm` process, `monitor` is the shell that started it, and
     /// `start` is the number of the start.
     pub(super) async fn discover(

@@ -12,8 +12,8 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{dump, with_socket};
 
-/// Returns the subnets that static routes lead directly to the link with this interface index. Has to read all routes
-/// of the host.
+/// Returns the subnets of the static routes that lead directly to the link with this interface index. Has to read all
+/// routes of the host.
 pub(crate) async fn routes(link_index: u32) -> io::Result<Vec<IpNet>> {
     let mut subnets = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {

@@ -1,5 +1,5 @@
 //! Chooses the virtual hardware of a VM, and records it, so that the VM keeps the hardware of its first start. In the
-//! `HardwareRecord`, `board` is QEMU's machine type, and `places` has the position of each device on its controller.
+//! [`HardwareRecord`], `board` is QEMU's machine type, and `places` has the position of each device on its controller.
 //!
 //! ```text
 //!   start:      read record -> command line -> paused VM -> write record -> run
@@ -33,7 +33,8 @@ const WRITE_HARDWARE_STEP: &str = "record its hardware";
 pub(super) struct Hardware {
     pub(super) recorded: HardwareRecord,
     pub(super) devices: Devices,
-    /// The CPU with which the VM has booted. `None` if it is unknown or not chosen by Basalt, as for an emulated VM.
+    /// The CPU with which the VM boots, or has booted if it resumes. `None` if it is unknown or not chosen by Basalt:
+    /// see [`VmRecord::cpu`](super::vm_record::VmRecord::cpu).
     pub(super) cpu: Option<CpuModel>,
     /// Whether the VM has run before, and waits for its memory.
     pub(super) resumes_from_memory: bool,

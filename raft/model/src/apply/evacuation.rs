@@ -67,6 +67,6 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
     }
     instance.pending.evacuation = step.to.clone();
     drop(instance);
-    // The mark is a volatile key that shows clients which member the instance belongs to.
+    // The mark is a volatile key that shows clients from which member the instance was evacuated.
     update_evacuation_mark(state, id)
 }

@@ -7,8 +7,9 @@ use crate::level::LEVEL_9;
 use crate::limit::DiskRate;
 use crate::mount::MountFlag;
 
-// Each entry: constant, name, value format, default and description. `live`: a change affects a running guest at once.
-// `since` and `checked_since`: the feature levels from which the key is known, and from which its values are checked.
+// Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
+// change affects a running guest at once. `since` and `checked_since` are the feature levels from which the key is
+// known, and from which its values are checked.
 table! {
     "device-disk", "Disks",
     "Devices of type disk: `basalt config device set INSTANCE DEVICE`. The root disk has `path=/`. With any \

@@ -1,4 +1,5 @@
 //! Keys of instances and profiles.
+//!
 //! Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
 //! change affects a running guest at once. `since` and `checked_since` are the feature levels from which the key is
 //! known, and from which its values are checked. A `Family` is a set of keys with a wildcard.

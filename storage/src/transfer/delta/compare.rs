@@ -129,7 +129,7 @@ impl Comparison<'_> {
             (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
-        // The description is of the original from which the compared state was restored.
+        // `is_original` means that the description is of the original from which the compared state was restored.
         if matches!(&self.receiver, ReceiverState::Described(description) if description.is_original) {
             old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
@@ -189,7 +189,7 @@ impl Comparison<'_> {
         }
         let Comparison { packer, receiver, checksum_cache, .. } = self;
         let receiver_file = match (old_node, receiver) {
-            // The files are opened for reading only.
+            // The file is opened for reading only.
             (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
             (None, ReceiverState::Described(description)) if description.has_sums => {
                 ReceiverFile::Sums(description, checksum_cache.find(path, attributes))

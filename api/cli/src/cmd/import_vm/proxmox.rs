@@ -84,7 +84,7 @@ fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
 }
 
 /// Puts the VM's boot disk first. `boot` is a list such as `order=ide2;scsi0;net0`. In old files it is letters such as
-/// `cdn` (disk, CD, network), and `disk` names the disk.
+/// `cdn` (disk, CD, network), and `disk`, the value of the key `bootdisk`, names the disk.
 fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
     // A value without a name is the option `legacy`.
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");

@@ -174,7 +174,6 @@ impl ImportDestination<'_> {
         if is_renamed || exists_in_cluster(self.view, foreign_spec.config) {
             return address::describe_unavailable(&unavailable_addresses);
         }
-        // The original is gone and the name is the same, so the instance gets its identity back.
         for key in [uuid_key, cloud_init_key].into_iter().filter(|key| Uuid::parse_str(foreign_value(key)).is_ok()) {
             spec.config.insert(key.to_owned(), foreign_value(key).to_owned());
         }

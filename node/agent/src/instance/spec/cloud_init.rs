@@ -40,7 +40,7 @@ config:
 
 /// Returns the ID for cloud-init. It is a new one if the data or the interfaces have changed, which is detected by
 /// their checksum, the seed. An instance that was last started by an earlier release keeps its ID until the next
-/// change. New values of both `volatile.*` keys are added to `volatile_changes`.
+/// change. A new seed or ID is added to `volatile_changes`.
 pub(super) fn get_or_renew_instance_id(
     view: &StateView,
     config: &Config,

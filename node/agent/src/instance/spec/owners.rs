@@ -1,7 +1,7 @@
 //! Shifts the uids and gids of files in storage volumes. In this file, "owners" are these ids, not members. If the file
-//! system has no id-mapped mounts, as with zfs-fuse,
-//! the owners are shifted on disk for the guest that uses the volume. Guests can share such a volume only if they have
-//! the same ID map. If an upgrade adds id-mapped mounts, the shift is undone.
+//! system has no id-mapped mounts, as with zfs-fuse, the owners are shifted on disk for the guest that uses the volume.
+//! Guests can share such a volume only if they have the same ID map. If an upgrade adds id-mapped mounts, the shift is
+//! undone.
 
 use basalt_driver::IdMap;
 use basalt_model::instance::{Instance, Kind};
