@@ -57,7 +57,7 @@ fn description(record: &Record) -> String {
 fn describe_request(verb: &str, route: &str) -> String {
     if let Some((.., text)) = REQUEST_DESCRIPTIONS
         .iter()
-        .find(|(table_segment, route_suffix, _)| *table_segment == verb && route.ends_with(route_suffix))
+        .find(|(table_verb, route_suffix, _)| *table_verb == verb && route.ends_with(route_suffix))
     {
         return (*text).to_owned();
     }

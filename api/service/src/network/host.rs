@@ -49,9 +49,8 @@ pub fn interface_addresses(is_selected: impl Fn(&str) -> bool) -> Vec<IpNet> {
 pub(super) fn mtu_for_address(address: IpAddr) -> Option<u32> {
     let has_address =
         |name: &String| interface_addresses(|other| other == name).iter().any(|net| net.addr() == address);
-    // The names of guests' interfaces begin with `bst`.
     let name =
-        host_interfaces().into_iter().filter(|name| name != "lo" && !name.starts_with("bst")).find(has_address)?;
+        host_interfaces().into_iter().filter(|name| name != "lo" && !is_created_by_basalt(name)).find(has_address)?;
     fs::read_to_string(format!("{SYS_CLASS_NET}/{name}/mtu")).ok()?.trim().parse().ok()
 }
 
