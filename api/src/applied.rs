@@ -38,7 +38,7 @@ fn parse_version(value: &HeaderValue) -> Option<Version> {
 pub(crate) async fn catch_up_with_sender(cluster: &dyn Cluster, headers: &HeaderMap) {
     if let Some(version) = headers.get(SENDER_VERSION_HEADER).and_then(parse_version)
         // The status is stale if there is no leader, or the leader has been silent for longer than an election timeout.
-        && !cluster.raft_status().stale
+        && !cluster.raft_status().is_view_stale
     {
         wait_for_version(cluster, version, SENDER_VERSION_TIMEOUT).await;
     }

@@ -84,7 +84,7 @@ impl Recorder {
                 // cluster.
                 is_recorded: is_change || matches!(need, Need::Console | Need::Guest | Need::Cluster),
                 takes_project: route.description.parameters.contains(&Parameter::Project),
-                takes_json: route.description.bodies.iter().any(|(_, json_schema)| json_schema.is_some()),
+                takes_json: route.description.request_bodies.iter().any(|(_, json_schema)| json_schema.is_some()),
                 takes_files: route.takes_files(),
                 creates_object: verb == Verb::Post && collections.contains(&route.path.as_str()),
             };
@@ -110,7 +110,7 @@ impl Recorder {
 /// records the request without a response.
 struct PendingRequest<'a> {
     api: &'a Api,
-    attempt: Arc<AuditedRequest>,
+    audited_request: Arc<AuditedRequest>,
     /// The state before the request; `None` once nothing is left to record.
     state_before: Option<StateView>,
 }
@@ -118,9 +118,11 @@ struct PendingRequest<'a> {
 impl PendingRequest<'_> {
     fn write(&mut self, outcome: &Outcome) {
         let Some(state_before) = self.state_before.take() else { return };
-        let record = describe::build_record(self.api, &self.attempt, state_before, outcome);
-        if !self.attempt.is_forwarded {
-            self.api.audit.record_request(record.clone(), self.attempt.caller.get().is_some_and(Identity::is_trusted));
+        let record = describe::build_record(self.api, &self.audited_request, state_before, outcome);
+        if !self.audited_request.is_forwarded {
+            self.api
+                .audit
+                .record_request(record.clone(), self.audited_request.caller.get().is_some_and(Identity::is_trusted));
         }
         self.api.audit.track_operation(&record);
     }
@@ -128,7 +130,7 @@ impl PendingRequest<'_> {
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if self.attempt.route_facts.is_recorded {
+        if self.audited_request.route_facts.is_recorded {
             self.write(&Outcome::default());
         }
     }
@@ -147,12 +149,12 @@ pub(crate) async fn record_request(
         request = request.map(|original_body| body::copy_while_reading(original_body, attempt.clone()));
     }
     let state_before = Some(recorder.api.latest_view());
-    let mut pending_request = PendingRequest { api: &recorder.api, attempt, state_before };
+    let mut pending_request = PendingRequest { api: &recorder.api, audited_request: attempt, state_before };
     let mut response = next.run(request).await;
     let login = response.extensions_mut().remove::<LoginOutcome>();
     let status = response.status();
     let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS);
-    let is_recorded_here = !pending_request.attempt.is_forwarded || status == StatusCode::ACCEPTED;
+    let is_recorded_here = !pending_request.audited_request.is_forwarded || status == StatusCode::ACCEPTED;
     if !(is_recorded_here && (facts.is_recorded || is_refused || login.is_some())) {
         pending_request.state_before = None;
         return response;
@@ -181,7 +183,7 @@ pub(crate) fn throttle(api: &Api, request: &Request) -> impl Future<Output = Opt
                 }
                 None
             }
-            Admission::Refused(seconds) => {
+            Admission::RefusedForSeconds(seconds) => {
                 let why = format!("more than {REQUESTS_PER_SECOND} changes per second: try again in {seconds} seconds");
                 let mut response = reply::error(Error::TooManyRequests(why));
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));

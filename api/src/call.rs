@@ -76,7 +76,7 @@ fn parse_parameters(parts: &Parts, query: &BTreeMap<String, String>) -> Paramete
         target: get_text("target"),
         force: is_flag_set("force"),
         secret: get_text("secret"),
-        kind: match parts.uri.path().split('/').nth(2) {
+        instance_kind: match parts.uri.path().split('/').nth(2) {
             Some("containers") => Some(Kind::Container),
             Some("virtual-machines") => Some(Kind::VirtualMachine),
             Some(_) | None => None,
@@ -126,10 +126,10 @@ async fn select_view(
 /// confirmation arrives in time.
 async fn try_confirmed_view(api: &Api, caller: &Identity, method: &Method) -> Option<StateView> {
     let raft_status = api.tasks.cluster.raft_status();
-    let time_limit = match raft_status.stale {
+    let time_limit = match raft_status.is_view_stale {
         true if caller.is_revocable() && !method.is_safe() => TRUST_CHECK_TIMEOUT,
         // Non-voters receive changes in delayed batches, and the client may just have made one through another member.
-        false if !raft_status.voters.contains(&raft_status.me) => CATCH_UP_TIMEOUT,
+        false if !raft_status.voters.contains(&raft_status.local_id) => CATCH_UP_TIMEOUT,
         true | false => return None,
     };
     tokio::time::timeout(time_limit, api.tasks.cluster.linearizable()).await.ok()?.ok()
@@ -146,7 +146,7 @@ impl HttpCall {
             .map_err(|e| Error::invalid("query", e.body_text()))?;
         if caller.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
             // Refuses the caller if this member has had no leader for too long to know its current rights.
-            isolation::check(&*api.tasks.cluster).await?;
+            isolation::check_rights_are_recent(&*api.tasks.cluster).await?;
         }
         let view = select_view(api, &parts, &mut caller, rules.consistency).await?;
         // Drops `target=none`, which clients of a standalone server send.
@@ -163,7 +163,7 @@ impl HttpCall {
             request: ForwardableRequest::new(Request::from_parts(parts, body)),
         };
         call.wait_for_project().await;
-        if let Access::Owner(feature) = rules.access {
+        if let Access::ProjectWithOwn(feature) = rules.access {
             call.check_may_modify(feature)?;
         }
         Ok(call)

@@ -19,10 +19,10 @@ impl HttpError for Error {
             Error::TooManyRequests(_) => StatusCode::TOO_MANY_REQUESTS,
             Error::NotFound(_) => StatusCode::NOT_FOUND,
             Error::AlreadyExists(_) | Error::Conflict(_) => StatusCode::CONFLICT,
-            Error::Changed(_) => StatusCode::PRECONDITION_FAILED,
+            Error::EtagMismatch(_) => StatusCode::PRECONDITION_FAILED,
             Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Error::NotInitialised | Error::NoQuorum(_) | Error::Unavailable(_) | Error::Elsewhere(_) => {
+            Error::NotInitialised | Error::NoQuorum(_) | Error::Unavailable(_) | Error::ForwardTo(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Error::NoSpace(_) => StatusCode::INSUFFICIENT_STORAGE,

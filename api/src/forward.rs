@@ -109,7 +109,7 @@ mod tests {
                     access: Access::Admin,
                     need: Need::Cluster,
                     consistency,
-                    without_cluster,
+                    served_without_cluster: without_cluster,
                 });
             }
             request

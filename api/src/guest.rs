@@ -118,7 +118,7 @@ impl Guest<'_> {
             _ if !keys::has_guest_api(&self.config) => Err(Error::NotTrusted),
             ("PATCH", ["1.0"]) => self.set_status(request.into_body()).await,
             ("GET", ["1.0", "config"]) => {
-                let keys = cloud_init::for_guest(&self.config).into_keys();
+                let keys = cloud_init::config_for_guest(&self.config).into_keys();
                 Ok(GuestResponse::Json(keys.map(|key| format!("/1.0/config/{key}")).collect()))
             }
             ("GET", ["1.0", "config", key]) => self.config_value(&percent_decode(key)),
@@ -136,7 +136,7 @@ impl Guest<'_> {
         json!({
             "api_version": "1.0",
             "instance_type": self.instance.spec.kind.as_str(),
-            "location": self.api.tasks.events.location(),
+            "location": self.api.tasks.events.local_location_name(),
             "state": if is_marked_ready(self.instance) { "Ready" } else { "Started" },
         })
     }
@@ -150,7 +150,7 @@ impl Guest<'_> {
         if !cloud_init::is_for_guest(key) {
             return Err(Error::NotTrusted);
         }
-        let value = cloud_init::for_guest(&self.config).remove(key);
+        let value = cloud_init::config_for_guest(&self.config).remove(key);
         value.map(GuestResponse::Text).ok_or_else(|| Error::NotFound("Key".into()))
     }
 

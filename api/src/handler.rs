@@ -5,7 +5,7 @@
 //!               |           '-- path parameters, in order  '-- JSON      '-- or an object, a list, or a response
 //!               '-- `basalt_service::Call`; `HttpCall` for a function of this crate
 //! ```
-//! A function that returns [`Error::Elsewhere`] has changed nothing, and the request is forwarded to that member.
+//! A function that returns [`Error::ForwardTo`] has changed nothing, and the request is forwarded to that member.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -189,7 +189,7 @@ impl ErasedHandler {
         let Path(path) = path.map_err(|e| Error::invalid("path", e.body_text()))?;
         let body = if self.reads_body { request.copy_body().await? } else { Bytes::new() };
         match (self.run_handler)(Input { call, path_parameters: path, body })?.await {
-            Err(Error::Elsewhere(node)) => api.forward(&caller, node, request.take()?).await,
+            Err(Error::ForwardTo(node)) => api.forward(&caller, node, request.take()?).await,
             reply => reply,
         }
     }

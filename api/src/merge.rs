@@ -89,7 +89,8 @@ where
 {
     let caller = request.extensions().get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
     let raft_status = api.tasks.cluster.raft_status();
-    if let Some(leader) = raft_status.leader.filter(|leader| *leader != raft_status.me && !caller.is_from_member) {
+    if let Some(leader) = raft_status.leader.filter(|leader| *leader != raft_status.local_id && !caller.is_from_member)
+    {
         return api.forward(&caller, leader, request).await;
     }
     let _lock = api.locks.acquire(collection.to_owned()).await?;

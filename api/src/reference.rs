@@ -40,9 +40,9 @@ fn key_reference() -> wire::Configuration {
                 choices: key.check.choices().iter().map(ToString::to_string).collect(),
                 freeform: key.check.is_freeform(),
                 defaultdesc: key.default.into(),
-                liveupdate: if key.live { "yes" } else { "no" }.into(),
-                scope: if key.local { "local" } else { "global" }.into(),
-                condition: key.kind.map(|kind| kind.as_str().replace('-', " ")).unwrap_or_default(),
+                liveupdate: if key.is_live_updatable { "yes" } else { "no" }.into(),
+                scope: if key.is_member_specific { "local" } else { "global" }.into(),
+                condition: key.only_instance_kind.map(|kind| kind.as_str().replace('-', " ")).unwrap_or_default(),
             };
             let entry = [(key.name.to_owned(), description)].into_iter().collect();
             groups.entry(key_group(object.name, key).to_owned()).or_default().keys.push(entry);
@@ -76,14 +76,14 @@ mod tests {
         );
         for Object { title, how_to_set: how, keys, .. } in OBJECTS {
             // Only the keys of instances differ by their type.
-            let by_kind = keys.iter().any(|key| key.kind.is_some());
+            let by_kind = keys.iter().any(|key| key.only_instance_kind.is_some());
             let (head, line) = if by_kind { (" For |", "---|") } else { ("", "") };
             write!(page, "\n## {title}\n\n{how}\n\n| Key |{head} Takes | Default | Live | What it does |\n").unwrap();
             writeln!(page, "|---|{line}---|---|---|---|").unwrap();
             for key in *keys {
-                let kind = key.kind.map_or("all", Kind::plural);
+                let kind = key.only_instance_kind.map_or("all", Kind::plural);
                 let kind = if by_kind { format!(" {kind} |") } else { String::new() };
-                let live = if key.live { "yes" } else { "no" };
+                let live = if key.is_live_updatable { "yes" } else { "no" };
                 let default = if key.default.is_empty() { "none" } else { key.default };
                 let takes = key.check.describe();
                 let help = key.help;

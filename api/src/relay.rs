@@ -122,7 +122,7 @@ impl Relay {
     }
 
     fn other_online_members(&self, view: &StateView) -> Vec<NodeId> {
-        view.online_members_except(self.0.cluster.raft_status().me)
+        view.online_members_except(self.0.cluster.raft_status().local_id)
     }
 
     /// Starts and stops subscriptions as members and listeners change.

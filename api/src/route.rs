@@ -58,7 +58,7 @@ macro_rules! verbs {
                             access,
                             need,
                             consistency: $consistency,
-                            without_cluster: ServedWithoutCluster::Nobody,
+                            served_without_cluster: ServedWithoutCluster::Nobody,
                         },
                         description: Description::new(Verb::$verb, summary),
                     }
@@ -92,7 +92,7 @@ impl Route {
 
     /// Marks a route that only accesses a guest or an operation and changes nothing in the cluster, so that it works
     /// without a quorum.
-    pub(crate) fn without_quorum(self) -> Self {
+    pub(crate) fn works_without_quorum(self) -> Self {
         self.with_consistency(Consistency::Local)
     }
 
@@ -113,13 +113,13 @@ impl Route {
 
     /// Also serves the route before this host is part of a cluster.
     pub(crate) fn served_without_cluster(mut self) -> Self {
-        self.rules.without_cluster = ServedWithoutCluster::Everybody;
+        self.rules.served_without_cluster = ServedWithoutCluster::Everybody;
         self
     }
 
     /// Also serves the route on the unix socket before this host is part of a cluster.
     pub(crate) fn served_while_joining(mut self) -> Self {
-        self.rules.without_cluster = ServedWithoutCluster::UnixSocket;
+        self.rules.served_without_cluster = ServedWithoutCluster::UnixSocket;
         self
     }
 }

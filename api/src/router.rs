@@ -33,7 +33,7 @@ const UNKNOWN_PATH_RULES: Rules = Rules {
     access: Access::Projects,
     need: Need::Nothing,
     consistency: Consistency::Local,
-    without_cluster: ServedWithoutCluster::Nobody,
+    served_without_cluster: ServedWithoutCluster::Nobody,
 };
 
 /// Returns a router with every route of `/` and `/1.0`. Requests need an [`Origin`] among their extensions.
@@ -72,7 +72,10 @@ async fn admit_and_run(
             if takes_files { (request, None) } else { api.body_buffers.read(&caller, request).await? };
         let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
         // Without a cluster, such a route serves only `incus admin init` and `lxd init`. The first change creates one.
-        if is_change && rules.without_cluster == ServedWithoutCluster::Nobody && !api.latest_view().is_initialised() {
+        if is_change
+            && rules.served_without_cluster == ServedWithoutCluster::Nobody
+            && !api.latest_view().is_initialised()
+        {
             bootstrap::create_cluster(&api, None).await?;
         }
         // Runs the handler as the route's consistency rule requires.
@@ -105,7 +108,7 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
     let view = api.latest_view();
     let origin = request.extensions().get::<Origin>();
     // The caller's rights were read from this version of the state, so wait for it before they are read again.
-    if let Some(version) = caller.principal.checked_at
+    if let Some(version) = caller.principal.rights_version
         && view.version < version
     {
         crate::applied::catch_up(&*api.tasks.cluster, version).await;
@@ -117,8 +120,10 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
     if !rules.access.permits(&caller, are_metrics_public) {
         return Err(caller.forbidden_error());
     }
-    let is_served = match rules.without_cluster {
-        ServedWithoutCluster::Nobody => view.is_initialised() || uninitialized::is_served(api, &request),
+    let is_served = match rules.served_without_cluster {
+        ServedWithoutCluster::Nobody => {
+            view.is_initialised() || uninitialized::is_served_without_cluster(api, &request)
+        }
         ServedWithoutCluster::UnixSocket => view.is_initialised() || matches!(origin, Some(Origin::Unix { .. })),
         ServedWithoutCluster::Everybody => true,
     };
@@ -142,7 +147,7 @@ async fn finish_response(State(api): State<Arc<Api>>, request: Request, next: Ne
     // Staleness is read before the handler runs, because the member may catch up while the handler answers from the old
     // state.
     let is_read = matches!(method, Method::GET | Method::HEAD);
-    let is_stale = is_read && api.latest_view().is_initialised() && api.tasks.cluster.raft_status().stale;
+    let is_stale = is_read && api.latest_view().is_initialised() && api.tasks.cluster.raft_status().is_view_stale;
     let has_subprotocol = browser::offers_subprotocol(request.headers());
     let mut response = next.run(request).await;
     if has_subprotocol {

@@ -26,5 +26,5 @@ pub(crate) struct Rules {
     pub(crate) need: Need,
     /// How the route reads and changes the replicated state.
     pub(crate) consistency: Consistency,
-    pub(crate) without_cluster: ServedWithoutCluster,
+    pub(crate) served_without_cluster: ServedWithoutCluster,
 }

@@ -34,7 +34,7 @@ struct Manifest {
 }
 
 /// Adds the console in `directory` to a router.
-pub fn with_console(router: Router, directory: PathBuf) -> Router {
+pub fn with_web_console(router: Router, directory: PathBuf) -> Router {
     router.layer(from_fn_with_state(Arc::from(directory), serve))
 }
 
@@ -51,7 +51,7 @@ async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next)
         None if path == "/favicon.ico" => StatusCode::NOT_FOUND.into_response(),
         None => return next.run(request).await,
     };
-    headers::add_to_page(response)
+    headers::add_page_headers(response)
 }
 
 fn is_browser(headers: &HeaderMap) -> bool {

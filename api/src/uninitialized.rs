@@ -15,9 +15,9 @@ use crate::dialect::Dialect;
 
 /// Whether to serve the request before this host is part of a cluster. A host that has joined one and is waiting for
 /// its state must not look empty.
-pub(crate) fn is_served(api: &Api, request: &Request) -> bool {
-    // The member's own id, `me`, has the default value until it has joined.
-    let has_not_joined = api.tasks.cluster.raft_status().me == NodeId::default();
+pub(crate) fn is_served_without_cluster(api: &Api, request: &Request) -> bool {
+    // The member's own id, `local_id`, has the default value until it has joined.
+    let has_not_joined = api.tasks.cluster.raft_status().local_id == NodeId::default();
     let is_local = matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. }));
     let method = request.method();
     let headers = request.headers();

@@ -21,7 +21,7 @@ impl VolumePath {
     pub(crate) fn find<'a>(&self, call: &'a Call) -> Result<Volume<'a>, Error> {
         let id: VolumeId = match self {
             VolumePath::Instance(name) => call.find_instance(name)?.id.into(),
-            VolumePath::Pool(params) => find::custom(call, params)?.id,
+            VolumePath::Pool(params) => find::custom_volume(call, params)?.id,
         };
         call.view.volume(id).ok_or_else(|| Error::NotFound("Storage volume".into()))
     }

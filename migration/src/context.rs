@@ -48,36 +48,36 @@ pub trait Agent: Send + Sync {
 #[derive(Debug)]
 pub struct Context {
     /// The id of this member.
-    pub me: NodeId,
+    pub local_member: NodeId,
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
     pub pools: Arc<Pools>,
     /// Sends and receives volumes.
-    pub transfers: volume::Context,
+    pub transfer_context: volume::Context,
     /// Carries the memory of VMs between members.
-    pub vms: Arc<dyn VmTransport>,
+    pub vm_transport: Arc<dyn VmTransport>,
     /// The leases that allow members to run guests with failover.
     pub leases: Arc<Leases>,
     /// The lease guard process.
-    pub guard: Arc<Guard>,
+    pub lease_guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,
     pub metrics: Metrics,
     /// Serialises the operations that pause a guest.
-    pub paused: Arc<PauseLocks>,
+    pub pause_locks: Arc<PauseLocks>,
     /// The timelines of the guests that are being moved here.
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
     /// The guests that the lease guard watches.
-    pub guarded: GuardedGuests,
+    pub guarded_guests: GuardedGuests,
     /// Incoming instances whose volumes are complete, and that wait for the rest of their instance group.
-    pub arrived: ArrivedInstances,
+    pub arrived_instances: ArrivedInstances,
 }
 
 /// Waits until the move with this target epoch is no longer in the cluster state.
 pub(super) async fn until_move_ends(ctx: &Context, id: InstanceId, target_epoch: Epoch) {
     let is_in_progress = |view: &ClusterState| {
-        let current_move = view.instances.get(&id).and_then(|instance| instance.placement.moving());
+        let current_move = view.instances.get(&id).and_then(|instance| instance.placement.current_move());
         current_move.is_some_and(|current_move| current_move.target_epoch == target_epoch)
     };
     let mut view = ctx.cluster.view();

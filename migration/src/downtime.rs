@@ -33,7 +33,7 @@ impl Timeline {
         let copied_at = self.copied_at.unwrap_or(now);
         Downtime {
             stop_ms: Some(millis(stopped_at.duration_since(self.started_at))),
-            changes_ms: Some(millis(copied_at.duration_since(stopped_at))),
+            final_transfer_ms: Some(millis(copied_at.duration_since(stopped_at))),
             start_ms: Some(boot_started_at.map_or(0, |boot_started_at| millis(now.duration_since(boot_started_at)))),
         }
     }
@@ -146,7 +146,7 @@ mod tests {
     fn a_short_text_replaces_the_longest() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for ms in [Some(u64::MAX), None] {
-            let known = Downtime { stop_ms: ms, changes_ms: ms, start_ms: ms };
+            let known = Downtime { stop_ms: ms, final_transfer_ms: ms, start_ms: ms };
             overwrite(file.path(), serde_json::to_vec(&known).unwrap()).unwrap();
             assert_eq!(serde_json::from_slice::<Downtime>(&std::fs::read(file.path()).unwrap()).unwrap(), known);
         }
@@ -158,7 +158,7 @@ mod tests {
         let at = |ms: u64| begun + Duration::from_millis(ms);
         let parts = |stop_ms, changes_ms, start_ms| Downtime {
             stop_ms: Some(stop_ms),
-            changes_ms: Some(changes_ms),
+            final_transfer_ms: Some(changes_ms),
             start_ms: Some(start_ms),
         };
         let restarted = Timeline { started_at: begun, stopped_at: Some(at(700)), copied_at: Some(at(1000)) };

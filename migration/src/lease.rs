@@ -1,6 +1,6 @@
 //! This member's lease on the guests that other members may take over, and the leases that it grants while it is the
-//! leader. The protocol is in [`crate::lease::rules`]. In the diagram, "take" and "allow" are `Grants::close_if_ended`
-//! and `Grants::reopen`.
+//! leader. The protocol is in [`crate::lease::rules`]. In the diagram, "take" and "allow" are `Grants::block_renewal_if_ended`
+//! and `Grants::allow_renewal`.
 //!
 //! ```text
 //!  peer::heartbeat --grant, renew--> Leases <--permission-- failover::fencing --orders--> guard, a process of its own
@@ -44,10 +44,10 @@ impl Leases {
 
     /// Grants a lease to a member, if this member is the leader.
     pub fn grant(&self, node: NodeId, raft_status: &RaftStatus) -> Option<Grant> {
-        if raft_status.leader != Some(raft_status.me) {
+        if raft_status.leader != Some(raft_status.local_id) {
             return None;
         }
-        let quorum_age = raft_status.last_contact?;
+        let quorum_age = raft_status.since_leader_contact?;
         self.grants().grant(node, raft_status.term, quorum_age, Instant::now())
     }
 
@@ -60,9 +60,10 @@ impl Leases {
     /// this lease.
     pub(crate) fn assume_short_lease(&self, length: Duration) {
         let lease_ms = u64::try_from(length.as_millis()).unwrap_or(0);
-        self.local_lease
-            .lock()
-            .renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
+        self.local_lease.lock().renew(
+            Grant { remaining_ms: lease_ms, length_ms: lease_ms, required_version: Version(u64::MAX) },
+            host_info::uptime(),
+        );
     }
 
     /// What this member may do now with guests that others may take over.

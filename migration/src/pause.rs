@@ -43,7 +43,7 @@ impl LockedVolumes {
         for (volume, snapshot) in requested_snapshots {
             let pool = view.pool_of(volume).ok_or("one of its storage volumes no longer exists")?;
             snapshots.push((ctx.pools.get(&pool)?, volume, snapshot));
-            locks.push(ctx.pools.lock(volume).lock_for_snapshot().await);
+            locks.push(ctx.pools.volume_lock(volume).lock_for_snapshot().await);
         }
         Ok(LockedVolumes { snapshots, _locks: locks })
     }
@@ -135,7 +135,7 @@ impl PreparedSnapshots {
 }
 
 /// Brings a draft up to date while the volume's writers are paused. See [`Freezer`](basalt_transfer::volume::Freezer).
-pub async fn catch_up(
+pub async fn catch_up_draft(
     agent: Arc<dyn Agent>,
     volume: VolumeId,
     draft: Box<dyn Draft>,
@@ -186,7 +186,7 @@ async fn writing_instances<'a>(
         writers.extend(view.instances.get(&InstanceId(id.0)));
         if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
             writers.extend(view.instances_using(volume).filter(|guest| can_write_to(view, guest, volume)));
-            writers.extend(ctx.transfers.volume_sender.writing_vms(view, *id).await?);
+            writers.extend(ctx.transfer_context.volume_sender.writing_vms(view, *id).await?);
         }
     }
     writers.sort_by_key(|writer| writer.id);
@@ -220,7 +220,7 @@ pub async fn while_paused<T>(
     let mut locks = Vec::new();
     // All callers lock the guests in the order of their ids, which prevents deadlocks.
     for guest in guests {
-        locks.push(ctx.paused.lock(guest.id).await);
+        locks.push(ctx.pause_locks.lock(guest.id).await);
     }
     let mut guests_to_resume = Vec::new();
     let mut first_error = None;
@@ -246,7 +246,7 @@ pub async fn while_paused<T>(
 pub async fn resume_all(ctx: &Context) {
     for id in marked_guests(ctx) {
         // Another member may already have requested snapshots for a standby copy.
-        let _lock = ctx.paused.lock(id).await;
+        let _lock = ctx.pause_locks.lock(id).await;
         tracing::info!(instance = %id, "resuming the guest: a snapshot was interrupted");
         resume(ctx, id).await;
     }
@@ -259,8 +259,10 @@ pub async fn thaw_containers(ctx: &Context) {
     for id in marked_guests(ctx) {
         let Some(guest) = view.instances.get(&id).filter(|guest| guest.spec.kind == Kind::Container) else { continue };
         // A guarded guest is one with failover, which is terminated when this member's lease ends.
-        let may_run = !guest.is_guarded() && !view.is_fenced(ctx.me) && guest.run.intent != Intent::Frozen;
-        let _lock = ctx.paused.lock(id).await;
+        let may_run = !guest.is_lease_guarded()
+            && !view.is_fenced(ctx.local_member)
+            && guest.desired_run.intent != Intent::Frozen;
+        let _lock = ctx.pause_locks.lock(id).await;
         if may_run
             && let Some(driver) = ctx.drivers.for_instance(guest)
             && let Err(error) = driver.resume(id).await
@@ -304,9 +306,10 @@ async fn resume(ctx: &Context, id: InstanceId) {
         // During a move, the owner supervises the guest only in the precopy. But a container that is being moved has to
         // run in order to shut down.
         let may_run = guest.placement.is_supervised() || guest.spec.kind == Kind::Container;
-        may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
+        may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.local_member)
     };
-    let guest = view.instances.get(&id).filter(may_resume_here).filter(|guest| guest.run.intent != Intent::Frozen);
+    let guest =
+        view.instances.get(&id).filter(may_resume_here).filter(|guest| guest.desired_run.intent != Intent::Frozen);
     if let Some(driver) = guest.and_then(|guest| ctx.drivers.for_instance(guest))
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })

@@ -49,7 +49,7 @@ impl PauseLocks {
             let wait_until_unlocked = async { receiver.wait_for(|locked_ids| !locked_ids.contains(&id)).await.is_ok() };
             if Instant::now() >= deadline || timeout_at(deadline, wait_until_unlocked).await.is_err() {
                 let detail = "it is still paused for a snapshot, backup or migration; try again later".into();
-                return Err(Error::Step { id, doing: "enter", detail, source: None });
+                return Err(Error::StepFailed { id, action: "enter", detail, source: None });
             }
         }
     }

@@ -17,46 +17,46 @@ pub(super) struct Precopy<'a> {
     ctx: &'a Context,
     volume: VolumeId,
     /// The downtime budget: how long copying the last changes may take.
-    budget: Option<Duration>,
+    downtime_budget: Option<Duration>,
     /// The durations of the rounds so far, which decide whether another round follows.
     rounds: Rounds,
-    count: u64,
+    round_count: u64,
 }
 
 impl<'a> Precopy<'a> {
     /// Starts to count rounds. Call it before the first round.
     pub(super) fn begin(ctx: &'a Context, volume: VolumeId, budget: Option<Duration>) -> Self {
         ctx.pools.transfers.record_rounds(volume, transfer::Rounds::default());
-        Precopy { ctx, volume, budget, rounds: Rounds::new(budget), count: 0 }
+        Precopy { ctx, volume, downtime_budget: budget, rounds: Rounds::new(budget), round_count: 0 }
     }
 
     /// Number of rounds so far.
-    pub(super) fn count(&self) -> u64 {
-        self.count
+    pub(super) fn round_count(&self) -> u64 {
+        self.round_count
     }
 
     /// Records a finished round and its duration.
     pub(super) fn record_round(&mut self, duration: Duration) {
-        self.count += 1;
-        tracing::debug!(volume = %self.volume, round = self.count, took = ?duration, "precopy round finished");
+        self.round_count += 1;
+        tracing::debug!(volume = %self.volume, round = self.round_count, took = ?duration, "precopy round finished");
         self.ctx
             .pools
             .transfers
-            .record_rounds(self.volume, transfer::Rounds { count: self.count, last_duration: duration });
+            .record_rounds(self.volume, transfer::Rounds { count: self.round_count, last_duration: duration });
     }
 
     /// Records a round, and returns whether the guest can be stopped or paused now. Fails if the guest writes too fast
     /// for the downtime budget.
     pub(super) fn is_ready_for_cutover(&mut self, duration: Duration) -> Result<bool, StepError> {
         self.record_round(duration);
-        match self.rounds.next(duration) {
+        match self.rounds.next_step(duration) {
             NextStep::Round => Ok(false),
-            NextStep::Stop => Ok(true),
+            NextStep::StopGuest => Ok(true),
             NextStep::Refuse(expected) => Err(StepError::Refused(format!(
                 "at its write rate, the last changes would take {:.1} s, but only {:.1} s are left: allow more, \
                  or move it when it writes less",
                 expected.as_secs_f64(),
-                self.budget.unwrap_or_default().as_secs_f64()
+                self.downtime_budget.unwrap_or_default().as_secs_f64()
             ))),
         }
     }

@@ -38,14 +38,14 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, curre
         Err(stop_error) => {
             tracing::warn!(instance = %instance.name, why = %stop_error, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
-            // `ctx.me` is the id of this member.
-            let reason = redact_for_record(view, id, ctx.me, &stop_error.to_string()).into();
+            // `ctx.local_member` is the id of this member.
+            let reason = redact_for_record(view, id, ctx.local_member, &stop_error.to_string()).into();
             InstanceCommand::AbortMove { id, target_epoch, reason }
         }
     };
     match ctx.cluster.propose(Command::Instance(command)).await {
         Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
-        Err(error) => Pass::Later(error.into()),
+        Err(error) => Pass::RetryLater(error.into()),
     }
 }
 
@@ -54,7 +54,7 @@ async fn kill(ctx: &Context, instance: &Instance) -> Pass {
     let Some(driver) = ctx.drivers.for_instance(instance) else { return Pass::Done };
     match driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await {
         Ok(()) | Err(basalt_driver::Error::NotFound { .. }) => Pass::Done,
-        Err(error) => Pass::Later(error.into()),
+        Err(error) => Pass::RetryLater(error.into()),
     }
 }
 
@@ -73,5 +73,5 @@ async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result
     }
     // Flush the volumes now: if this member is lost later, the target starts the instance without waiting for this
     // member.
-    Ok(ctx.pools.flush(view, instance).await?)
+    Ok(ctx.pools.flush_shared_volumes(view, instance).await?)
 }

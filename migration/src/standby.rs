@@ -37,7 +37,7 @@ mod update;
 use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-pub use capture::capture;
+pub use capture::take_round_snapshots;
 use original::Original;
 pub use schedule::run;
 pub(super) use seed::seed_from_copy;
@@ -45,7 +45,7 @@ pub(super) use seed::seed_from_copy;
 /// Returns the group of an instance and the group's volumes on their owners (the originals), if `node` keeps standby
 /// copies of them that can be updated now.
 fn updatable_group(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(InstanceGroup<'_>, Vec<Original>)> {
-    let group = view.copied_group(node, view.instances.get(&id)?);
-    let originals = Original::all(view, node, &group)?;
-    originals.iter().all(|original| view.is_online(original.owner.0)).then_some((group, originals))
+    let group = view.standby_group_on(node, view.instances.get(&id)?);
+    let originals = Original::all_of_group(view, node, &group)?;
+    originals.iter().all(|original| view.is_online(original.owner_and_epoch.0)).then_some((group, originals))
 }

@@ -35,7 +35,7 @@ pub struct ArrivedInstances(pub(super) Mutex<BTreeMap<InstanceId, Epoch>>);
 pub struct GuardedGuests {
     pub(super) guests: Mutex<BTreeSet<InstanceId>>,
     /// Whether the agent has begun to manage instances. It waits for a quorum first.
-    pub(super) has_begun: AtomicBool,
+    pub(super) is_managing_instances: AtomicBool,
 }
 
 /// The connections that the target has opened for one live migration, by their purpose (`Line`).

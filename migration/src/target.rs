@@ -44,14 +44,16 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
     // Do not receive an instance again once it has arrived, because another instance of its group may commit the move
     // at any time.
-    let has_arrived = ctx.arrived.contains(instance.id, current_move.target_epoch);
+    let has_arrived = ctx.arrived_instances.contains(instance.id, current_move.target_epoch);
     let receive_result = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, current_move).await };
     let command = match receive_result {
-        Ok(()) if !ctx.arrived.record_and_check_group(view, instance, current_move.target_epoch) => return Pass::Done,
+        Ok(()) if !ctx.arrived_instances.record_and_check_group(view, instance, current_move.target_epoch) => {
+            return Pass::Done;
+        }
         Ok(()) if current_move.stage() == Some(LiveStage::Lost) => {
             match takeover::completion_command(ctx, view, instance, current_move).await {
                 Ok(command) => Command::Failover(command),
-                Err(error) => return Pass::Later(error),
+                Err(error) => return Pass::RetryLater(error),
             }
         }
         Ok(()) => {
@@ -65,12 +67,12 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             return Pass::Again;
         }
         // It is unknown whether the guest was asked to stop.
-        Err(error @ StepError::NoQuorum(_)) => return Pass::Later(error),
+        Err(error @ StepError::NoQuorum(_)) => return Pass::RetryLater(error),
         Err(error) => {
             ctx.downtimes.forget(instance.id);
             tracing::warn!(instance = %instance.name, reason = error.to_string(), "cannot complete the move; aborting it");
             ctx.metrics.failures.inc();
-            let reason = recorded_reason(view, instance.id, ctx.me, &error.problems());
+            let reason = recorded_reason(view, instance.id, ctx.local_member, &error.problems());
             let id = instance.id;
             let target_epoch = current_move.target_epoch;
             Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })
@@ -90,10 +92,10 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             let abort = InstanceCommand::AbortMove { id, target_epoch, reason: rejection.to_string().into() };
             match ctx.cluster.propose(Command::Instance(abort)).await {
                 Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
-                Err(error) => Pass::Later(error.into()),
+                Err(error) => Pass::RetryLater(error.into()),
             }
         }
-        Err(error) => Pass::Later(error.into()),
+        Err(error) => Pass::RetryLater(error.into()),
     }
 }
 
@@ -106,13 +108,13 @@ async fn receive_instance(
     let ctx = agent.migration_context();
     match current_move.stage() {
         // The source has sent the paused VM completely: only check that it was received and is on disk.
-        Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
+        Some(LiveStage::Sent) => return vm::verify_and_flush_vm(ctx, instance).await,
         Some(LiveStage::Paused) => return Err("the agent of the target member was restarted".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
     }
     let root = layout::root_disk_for_spec(view, &current_move.plan.project, &current_move.plan.spec)?;
     let store = ctx.pools.get(&root.pool)?;
-    if instance.spec.kind == Kind::VirtualMachine && current_move.from != ctx.me {
+    if instance.spec.kind == Kind::VirtualMachine && current_move.from != ctx.local_member {
         vm::discard_leftover_vm(ctx, instance, current_move).await?;
         // A lost owner does not answer. In that case, the check happens when the VM starts.
         if current_move.stage() != Some(LiveStage::Lost) {
@@ -120,7 +122,7 @@ async fn receive_instance(
         }
     }
     let old_pool = view.root_pool(&instance.project, &instance.spec).ok_or("the instance has no root disk")?;
-    if current_move.from == ctx.me && old_pool == root.pool {
+    if current_move.from == ctx.local_member && old_pool == root.pool {
         // The steps below would remove the volume as a leftover.
         return Err("its root volume is already in this storage pool".into());
     }
@@ -138,7 +140,7 @@ async fn receive_instance(
         return Err(Problem::new(Cause::TargetRestarted, TARGET_RESTARTED).into());
     }
     // Creates missing storage volumes from this member's standby copies.
-    moving_volumes.seed(view, instance).await?;
+    moving_volumes.seed_from_standby_copies(view, instance).await?;
     if current_move.stage() != Some(LiveStage::Lost) {
         moving_volumes.check_space().await?;
     }
@@ -148,13 +150,13 @@ async fn receive_instance(
         pool: old_pool,
         volume: instance.id.into(),
         epoch: current_move.epoch,
-        selection: Selection { point: Point::Now, snapshots: snapshots_to_copy(view, instance.id.into()) },
+        selection: Selection { content_point: Point::Now, snapshots: snapshots_to_copy(view, instance.id.into()) },
         is_guest_running: false,
     };
-    let new_volume = layout::root_volume(view, instance, current_move.target_epoch, &root);
-    // `is_idle` allows updates in place. An interrupted in-place update loses the volume and orphans its snapshots, so
+    let new_volume = layout::new_root_volume(view, instance, current_move.target_epoch, &root);
+    // `may_refresh_in_place` allows updates in place. An interrupted in-place update loses the volume and orphans its snapshots, so
     // it is allowed only without snapshots.
-    let new_volume = NewVolume { is_idle: source.selection.snapshots.is_empty(), ..new_volume };
+    let new_volume = NewVolume { may_refresh_in_place: source.selection.snapshots.is_empty(), ..new_volume };
     let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &new_volume).await?;
     if current_move.stage() == Some(LiveStage::Lost) {
         return if has_copy && moving_volumes.have_copies() {
@@ -170,8 +172,9 @@ async fn receive_instance(
             // Check this first, so that nothing is copied in vain.
             let keeps_memory = keeps_memory(ctx, instance, current_move, live).await?;
             // QEMU on the source tracks the changes to a VM's disk, so one round here is enough.
-            let engine_tracks_changes = keeps_memory && ctx.vms.rounds(current_move.from, instance.id).await.is_some();
-            let budget = if keeps_memory { None } else { live.budget_ms.map(Duration::from_millis) };
+            let engine_tracks_changes =
+                keeps_memory && ctx.vm_transport.rounds(current_move.from, instance.id).await.is_some();
+            let budget = if keeps_memory { None } else { live.cutover_budget_ms.map(Duration::from_millis) };
             let rounds = incoming_volume
                 .precopy(
                     Source { is_guest_running: true, ..source.clone() },
@@ -185,7 +188,7 @@ async fn receive_instance(
                 vm::receive_vm(agent, instance, current_move, incoming_volume.watch_cutover(rounds)).await?;
                 let completion = async {
                     incoming_volume.until_source_is_done().await?;
-                    vm::settle(ctx, instance).await
+                    vm::verify_and_flush_vm(ctx, instance).await
                 };
                 let total_rounds =
                     tokio::time::timeout(ROUND_COUNT_TIMEOUT, incoming_volume.publish_total_rounds(rounds));
@@ -212,7 +215,7 @@ async fn keep_or_remove_root(
     store: &Store,
 ) -> Result<bool, StepError> {
     match store.volumes.find(instance.id.into()).await? {
-        Some(volume) if volume.complete && volume.epoch == current_move.target_epoch => Ok(true),
+        Some(volume) if volume.is_complete && volume.epoch == current_move.target_epoch => Ok(true),
         // Either this view is older than the state that the member saw before a restart, or a recovery has missed this
         // copy.
         Some(volume) if volume.epoch > current_move.target_epoch => {
@@ -277,7 +280,7 @@ impl IncomingVolume<'_> {
         let fetch_all = async {
             if !self.is_shared {
                 volume::copy_or_fetch(
-                    &ctx.transfers,
+                    &ctx.transfer_context,
                     source,
                     self.store,
                     self.pool,
@@ -313,7 +316,7 @@ impl IncomingVolume<'_> {
             self.fetch(&source, has_copy, &mut *moving_volumes).await?;
             has_copy = true;
             if precopy.is_ready_for_cutover(started_at.elapsed())? || is_single_round {
-                return Ok(precopy.count());
+                return Ok(precopy.round_count());
             }
         }
     }
@@ -321,8 +324,11 @@ impl IncomingVolume<'_> {
     /// Adds the source's disk rounds to the `local_rounds` made here, and publishes and returns the total.
     async fn publish_total_rounds(&self, local_rounds: u64) -> u64 {
         let ctx = self.ctx;
-        let source_rounds =
-            ctx.vms.rounds(self.current_move.from, self.id()).await.filter(|source_rounds| source_rounds.count > 0);
+        let source_rounds = ctx
+            .vm_transport
+            .rounds(self.current_move.from, self.id())
+            .await
+            .filter(|source_rounds| source_rounds.count > 0);
         let Some(Rounds { count, last_duration }) = source_rounds else { return local_rounds };
         ctx.pools.transfers.record_rounds(self.new_volume.id, Rounds { count: local_rounds + count, last_duration });
         local_rounds + count
@@ -365,7 +371,7 @@ impl IncomingVolume<'_> {
 
     /// Returns the current stage of the live migration.
     fn stage(&self) -> Option<LiveStage> {
-        self.ctx.cluster.view().instances.get(&self.id())?.placement.moving()?.stage()
+        self.ctx.cluster.view().instances.get(&self.id())?.placement.current_move()?.stage()
     }
 
     /// Publishes the source's disk rounds after the `rounds` made here, records when the VM is paused on the source,
@@ -379,7 +385,7 @@ impl IncomingVolume<'_> {
                 view = ctx.cluster.changed_since(view.version).await;
             }
             // A VM that stays paused has no downtime.
-            if view.instances.get(&id).is_some_and(|instance| instance.run.intent != Intent::Frozen) {
+            if view.instances.get(&id).is_some_and(|instance| instance.desired_run.intent != Intent::Frozen) {
                 self.ctx.downtimes.begin(id);
             }
             if self.stage().is_some_and(LiveStage::is_guest_halted) {
@@ -405,7 +411,7 @@ impl IncomingVolume<'_> {
         let cluster = &self.ctx.cluster;
         let mut view = cluster.view();
         loop {
-            let current_move = view.instances.get(&self.id()).and_then(|instance| instance.placement.moving());
+            let current_move = view.instances.get(&self.id()).and_then(|instance| instance.placement.current_move());
             match current_move
                 .filter(|current_move| current_move.target_epoch == self.current_move.target_epoch)
                 .map(Move::stage)

@@ -44,7 +44,7 @@ pub enum Line {
     /// One of the multifd channels.
     Channel(u8),
     /// The root disk, unless that is shared.
-    Disk,
+    RootDisk,
     /// One of the storage volumes that the VM writes to, counted in the order of their devices.
     Volume(usize),
 }
@@ -57,7 +57,7 @@ impl Line {
             Line::Memory(Channels { count, compress: false }) => format!("memory{count}"),
             Line::Memory(Channels { count, compress: true }) => format!("memory{count}-zstd"),
             Line::Channel(number) => format!("channel{number}"),
-            Line::Disk => "disk".to_owned(),
+            Line::RootDisk => "disk".to_owned(),
             Line::Volume(number) => format!("volume{number}"),
         }
     }
@@ -69,7 +69,7 @@ impl Line {
         let memory = [false, true].map(|compress| Line::Memory(Channels { count, compress }));
         memory
             .into_iter()
-            .chain([Line::Channel(count), Line::Disk, Line::Volume(number)])
+            .chain([Line::Channel(count), Line::RootDisk, Line::Volume(number)])
             .find(|line| line.name() == name)
     }
 }
@@ -116,7 +116,7 @@ mod tests {
             ("memory2", memory(2, false)),
             ("memory16-zstd", memory(16, true)),
             ("channel0", Line::Channel(0)),
-            ("disk", Line::Disk),
+            ("disk", Line::RootDisk),
             ("volume300", Line::Volume(300)),
         ] {
             assert_eq!((line.name().as_str(), Line::from_name(name)), (name, Some(line)));

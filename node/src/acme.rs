@@ -58,7 +58,7 @@ impl WebCertificates {
     async fn renew(&mut self, view: &StateView) -> Option<String> {
         let now_secs = i64::try_from(self.clock.now().0 / 1_000_000).unwrap_or(i64::MAX);
         let has_web_address = view.members.values().any(|member| CORE_WEB_ADDRESS.of(&member.config).is_some());
-        let certificate = view.secrets.web.as_ref();
+        let certificate = view.secrets.web_certificate.as_ref();
         let Some(settings) = Settings::from_config(&view.config) else {
             return if has_web_address { expiry_warning(certificate?, now_secs) } else { None };
         };
@@ -128,7 +128,7 @@ fn validity(certificate: &WebCertificate) -> Option<x509_parser::certificate::Va
 /// lifetime at the Unix time `now_secs`.
 fn needs_renewal(certificate: &WebCertificate, order_key: &str, now_secs: i64) -> bool {
     let is_old = |start_secs: i64, end_secs: i64| now_secs >= end_secs - (end_secs - start_secs) / 3;
-    certificate.order != order_key
+    certificate.acme_order != order_key
         || validity(certificate)
             .is_none_or(|period| is_old(period.not_before.timestamp(), period.not_after.timestamp()))
 }
@@ -152,7 +152,7 @@ mod tests {
         (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 4, 1));
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
         let start = params.not_before.unix_timestamp();
-        (WebCertificate { certificate, key: String::new(), order: "a".into() }, move |day| start + day * 86_400)
+        (WebCertificate { certificate, key: String::new(), acme_order: "a".into() }, move |day| start + day * 86_400)
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! Measurements such as its load are not included.
 
 pub mod host_warnings;
-// Reads this host's capabilities for virtual machines, which the announcement has in its field `offer`.
+// Reads this host's capabilities for virtual machines, which the announcement has in its field `vm_capabilities`.
 mod offer;
 pub mod soft_limits;
 
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub struct HostCapabilities {
     pub host_info: HostInfo,
     /// Engine versions, keyed by the kind of guest. The engine for microVMs is keyed by its own name.
-    pub drivers: BTreeMap<String, String>,
+    pub engine_versions: BTreeMap<String, String>,
     pub storage_drivers: BTreeMap<String, String>,
     /// Whether virtual machines are emulated.
     pub emulates_vms: bool,
@@ -49,21 +49,21 @@ impl HostCapabilities {
             feature_level: FEATURE_LEVEL,
             architecture: self.host_info.architecture.clone(),
             cpus: self.host_info.cpus,
-            memory: self.host_info.memory,
-            drivers: self.drivers.clone(),
+            memory_bytes: self.host_info.memory,
+            engine_versions: self.engine_versions.clone(),
             storage_drivers: self.storage_drivers.clone(),
             // The OVN chassis name is unknown until Open vSwitch has been queried.
-            chassis: None,
+            ovn_chassis: None,
             // A cluster at a lower feature level refuses these fields, so `run` adds them later.
-            emulates: false,
-            offer: None,
-            cpu: None,
+            emulates_vms: false,
+            vm_capabilities: None,
+            best_vm_cpu: None,
         }
     }
 
     /// Returns the host's current capabilities for virtual machines; `None` if it cannot run any.
     fn vm_capabilities(&self) -> Option<VmCapabilities> {
-        self.drivers.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates_vms))
+        self.engine_versions.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates_vms))
     }
 
     async fn cpu(&self) -> Option<CpuModel> {
@@ -119,7 +119,7 @@ async fn announce_changes(
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     let mut view = cluster.view();
     loop {
-        match view.members.get(&local_member).map(|member| (member.awaited, member.announced.clone())) {
+        match view.members.get(&local_member).map(|member| (member.awaits_first_contact, member.announced.clone())) {
             // A member that has just joined is not in its own copy of the state until replication catches up.
             None => {
                 tokio::select! {
@@ -132,10 +132,10 @@ async fn announce_changes(
                     recorded_announcement.api_address.clone(),
                     recorded_announcement.cluster_address.clone(),
                 );
-                announcement.chassis = chassis.clone().or_else(|| recorded_announcement.chassis.clone());
-                announcement.emulates = capabilities.emulates_vms;
-                announcement.offer = vm_capabilities;
-                announcement.cpu = capabilities.cpu().await;
+                announcement.ovn_chassis = chassis.clone().or_else(|| recorded_announcement.ovn_chassis.clone());
+                announcement.emulates_vms = capabilities.emulates_vms;
+                announcement.vm_capabilities = vm_capabilities;
+                announcement.best_vm_cpu = capabilities.cpu().await;
                 if announcement == recorded_announcement && !is_announcement_awaited {
                     return true;
                 }

@@ -35,7 +35,7 @@ impl Credentials {
             loop {
                 let view = self.raft.view();
                 let needs_update = |identity: Arc<NodeIdentity>| {
-                    view.secrets.rotation.is_some() || identity.ca_certificate != view.secrets.ca_certificate
+                    view.secrets.ca_rotation.is_some() || identity.ca_certificate != view.secrets.ca_certificate
                 };
                 if view.is_initialised()
                     && self.raft.identity().is_some_and(needs_update)
@@ -55,15 +55,15 @@ impl Credentials {
     async fn advance(&self) -> anyhow::Result<()> {
         let view = self.raft.linearizable().await?;
         let mut identity = NodeIdentity::clone(&*self.raft.identity().context("this host is not a member")?);
-        let Some(rotation) = &view.secrets.rotation else { return self.abandon(&view, identity).await };
+        let Some(rotation) = &view.secrets.ca_rotation else { return self.abandon(&view, identity).await };
         let has_local_certificate = |progress: &&Progress| {
             progress.certificate == identity.certificate
                 || identity
-                    .next
+                    .next_key_and_certificate
                     .as_ref()
                     .is_some_and(|next_credentials| next_credentials.certificate == progress.certificate)
         };
-        let Some(progress) = rotation.members.get(&identity.node_id).filter(has_local_certificate) else {
+        let Some(progress) = rotation.member_progress.get(&identity.node_id).filter(has_local_certificate) else {
             return self.prepare(&view, rotation, identity).await;
         };
         if rotation.common_stage(view.members.keys()) != Some(progress.stage) {
@@ -74,7 +74,7 @@ impl Credentials {
         let stage = match progress.stage {
             Stage::Prepared => Stage::Informed,
             Stage::Informed => {
-                if let Some(next_credentials) = identity.next.take() {
+                if let Some(next_credentials) = identity.next_key_and_certificate.take() {
                     identity.key = next_credentials.key;
                     identity.certificate = next_credentials.certificate;
                     self.install(&identity).await?;
@@ -82,7 +82,7 @@ impl Credentials {
                 Stage::Switched
             }
             Stage::Switched => {
-                identity.ca_certificate.clone_from(&rotation.authority.certificate);
+                identity.ca_certificate.clone_from(&rotation.new_authority.certificate);
                 self.install(&identity).await?;
                 Stage::Retired
             }
@@ -100,18 +100,18 @@ impl Credentials {
         rotation: &Rotation,
         mut identity: NodeIdentity,
     ) -> anyhow::Result<()> {
-        let both_authorities = format!("{}{}", state.secrets.ca_certificate, rotation.authority.certificate);
-        let next_credentials = match &identity.next {
+        let both_authorities = format!("{}{}", state.secrets.ca_certificate, rotation.new_authority.certificate);
+        let next_credentials = match &identity.next_key_and_certificate {
             Some(next_credentials) if identity.ca_certificate == both_authorities => next_credentials.clone(),
             Some(_) | None => {
                 let member = state.members.get(&identity.node_id).context("this member was removed")?;
-                pki::make_node_certificate(&rotation.authority, member.id, &member.name)?
+                pki::make_node_certificate(&rotation.new_authority, member.id, &member.name)?
             }
         };
         let fingerprint = pki::fingerprint(&next_credentials.certificate)?;
         let progress =
             Progress { stage: Stage::Prepared, fingerprint, certificate: next_credentials.certificate.clone() };
-        identity.next = Some(next_credentials);
+        identity.next_key_and_certificate = Some(next_credentials);
         identity.ca_certificate = both_authorities;
         self.install(&identity).await?;
         self.report(&identity, progress).await
@@ -119,7 +119,7 @@ impl Credentials {
 
     /// Abandons a rotation that a recovery has dropped from the state before this member switched certificates.
     async fn abandon(&self, state: &ClusterState, mut identity: NodeIdentity) -> anyhow::Result<()> {
-        if identity.next.take().is_some() {
+        if identity.next_key_and_certificate.take().is_some() {
             identity.ca_certificate.clone_from(&state.secrets.ca_certificate);
             self.install(&identity).await?;
         }

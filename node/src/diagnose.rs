@@ -31,7 +31,7 @@ use basalt_ovn::topology;
 use basalt_ovn::vswitch::Switch;
 use basalt_port::PortError;
 use basalt_port::diagnostics::{HealthCheck, HostDiagnostics, PortBinding, TraceRequest, TrafficPath};
-use basalt_runtime::{CommandRunner, chain, fs};
+use basalt_runtime::{CommandRunner, error_chain, fs};
 use basalt_types::diagnosis::{Finding, Host, Trace};
 pub use connections::OvnConnections;
 use tokio::time::timeout;
@@ -67,20 +67,20 @@ impl Diagnostics {
     async fn southbound_address(&self) -> Option<String> {
         match (&self.options.southbound, &self.switch) {
             (Some(remotes), _) => Some(remotes.clone()),
-            // `facts` returns the switch's OVN settings, in which `remote` is the southbound database.
-            (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.facts()).await.ok()?.ok()?.remote,
+            // `settings` returns the switch's OVN settings, in which `remote` is the southbound database.
+            (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.settings()).await.ok()?.ok()?.remote,
             (None, None) => None,
         }
     }
 
     async fn southbound(&self, view: &StateView) -> Result<Southbound, String> {
         let remotes = self.southbound_address().await.ok_or(NO_SOUTHBOUND)?;
-        self.connections.southbound(view, &remotes).map_err(|e| chain(&e))
+        self.connections.southbound(view, &remotes).map_err(|e| error_chain(&e))
     }
 
     async fn bindings(&self, view: &StateView, network: &Network) -> Result<Bindings, String> {
         let southbound = self.southbound(view).await?;
-        southbound.bindings(&network::northbound_prefix(network.number)).await.map_err(|e| chain(&e))
+        southbound.bindings(&network::northbound_prefix(network.ovn_number)).await.map_err(|e| error_chain(&e))
     }
 }
 
@@ -94,18 +94,25 @@ impl HostDiagnostics for Diagnostics {
         let gateways = topology::gateways(view, network);
         let bindings = match self.bindings(view, network).await {
             Ok(bindings) => bindings,
-            Err(why) => return TrafficPath { gateways, southbound_error: Some(why), ..TrafficPath::default() },
+            Err(why) => {
+                return TrafficPath {
+                    gateway_chassis: gateways,
+                    southbound_error: Some(why),
+                    ..TrafficPath::default()
+                };
+            }
         };
-        let active_gateway = bindings.gateway(&network::northbound_prefix(network.number)).map(str::to_owned);
+        let active_gateway =
+            bindings.active_gateway(&network::northbound_prefix(network.ovn_number)).map(str::to_owned);
         let hostnames = bindings.chassis.into_iter().map(|(name, chassis)| (name, chassis.hostname)).collect();
         let to_port_binding = |(name, binding): (String, basalt_ovn::southbound::Binding)| {
             (name, PortBinding { chassis: binding.chassis, up: binding.up })
         };
         TrafficPath {
-            gateways,
+            gateway_chassis: gateways,
             active_gateway,
             ports: bindings.ports.into_iter().map(to_port_binding).collect(),
-            hosts: hostnames,
+            host_names_by_chassis: hostnames,
             southbound_error: None,
         }
     }
@@ -117,8 +124,8 @@ impl HostDiagnostics for Diagnostics {
         addresses: &[IpAddr],
     ) -> Result<Vec<HealthCheck>, PortError> {
         let southbound = self.southbound(view).await.map_err(PortError::Unavailable)?;
-        let backends = southbound.backend_health(&network::northbound_prefix(network.number), addresses).await;
-        let backends = backends.map_err(|error| PortError::Unavailable(chain(&error)))?;
+        let backends = southbound.backend_health(&network::northbound_prefix(network.ovn_number), addresses).await;
+        let backends = backends.map_err(|error| PortError::Unavailable(error_chain(&error)))?;
         let to_health_check =
             |BackendHealth { address, port, protocol, status }| HealthCheck { address, protocol, port, status };
         Ok(backends.into_iter().map(to_health_check).collect())

@@ -5,7 +5,7 @@
 //!   probes of the drivers ------------> software --------+--> findings, each with its remedy
 //! ```
 //!
-//! **Invariants.** No check changes the host. Files are read below a root directory, which tests replace. [`link()`]
+//! **Invariants.** No check changes the host. Files are read below a root directory, which tests replace. [`probe_link()`]
 //! connects only to the addresses that it is given.
 //!
 //! **Failure.** A file that cannot be read causes no finding.
@@ -24,7 +24,7 @@ use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, WARNING};
 
 pub use host::Host;
-pub use link::link;
+pub use link::probe_link;
 
 /// Time limit for each check that can hang.
 pub const DEADLINE: Duration = Duration::from_secs(2);
@@ -79,11 +79,12 @@ fn run_file_checks(host: &Host) -> Checkup {
 
 async fn check_clock(runner: &dyn CommandRunner) -> Option<Finding> {
     let invocation =
-        Invocation::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).deadline(DEADLINE);
+        Invocation::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).time_limit(DEADLINE);
     let output = runner.run(invocation).await.ok()?;
     let remedy =
         "run `timedatectl set-ntp true`, after `apt-get install systemd-timesyncd` if there is no time service";
-    (output.text().trim() == "no").then(|| Finding::new(WARNING, "clocks", "the clock is not synchronised", remedy))
+    (output.stdout_text().trim() == "no")
+        .then(|| Finding::new(WARNING, "clocks", "the clock is not synchronised", remedy))
 }
 
 #[cfg(test)]

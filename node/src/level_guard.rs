@@ -36,7 +36,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Whether this member has to wait. A host that is not in the state has no cluster yet, or is replaying the log after a
 /// join, which passes through the earlier levels of the cluster.
 fn is_held_back(cluster: &dyn Cluster, view: &StateView) -> bool {
-    view.feature_level < LEVEL_10 && view.members.contains_key(&cluster.raft_status().me)
+    view.feature_level < LEVEL_10 && view.members.contains_key(&cluster.raft_status().local_id)
 }
 
 async fn wait_for_rise(cluster: &dyn Cluster) {
@@ -53,8 +53,8 @@ pub(crate) async fn run_after_level_rise(cluster: Arc<dyn Cluster>, task: impl F
 }
 
 /// Announces this member's level, and logs why it waits. Returns as soon as the member is not held back.
-pub(crate) async fn announce_until_rise(cluster: &dyn Cluster) {
-    let id = cluster.raft_status().me;
+pub(crate) async fn announce_while_held_back(cluster: &dyn Cluster) {
+    let id = cluster.raft_status().local_id;
     let mut last_logged_message = String::new();
     loop {
         let view = cluster.view();
@@ -125,7 +125,7 @@ async fn admit(State(guard): State<RequestGuard>, request: Request, next: Next) 
     if !is_held_back(cluster, &cluster.view()) || is_exempt(&request) {
         return next.run(request).await;
     }
-    let local_member = cluster.raft_status().me;
+    let local_member = cluster.raft_status().local_id;
     // Just after the start, members that seem to be outdated may have been upgraded together with this member.
     let waiting_since =
         if outdated_member_names(&cluster.view(), local_member).is_empty() { Instant::now() } else { guard.started_at };
@@ -191,7 +191,7 @@ mod tests {
     fn old_cluster() -> Arc<LocalCluster> {
         let mut init = testing::init();
         init.member.announced.feature_level = 2;
-        LocalCluster::begun(init)
+        LocalCluster::initialised_with(init)
     }
 
     async fn send(guard: &RequestGuard, request: http::request::Builder) -> (StatusCode, String) {
@@ -214,7 +214,7 @@ mod tests {
             cluster.apply(&raise).unwrap();
         };
         let (response, (), ()) =
-            tokio::join!(send(&guard, http::Request::get("/1.0")), announce_until_rise(&*cluster), leader);
+            tokio::join!(send(&guard, http::Request::get("/1.0")), announce_while_held_back(&*cluster), leader);
         assert_eq!(response, (StatusCode::OK, "served".to_owned()));
     }
 
@@ -245,8 +245,8 @@ mod tests {
     async fn a_host_without_a_cluster_and_a_cluster_of_level_10_are_served() {
         let mut init = testing::init();
         init.member.announced.feature_level = LEVEL_10;
-        for cluster in [LocalCluster::new(NodeId::default()), LocalCluster::begun(init)] {
-            announce_until_rise(&*cluster).await;
+        for cluster in [LocalCluster::new(NodeId::default()), LocalCluster::initialised_with(init)] {
+            announce_while_held_back(&*cluster).await;
             let (status, _) = send(&RequestGuard::new(cluster), http::Request::get("/1.0")).await;
             assert_eq!(status, StatusCode::OK);
         }

@@ -81,7 +81,7 @@ fn start() -> anyhow::Result<()> {
     }
     // Close inherited files only after reading the flags, which may name such a file, as in `--config <(...)`.
     basalt_runtime::inherited::close_files().context("cannot list the open files in /proc")?;
-    let _log_guard = basalt_node::log::start(&config.log);
+    let _log_guard = basalt_node::log::start(&config.log_filter);
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let signal_result = runtime.block_on(async { basalt_runtime::inherited::catch_ignored_signals() });

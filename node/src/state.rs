@@ -68,8 +68,10 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
         "some members run an earlier release, with which a backup could not be restored: upgrade them first"
     );
     // The member name under which this host's pools were created.
-    let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;
-    Backup { replica, storage }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
+    let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member_name;
+    Backup { replica, storage_member_name: storage }
+        .write(path)
+        .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(format!("{message} to {}. The file contains the cluster's private keys.", path.display()))
 }
 
@@ -88,7 +90,7 @@ pub(crate) fn restore(
         state_dir.display()
     );
     let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
-    let Backup { mut replica, storage } = backup;
+    let Backup { mut replica, storage_member_name: storage } = backup;
     let reachable_voters = running_voters(&replica);
     ensure!(
         reachable_voters.len() * 2 <= replica.voters.len(),
@@ -106,13 +108,13 @@ pub(crate) fn restore(
         replica.state.instances.len(),
         replica.state.volumes.len(),
     );
-    forget::outdated(&mut replica.state);
+    forget::drop_instances_and_volumes(&mut replica.state);
     message.push_str(&members::remove_unconfirmed(&mut replica.state, replica.identity.node_id, confirmed_members)?);
     message.push_str(&other_members_advice(&replica));
-    let disabled_identities = credentials::disable(&mut replica.state, basalt_port::clock::now());
-    message.push_str(&credentials::advice(&disabled_identities));
+    let disabled_identities = credentials::disable_all_identities(&mut replica.state, basalt_port::clock::now());
+    message.push_str(&credentials::enabling_advice(&disabled_identities));
     message.push_str(&grants::withdraw(&mut replica.state));
-    StorageHost::restore_name(state_dir, &storage)?;
+    StorageHost::restore_member_name(state_dir, &storage)?;
     replica.restore(options)?;
     Ok(message)
 }
@@ -126,7 +128,7 @@ fn local_member_record(replica: &Replica) -> anyhow::Result<&Member> {
     match replica.state.members.get(&local_member) {
         Some(member) => Ok(member),
         // Ids are assigned in ascending order, so this id was in use once.
-        None if local_member.0 < replica.state.next_node => {
+        None if local_member.0 < replica.state.next_node_id => {
             bail!("this member was removed from its cluster: use another one")
         }
         None => bail!("this member has not received the state of its cluster yet: use another one"),

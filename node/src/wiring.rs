@@ -46,7 +46,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let BuiltNode { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
     // Stops the task that writes the volume records, which must outlast the other tasks.
-    let records_shutdown = services.records_shutdown.clone();
+    let records_shutdown = services.record_writer_shutdown.clone();
     let cluster = services.cluster.clone();
     let drivers = services.drivers.clone();
     // The first request may have to be forwarded, before the member's tasks have started.
@@ -72,7 +72,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     tracing::info!("stopping; guests {}", if is_host_stopping { "stop with their host" } else { "keep running" });
     suspend_failover(&*cluster, supervisor.shutdown(), &config.state_dir).await;
     tokio::join!(raft.announce_shutdown(), raft.transfer_leadership());
-    let drain_timeout = if guard::presence(&config.state_dir).await == guard::Presence::Alive {
+    let drain_timeout = if guard::process_state(&config.state_dir).await == guard::Presence::Alive {
         SHORT_DRAIN_TIMEOUT
     } else {
         DRAIN_TIMEOUT
@@ -147,7 +147,7 @@ pub fn run_guard(arguments: &[String]) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let drivers = engine::guard_drivers(&settings, &Supervisor::new(Shutdown::new()))?;
-        Ok(guard::watch(&settings.state_dir, &drivers).await?)
+        Ok(guard::run_guard(&settings.state_dir, &drivers).await?)
     })
 }
 
@@ -207,7 +207,7 @@ fn hand_over_when_unreachable(raft: &Arc<RaftCluster>, services: &member::Servic
 
 /// Stops the node when it is removed from its cluster, as it has nothing left to serve. Its guests keep running.
 fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
-    let mut removal_receiver = raft.removed();
+    let mut removal_receiver = raft.subscribe_removed();
     let shutdown = supervisor.shutdown().clone();
     supervisor.spawn("removal", OnPanic::Log, async move {
         tokio::select! {

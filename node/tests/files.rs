@@ -16,9 +16,9 @@ use bytes::Bytes;
 use crate::files::bed::{Bed, Sort};
 
 const READ: OpenOptions =
-    OpenOptions { read: true, write: false, append: false, truncate: false, create: None, exclusive: false };
+    OpenOptions { read: true, write: false, append: false, truncate: false, create_mode: None, exclusive: false };
 const WRITE: OpenOptions =
-    OpenOptions { read: false, write: true, append: false, truncate: true, create: Some(0o644), exclusive: false };
+    OpenOptions { read: false, write: true, append: false, truncate: true, create_mode: Some(0o644), exclusive: false };
 
 fn path(text: &str) -> &Path {
     Path::new(text)
@@ -67,11 +67,17 @@ async fn suite(bed: &Bed, dir: &str) {
     let append = OpenOptions { append: true, truncate: false, ..WRITE };
     let file = files.open(bed.tree, &go("a"), append).await.unwrap();
     file.write_at(0, Bytes::from_static(b" world")).await.unwrap();
-    let set = SetAttributes { uid: Some(5), gid: Some(6), mode: Some(0o4755), times: Some((1, 2)), size: Some(8) };
+    let set = SetAttributes {
+        uid: Some(5),
+        gid: Some(6),
+        mode: Some(0o4755),
+        access_and_modify_times: Some((1, 2)),
+        size: Some(8),
+    };
     file.set_attributes(set).await.unwrap();
     file.sync().await.unwrap();
     let seen = file.attributes().await.unwrap();
-    assert_eq!((seen.mode, seen.uid, seen.gid, seen.size, seen.modified), (0o4755, 5, 6, 8, 2));
+    assert_eq!((seen.mode, seen.uid, seen.gid, seen.size, seen.modified_at_secs), (0o4755, 5, 6, 8, 2));
     assert_eq!(stat(bed, &at("a")).await, seen);
     assert_eq!(read(bed, &at("a")).await.unwrap(), "hello wo");
     // A directory of another user of the guest; apart from that user, only the guest's root may write to it.
@@ -92,7 +98,7 @@ async fn suite(bed: &Bed, dir: &str) {
     assert_eq!(read(bed, &at("new")).await.unwrap(), "through");
     assert_eq!(stat(bed, &at("l")).await.kind, FileKind::Symlink);
     files.hard_link(bed.tree, &go("new"), &go("h")).await.unwrap();
-    assert_eq!(stat(bed, &at("h")).await.links, 2);
+    assert_eq!(stat(bed, &at("h")).await.link_count, 2);
     assert!(matches!(files.rename(bed.tree, &go("a"), &go("h"), false).await, Err(FileError::Exists)));
     files.rename(bed.tree, &go("a"), &go("h"), true).await.unwrap();
     assert_eq!(names(bed, dir).await, ["d", "h", "l", "new"]);
@@ -110,7 +116,7 @@ async fn begin_upload(bed: &Bed, at: &str, text: &str) -> Upload {
         pools: bed.files.pools.clone(),
     });
     let upload = Upload::begin(files, bed.tree, path(at), WRITE).await.unwrap();
-    upload.content().write_at(0, Bytes::copy_from_slice(text.as_bytes())).await.unwrap();
+    upload.new_content_file().write_at(0, Bytes::copy_from_slice(text.as_bytes())).await.unwrap();
     upload
 }
 

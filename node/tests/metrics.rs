@@ -24,8 +24,8 @@ fn names_are_what_they_were() {
     pools.set_health(&pool, true, 0);
     let backups = BackupMetrics::register(&registry).unwrap();
     let mut state = ClusterState::default();
-    let verified = Some(Verified { at: Timestamp(1), what: String::new(), failed: None });
-    let backup_target = BackupTarget { verified, ..testing::backup_target("nas") };
+    let verified = Some(Verified { ended_at: Timestamp(1), restored_name: String::new(), failure: None });
+    let backup_target = BackupTarget { last_trial_restore: verified, ..testing::backup_target("nas") };
     state.backup_targets.insert(backup_target.name.clone(), backup_target);
     let mut volume = testing::volume("default", "mail");
     volume.config = testing::map(&[("backups.target", "nas")]);

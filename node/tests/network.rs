@@ -40,7 +40,7 @@ struct Leader {
 
 impl Leader {
     fn new() -> Self {
-        let cluster = LocalCluster::begun(init());
+        let cluster = LocalCluster::initialised_with(init());
         let northbound = Arc::new(FakeNorthbound::new());
         Self::begin(cluster, northbound)
     }
@@ -69,7 +69,7 @@ impl Leader {
 
     fn configure(&self) {
         let set = [("network.ovn.northbound_connection".to_owned(), Some("unix:/given/by/the/test".to_owned()))].into();
-        self.apply(Command::Cluster(ClusterCommand::SetConfig { set, expect: None }));
+        self.apply(Command::Cluster(ClusterCommand::SetConfig { changes: set, expected_generation: None }));
     }
 
     fn network(&self, name: &str, config: &[(&str, &str)]) {
@@ -110,7 +110,7 @@ impl Drop for Leader {
 
 fn init() -> Init {
     let mut init = testing::init();
-    init.member.announced.chassis = Some("chassis1".into());
+    init.member.announced.ovn_chassis = Some("chassis1".into());
     init
 }
 
@@ -149,10 +149,15 @@ async fn an_instance_gets_addresses_and_a_port_and_loses_them() {
     let records = tables[&Table::Dns].values().next().unwrap()["records"].get("c1.basalt").map(str::to_owned);
     assert_eq!(records.as_deref(), Some("10.5.0.2 fd42:5::216:3eff:fe00:1"));
     let stop = StopMode { force: true, timeout_secs: None };
-    let deleted = InstanceCommand::SetRun { id, intent: Intent::Deleted, restart: false, stop, at: Timestamp(2) };
+    let deleted =
+        InstanceCommand::SetRun { id, intent: Intent::Deleted, restart: false, stop_mode: stop, at: Timestamp(2) };
     leader.apply(Command::Instance(deleted));
     leader.until("the port's end", || leader.ports().is_empty()).await;
-    assert_eq!(leader.metrics.repairs.surplus.get() + leader.metrics.repairs.missing.get(), 0, "that was no repair");
+    assert_eq!(
+        leader.metrics.repairs.surplus_rows.get() + leader.metrics.repairs.missing_rows.get(),
+        0,
+        "that was no repair"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -188,7 +193,7 @@ async fn five_hundred_ports_are_few_transactions() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     leader.until("all ports", || leader.ports().len() == 500).await;
-    assert!(leader.northbound.transactions() <= 20, "{}", leader.northbound.transactions());
+    assert!(leader.northbound.transaction_count() <= 20, "{}", leader.northbound.transaction_count());
 }
 
 /// The same test with a real database and northd.
@@ -201,7 +206,7 @@ async fn five_hundred_ports_are_few_transactions_of_a_real_database() {
     central.northd();
     let live: Arc<dyn Northbound> = Arc::new(LiveNorthbound::connect(vec![central.remote()], None).unwrap());
     let unused = Arc::new(FakeNorthbound::new());
-    let leader = Leader::over(LocalCluster::begun(init()), Connector::with_database(live), unused);
+    let leader = Leader::over(LocalCluster::initialised_with(init()), Connector::with_database(live), unused);
     leader.configure();
     leader.apply(pool());
     leader.network("blue", BLUE);
@@ -215,7 +220,7 @@ async fn five_hundred_ports_are_few_transactions_of_a_real_database() {
     let instances = || ports().lines().filter(|line| line.contains("-instance-")).count();
     leader.until("all ports", || instances() == 500).await;
     assert!(leader.metrics.transactions.get() <= 20, "{}", leader.metrics.transactions.get());
-    assert_eq!(leader.metrics.repairs.missing.get(), 0, "nothing was written twice");
+    assert_eq!(leader.metrics.repairs.missing_rows.get(), 0, "nothing was written twice");
     let keys = central.nb(&["--bare", "--columns=external_ids", "list", "logical_switch_port"]);
     let keys: Vec<&str> = keys.lines().filter(|line| line.contains("/port/")).collect();
     assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (500, 500));
@@ -232,7 +237,7 @@ async fn while_the_database_is_away_the_state_goes_on() {
     for number in 0..5 {
         leader.instance(number);
     }
-    leader.until("addresses without a database", || leader.cluster.view().addresses.len() == 5).await;
+    leader.until("addresses without a database", || leader.cluster.view().nic_addresses.len() == 5).await;
     leader
         .until("it is reported", || {
             leader.found.borrow().keys().any(|cause| cause.kind == warning::Kind::NorthboundUnreachable)
@@ -265,7 +270,7 @@ async fn a_hand_in_the_rows_is_undone_and_counted() {
     leader.until("the port again", || leader.ports().len() == 1).await;
     leader
         .until("both ports and the reference are counted", || {
-            leader.metrics.repairs.missing.get() == 2 && leader.metrics.repairs.reference.get() >= 1
+            leader.metrics.repairs.missing_rows.get() == 2 && leader.metrics.repairs.wrong_references.get() >= 1
         })
         .await;
 }

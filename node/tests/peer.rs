@@ -55,12 +55,12 @@ impl Bed {
             key: request.key,
             certificate: certificate.clone(),
             ca_certificate,
-            next: None,
+            next_key_and_certificate: None,
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let cluster_address = listener.local_addr().unwrap().to_string();
         let mut member = testing::member(PEER, name.as_str());
-        member.certificate = pki::fingerprint(&certificate).unwrap();
+        member.certificate_fingerprint = pki::fingerprint(&certificate).unwrap();
         member.certificate_pem = certificate;
         member.announced.cluster_address = cluster_address;
         let shutdown = Shutdown::new();
@@ -69,7 +69,7 @@ impl Bed {
         let serving =
             basalt_api::serve_cluster(listener, tls, router, Limits::for_open_file_limit(1024), shutdown.token());
         supervisor.spawn("cluster port", OnPanic::Fatal, serving);
-        let cluster = LocalCluster::begun(Init { cluster_id, secrets, member, at: Timestamp(1) });
+        let cluster = LocalCluster::initialised_with(Init { cluster_id, secrets, member, at: Timestamp(1) });
         let client = Arc::new(PeerClient::new(cluster.clone(), supervisor));
         client.set_identity(tls::client_config(&identity).unwrap());
         Bed { cluster, client, shutdown }
@@ -129,7 +129,7 @@ struct Empty;
 #[async_trait]
 impl VolumeProvider for Empty {
     async fn export_volume(&self, request: &basalt_transfer::Request) -> Result<VolumeExport, Refusal> {
-        Err(Refusal { why: format!("there is no volume {}", request.source), passes: false })
+        Err(Refusal { why: format!("there is no volume {}", request.source_volume), is_temporary: false })
     }
 }
 
@@ -144,14 +144,14 @@ async fn volumes_come_on_connections_that_are_upgraded() {
     let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));
     let id = VolumeId(uuid::Uuid::from_u128(9));
     let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
-    let selection = Selection { point: Point::Now, snapshots: Vec::new() };
-    let options = FetchOptions { source: id, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+    let selection = Selection { content_point: Point::Now, snapshots: Vec::new() };
+    let options = FetchOptions { source_volume: id, epoch: Epoch(1), target_epoch: None, selection, rate_limit: None };
     let target = Target {
         store: &store,
         error_context: "p",
-        to: &to,
-        refresh: false,
-        scratch: &scratch,
+        new_volume: &to,
+        is_refresh: false,
+        temporary_snapshots: &scratch,
         format: StreamFormat::Any,
     };
     let link = PeerVolumes(bed.client.clone()).link(PEER);

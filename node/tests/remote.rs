@@ -215,7 +215,7 @@ struct Host {
 
 impl Host {
     fn new(server: &Server) -> Host {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         let dir = tempfile::tempdir().unwrap();
         let image_cache = Arc::new(ImageCache::new(ImageStore::new(dir.path()), Arc::new(NoFetch)));
         let remotes = NodeRemotes::new(cluster.clone(), image_cache, Some(server.ca.clone()));
@@ -226,7 +226,9 @@ impl Host {
 
     fn set(&self, key: &str, value: &str) {
         let set = [(key.to_owned(), Some(value.to_owned()))].into_iter().collect();
-        self.cluster.apply(&Command::Cluster(ClusterCommand::SetConfig { set, expect: None })).unwrap();
+        self.cluster
+            .apply(&Command::Cluster(ClusterCommand::SetConfig { changes: set, expected_generation: None }))
+            .unwrap();
     }
 
     async fn pull(&self, wanted: &RemoteImage) -> Result<(Offer, basalt_port::image::ImageFacts), PortError> {
@@ -536,7 +538,7 @@ async fn a_tenant_downloads_from_a_private_server_only_if_it_is_listed() {
     server.streams("one", 0);
     server.put("/away", Answer::Redirect(format!("{}/image", other.url())));
     let restricted = |mut wanted: RemoteImage, listed: Option<&Server>| {
-        wanted.policy.public_only = true;
+        wanted.policy.requires_public_addresses = true;
         wanted.policy.allowed_servers = listed.map(|server| [server.url().replace("https://", "")].into());
         wanted
     };
@@ -563,7 +565,7 @@ async fn a_tenant_sends_no_image_to_a_private_server() {
         certificate: String::new(),
         secret: "s".into(),
         project: String::new(),
-        policy: ServerPolicy { allowed_servers: None, public_only: true },
+        policy: ServerPolicy { allowed_servers: None, requires_public_addresses: true },
     };
     let before = server.asked.load(Ordering::SeqCst);
     let error = host.remotes.push(&image, &target, &|_| {}).await.unwrap_err().to_string();

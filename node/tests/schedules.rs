@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 /// A cluster with the volume `data` in a project `lab`, each with this configuration.
 fn cluster(project: &[(&str, &str)], volume: &[(&str, &str)]) -> (Arc<LocalCluster>, CustomVolume) {
-    let cluster = LocalCluster::begun(testing::init());
+    let cluster = LocalCluster::initialised_with(testing::init());
     let project = Project { config: testing::map(project), ..testing::project("lab") };
     let name = ProjectName::new("lab").unwrap();
     let config = testing::map(volume);
@@ -56,9 +56,14 @@ async fn warnings(cluster: &Arc<LocalCluster>) -> String {
 
 async fn warnings_with(cluster: &Arc<LocalCluster>, backups: watch::Receiver<Findings>) -> String {
     let networks = watch::channel(Default::default()).1;
-    ClusterWarnings { cluster: cluster.clone(), networks, backups, clock: Clock::default() }
-        .run_pass(&cluster.view())
-        .await;
+    ClusterWarnings {
+        cluster: cluster.clone(),
+        network_findings: networks,
+        overdue_backups: backups,
+        clock: Clock::default(),
+    }
+    .run_pass(&cluster.view())
+    .await;
     let view = cluster.view();
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     open.map(|warning| format!("{}: {}", warning.cause.entity, warning.message)).collect::<Vec<_>>().join("\n")
@@ -99,7 +104,8 @@ async fn the_schedule_of_an_instance_is_reported_too() {
         let generation = Generation(1);
         let phase = Phase::Stopped;
         let at = Timestamp(1);
-        let report = instance::Report { epoch, generation, phase, made: true, request: 0, reason: None, at };
+        let report =
+            instance::Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at };
         for command in [
             Command::Instance(InstanceCommand::Create(Box::new(instance))),
             Command::Instance(InstanceCommand::Place { id, node, epoch }),
@@ -133,12 +139,12 @@ async fn a_failed_snapshot_is_reported_until_one_succeeds() {
         id
     };
     let snapshot = request("snap0");
-    cluster.apply(&report(&volume, Report::NotTaken { snapshot, reason: "no space".into() })).unwrap();
+    cluster.apply(&report(&volume, Report::SnapshotFailed { snapshot, reason: "no space".into() })).unwrap();
     assert!(warnings(&cluster).await.contains("no space"));
     // The leader removes the record of a failed snapshot after a few minutes.
     cluster.apply(&Command::Volume(VolumeCommand::DeleteSnapshot { volume: volume.id, id: snapshot })).unwrap();
     assert!(warnings(&cluster).await.contains("no space"));
-    cluster.apply(&report(&volume, Report::Taken { snapshot: request("snap1"), size: 0 })).unwrap();
+    cluster.apply(&report(&volume, Report::SnapshotTaken { snapshot: request("snap1"), size: 0 })).unwrap();
     assert_eq!(warnings(&cluster).await, "");
 }
 

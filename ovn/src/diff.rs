@@ -42,7 +42,7 @@ pub enum Fault {
     /// A column has a different value.
     Altered,
     /// A reference to a managed row is missing or unwanted.
-    Reference,
+    WrongReference,
     /// The row is managed, and is not desired.
     Surplus,
 }
@@ -144,15 +144,15 @@ fn update_step<'a>(
                 linked_units.extend(reference_changes.units);
                 linked_units.extend(
                     reference_changes
-                        .surplus
+                        .surplus_rows
                         .iter()
                         .filter_map(|uuid| unit_of_moved_row(resolver.desired_keys, resolver.actual, table, *uuid)),
                 );
                 let implied_deletions =
-                    reference_changes.surplus.iter().filter_map(|uuid| implied_deletion(resolver, table, *uuid));
+                    reference_changes.surplus_rows.iter().filter_map(|uuid| implied_deletion(resolver, table, *uuid));
                 changes.extend(implied_deletions);
                 if !reference_changes.mutations.is_empty() {
-                    changes.push(Change { row: id.clone(), fault: Fault::Reference });
+                    changes.push(Change { row: id.clone(), fault: Fault::WrongReference });
                     mutations.extend(reference_changes.mutations);
                 }
             }

@@ -14,10 +14,10 @@ pub mod expected;
 pub mod hosts;
 pub mod rows;
 
-pub use bindings::{Progress, bindings};
+pub use bindings::{Progress, check_bindings};
 pub use expected::{ExpectedNetwork, Port, expected_network};
-pub use hosts::{Host, HostPort, hosts};
-pub use rows::rows;
+pub use hosts::{Host, HostPort, check_hosts};
+pub use rows::check_rows;
 
 /// How serious a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,10 +7,10 @@ use std::fmt;
 #[derive(thiserror::Error, Debug, Clone, PartialEq, Eq)]
 pub enum Error {
     /// A remote (the address of a database server), certificate or option is invalid.
-    #[error("{what}: {mistake}")]
+    #[error("{item}: {mistake}")]
     Invalid {
         /// The invalid item.
-        what: String,
+        item: String,
         /// What is wrong with it.
         mistake: String,
     },
@@ -23,7 +23,7 @@ pub enum Error {
     },
     /// The request may have been executed, or may still be.
     #[error("database {database}: the request was sent, but its outcome is unknown: {why}")]
-    Unknown {
+    OutcomeUnknown {
         database: String,
         /// What went wrong.
         why: String,
@@ -37,7 +37,7 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Refusal {
     /// The index of the operation that failed; `None` if it is the transaction as a whole.
-    pub operation: Option<usize>,
+    pub operation_index: Option<usize>,
     /// A description of that operation: `insert Logical_Switch`.
     pub operation_description: String,
     /// The error as in RFC 7047: `constraint violation`, `timed out`, ...
@@ -48,7 +48,7 @@ pub struct Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.operation, self.operation_description.is_empty()) {
+        match (self.operation_index, self.operation_description.is_empty()) {
             (Some(number), _) => write!(f, "operation {number} ({})", self.operation_description)?,
             (None, false) => f.write_str(&self.operation_description)?,
             (None, true) => f.write_str("the request")?,
@@ -60,14 +60,14 @@ impl fmt::Display for Refusal {
 
 impl Error {
     pub(crate) fn invalid(what: impl Into<String>, mistake: impl Into<String>) -> Self {
-        Error::Invalid { what: what.into(), mistake: mistake.into() }
+        Error::Invalid { item: what.into(), mistake: mistake.into() }
     }
 
     /// The reason, if the database refused.
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
             Error::Refused { refusal, .. } => Some(refusal),
-            Error::Invalid { .. } | Error::NotSent { .. } | Error::Unknown { .. } => None,
+            Error::Invalid { .. } | Error::NotSent { .. } | Error::OutcomeUnknown { .. } => None,
         }
     }
 

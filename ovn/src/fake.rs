@@ -46,7 +46,7 @@ struct Inner {
     tables: Tables,
     last_uuid: u128,
     availability: Availability,
-    transactions: u64,
+    transaction_count: u64,
 }
 
 impl FakeNorthbound {
@@ -66,7 +66,7 @@ impl FakeNorthbound {
         let results = execute::run(&mut new_tables, &mut last_uuid, operations)?;
         commit::commit(&mut new_tables)?;
         inner.last_uuid = last_uuid;
-        inner.transactions += 1;
+        inner.transaction_count += 1;
         let has_changed = inner.tables != new_tables;
         inner.tables = new_tables;
         drop(inner);
@@ -100,8 +100,8 @@ impl FakeNorthbound {
     }
 
     /// The number of transactions applied so far.
-    pub fn transactions(&self) -> u64 {
-        self.inner.lock().transactions
+    pub fn transaction_count(&self) -> u64 {
+        self.inner.lock().transaction_count
     }
 }
 
@@ -145,8 +145,8 @@ impl Northbound for FakeNorthbound {
             Availability::Up => self.apply(&operations).map_err(refusal_error),
             Availability::LosesReplies => {
                 self.apply(&operations).map_err(refusal_error)?;
-                // `Unknown` means that the request was sent, but its outcome is unknown.
-                Err(Error::Unknown { database: DATABASE_NAME.into(), why: "the connection broke".into() })
+                // `OutcomeUnknown` means that the request was sent, but its outcome is unknown.
+                Err(Error::OutcomeUnknown { database: DATABASE_NAME.into(), why: "the connection broke".into() })
             }
         }
     }

@@ -29,7 +29,7 @@ pub enum Holder {
     /// An earlier term, or none.
     Free,
     /// A later term, with its number.
-    Later(u64),
+    LaterTerm(u64),
 }
 
 /// The name of a cluster's marker.
@@ -48,7 +48,7 @@ pub fn holder(cluster_id: Uuid, term: u64, marker: Option<&Row>) -> Holder {
     let ids = marker.and_then(|row| row.get("external_ids"));
     let stored_term: Option<u64> = ids.and_then(|ids| ids.get(TERM_KEY)).and_then(|text| text.parse().ok());
     match stored_term {
-        Some(stored_term) if stored_term > term => Holder::Later(stored_term),
+        Some(stored_term) if stored_term > term => Holder::LaterTerm(stored_term),
         Some(_) if ids == Some(&external_ids(cluster_id, term)) => Holder::Ours,
         Some(_) | None => Holder::Free,
     }

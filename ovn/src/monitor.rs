@@ -23,7 +23,7 @@ impl Session {
     /// Starts to replicate tables. They are loaded in the background: see [`Monitor::wait_until_loaded`].
     pub fn monitor(&self, tables: Vec<MonitorTable>) -> Monitor {
         let feed = self.add_feed(tables);
-        Monitor { session: self.clone(), generation_receiver: feed.generations(), feed }
+        Monitor { session: self.clone(), generation_receiver: feed.watch_generation(), feed }
     }
 }
 
@@ -36,8 +36,8 @@ impl Monitor {
     /// The tables, if they were received over the session's current connection, so that no change is known to be
     /// missing.
     pub fn current_tables(&self) -> Option<Arc<Tables>> {
-        let epoch = self.session.status().borrow().epoch();
-        self.snapshot().filter(|tables| epoch == Some(tables.epoch()))
+        let epoch = self.session.status().borrow().link_number();
+        self.snapshot().filter(|tables| epoch == Some(tables.link_number()))
     }
 
     /// Waits for a change that this handle has not seen: changed rows, or the first load after a reconnect.
@@ -93,7 +93,7 @@ impl Monitor {
     }
 
     /// Watches the generation (change counter) of the tables, for callers that wait for several things at once.
-    pub fn generations(&self) -> watch::Receiver<u64> {
+    pub fn watch_generation(&self) -> watch::Receiver<u64> {
         self.generation_receiver.clone()
     }
 

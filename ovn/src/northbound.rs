@@ -60,7 +60,7 @@ impl Snapshot {
     }
 
     /// The leader marker of the cluster with the id `owner`: the row that records the Raft term of the writing leader.
-    pub fn marker(&self, owner: Uuid) -> Option<&Row> {
+    pub fn leader_marker(&self, owner: Uuid) -> Option<&Row> {
         let name = marker::name(owner);
         let mut marker_row = None;
         self.tables.for_each_row(Table::AddressSet, &mut |_, row| {

@@ -55,9 +55,9 @@ pub struct RefusedTransaction {
 /// The result of a pass.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PassReport {
-    pub transactions: u64,
+    pub transaction_count: u64,
     /// The number of rows that were correct before and had to be repaired, by the way in which they differed.
-    pub repairs: BTreeMap<Fault, u64>,
+    pub repair_counts: BTreeMap<Fault, u64>,
     pub refused: Vec<RefusedTransaction>,
 }
 
@@ -66,9 +66,9 @@ pub struct PassReport {
 #[derive(Debug)]
 pub struct Reconciler {
     /// The id of the cluster that owns the rows.
-    owner: Uuid,
+    cluster_id: Uuid,
     last_written: Option<Arc<Rows>>,
-    clean: Option<CleanSnapshot>,
+    last_clean_snapshot: Option<CleanSnapshot>,
 }
 
 /// A snapshot that needed no changes. Any change to a row gives the database another version.
@@ -84,7 +84,7 @@ struct CleanSnapshot {
 impl Reconciler {
     /// Creates a reconciler for the rows of the cluster with the id `owner`.
     pub fn new(owner: Uuid) -> Self {
-        Reconciler { owner, last_written: None, clean: None }
+        Reconciler { cluster_id: owner, last_written: None, last_clean_snapshot: None }
     }
 
     /// Runs one pass, as the leader of `term`.
@@ -103,12 +103,12 @@ impl Reconciler {
             (clean_snapshot.version, clean_snapshot.epoch, clean_snapshot.term)
                 == (snapshot.version, snapshot.epoch, term)
         };
-        let clean_snapshot = self.clean.take().filter(matches_snapshot);
+        let clean_snapshot = self.last_clean_snapshot.take().filter(matches_snapshot);
         if clean_snapshot.as_ref().is_some_and(|clean_snapshot| Arc::ptr_eq(&clean_snapshot.desired, &desired)) {
-            self.clean = clean_snapshot;
+            self.last_clean_snapshot = clean_snapshot;
             return Ok(report);
         }
-        let mut plan = plan_changes(self.owner, &snapshot, &desired, clean_snapshot).await?;
+        let mut plan = plan_changes(self.cluster_id, &snapshot, &desired, clean_snapshot).await?;
         // Without rows, present or desired, no marker is needed either.
         if plan.is_empty() && desired.is_empty() {
             self.last_written = Some(desired);
@@ -117,11 +117,11 @@ impl Reconciler {
         // Claims the marker even if there is nothing to do, so that late transactions of an earlier leader are refused.
         if self.claim_marker(northbound, &snapshot, term).await? {
             snapshot = northbound.snapshot()?;
-            plan = plan_changes(self.owner, &snapshot, &desired, None).await?;
+            plan = plan_changes(self.cluster_id, &snapshot, &desired, None).await?;
         }
         if plan.is_empty() {
             let Snapshot { version, epoch, .. } = snapshot;
-            self.clean = Some(CleanSnapshot { version, epoch, term, desired: Arc::clone(&desired) });
+            self.last_clean_snapshot = Some(CleanSnapshot { version, epoch, term, desired: Arc::clone(&desired) });
         }
         for transaction in plan {
             self.execute(northbound, &snapshot, transaction, term, &desired, &mut report).await?;
@@ -139,14 +139,14 @@ impl Reconciler {
         snapshot: &Snapshot,
         term: u64,
     ) -> Result<bool, PassError> {
-        let marker_row = snapshot.marker(self.owner);
-        match marker::holder(self.owner, term, marker_row) {
+        let marker_row = snapshot.leader_marker(self.cluster_id);
+        match marker::holder(self.cluster_id, term, marker_row) {
             Holder::Ours => Ok(false),
-            Holder::Later(term) => Err(PassError::Superseded { term }),
+            Holder::LaterTerm(term) => Err(PassError::Superseded { term }),
             // No leader holds the marker, or one of an earlier term does.
             Holder::Free => {
                 northbound
-                    .transact(snapshot, marker::claim_operations(self.owner, term, marker_row))
+                    .transact(snapshot, marker::claim_operations(self.cluster_id, term, marker_row))
                     .await
                     .map_err(pass_error)?;
                 Ok(true)
@@ -164,14 +164,14 @@ impl Reconciler {
         report: &mut PassReport,
     ) -> Result<(), PassError> {
         let Transaction { units, operations, changes } = transaction;
-        let mut guarded_operations = vec![marker::guard_operation(self.owner, term)];
+        let mut guarded_operations = vec![marker::guard_operation(self.cluster_id, term)];
         guarded_operations.extend(operations);
         guarded_operations.push(Operation::Comment(format!("basalt: {}", units.join(" "))));
         match northbound.transact(snapshot, guarded_operations).await {
             Ok(_) => {
-                report.transactions += 1;
+                report.transaction_count += 1;
                 for change in changes.iter().filter(|change| self.is_repair(change, desired)) {
-                    *report.repairs.entry(change.fault).or_default() += 1;
+                    *report.repair_counts.entry(change.fault).or_default() += 1;
                 }
                 Ok(())
             }
@@ -187,7 +187,7 @@ impl Reconciler {
     fn is_repair(&self, change: &Change, desired: &Rows) -> bool {
         let Some(written_rows) = &self.last_written else { return false };
         match change.fault {
-            Fault::Missing | Fault::Altered | Fault::Reference => {
+            Fault::Missing | Fault::Altered | Fault::WrongReference => {
                 desired.get(&change.row).is_some_and(|desired_row| written_rows.get(&change.row) == Some(desired_row))
             }
             // A surplus row exists but is not wanted.

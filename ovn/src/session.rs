@@ -100,7 +100,7 @@ pub enum Status {
 
 impl Status {
     /// The number of the current link.
-    pub fn epoch(&self) -> Option<u64> {
+    pub fn link_number(&self) -> Option<u64> {
         match self {
             Status::Up { epoch, .. } => Some(*epoch),
             Status::Down { .. } => None,
@@ -111,9 +111,9 @@ impl Status {
 /// Counters of a session.
 #[derive(Debug, Default)]
 pub struct Counters {
-    received: AtomicU64,
-    sent: AtomicU64,
-    links: AtomicU64,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
+    established_links: AtomicU64,
     full_loads: AtomicU64,
     resumed_loads: AtomicU64,
 }
@@ -122,11 +122,11 @@ pub struct Counters {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Bytes received from the database.
-    pub received: u64,
+    pub received_bytes: u64,
     /// Bytes sent to the database.
-    pub sent: u64,
+    pub sent_bytes: u64,
     /// Links that completed the handshake.
-    pub links: u64,
+    pub established_links: u64,
     /// Monitors that were loaded completely.
     pub full_loads: u64,
     /// Monitors that were resumed with only the changes.
@@ -151,7 +151,7 @@ struct Inner {
 pub(crate) struct Shared {
     options: SessionOptions,
     feeds: Mutex<BTreeMap<u64, Weak<Feed>>>,
-    next_feed: AtomicU64,
+    next_feed_id: AtomicU64,
     /// Notified when a feed is added that the link does not serve yet.
     feed_added: Notify,
     status: watch::Sender<Status>,
@@ -178,7 +178,7 @@ impl Session {
         let shared = Arc::new(Shared {
             options,
             feeds: Mutex::default(),
-            next_feed: AtomicU64::new(1),
+            next_feed_id: AtomicU64::new(1),
             feed_added: Notify::new(),
             status: watch::channel(Status::Down { why: String::new() }).0,
             counters: Counters::default(),
@@ -199,7 +199,7 @@ impl Session {
     }
 
     /// Executes a transaction, but only over the link with this number. Use it for changes that were planned from
-    /// tables of that link ([`crate::tables::Tables::epoch`]). Over any other link it is not sent.
+    /// tables of that link ([`crate::tables::Tables::link_number`]). Over any other link it is not sent.
     pub async fn transact_on_link(&self, epoch: u64, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
         self.call(Some(epoch), &operations).await
     }
@@ -207,7 +207,7 @@ impl Session {
     /// Starts to replicate tables, for as long as the feed is in use.
     pub(crate) fn add_feed(&self, tables: Vec<MonitorTable>) -> Arc<Feed> {
         let shared = &self.inner.shared;
-        let feed = Arc::new(Feed::new(shared.next_feed.fetch_add(1, Ordering::Relaxed), tables));
+        let feed = Arc::new(Feed::new(shared.next_feed_id.fetch_add(1, Ordering::Relaxed), tables));
         shared.feeds.lock().insert(feed.id(), Arc::downgrade(&feed));
         shared.feed_added.notify_one();
         feed
@@ -239,13 +239,13 @@ impl Session {
     }
 
     /// The counters so far.
-    pub fn counts(&self) -> Counts {
+    pub fn traffic_counts(&self) -> Counts {
         let counters = &self.inner.shared.counters;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Counts {
-            received: read(&counters.received),
-            sent: read(&counters.sent),
-            links: read(&counters.links),
+            received_bytes: read(&counters.received_bytes),
+            sent_bytes: read(&counters.sent_bytes),
+            established_links: read(&counters.established_links),
             full_loads: read(&counters.full_loads),
             resumed_loads: read(&counters.resumed_loads),
         }
@@ -268,7 +268,7 @@ impl Session {
     }
 
     fn unknown_outcome_error(&self, reason: impl Into<String>) -> Error {
-        Error::Unknown { database: self.database().to_owned(), why: reason.into() }
+        Error::OutcomeUnknown { database: self.database().to_owned(), why: reason.into() }
     }
 
     fn refusal_error(&self, refusal: Refusal) -> Error {

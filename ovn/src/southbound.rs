@@ -56,7 +56,7 @@ pub struct Chassis {
     /// Tunnel endpoints by encapsulation type.
     pub encaps: BTreeMap<String, String>,
     /// Bridges by uplink name.
-    pub mappings: BTreeMap<String, String>,
+    pub bridge_mappings: BTreeMap<String, String>,
     /// The sequence number (`nb_cfg`) of the last northbound configuration that it has applied; 0 if unknown.
     pub applied_nb_cfg: i64,
 }
@@ -96,7 +96,7 @@ pub struct Bindings {
 
 impl Bindings {
     /// The active gateway: the chassis through which the network reaches its uplink.
-    pub fn gateway(&self, prefix: &str) -> Option<&str> {
+    pub fn active_gateway(&self, prefix: &str) -> Option<&str> {
         self.ports.get(&gateway_port(prefix))?.chassis.as_deref()
     }
 }
@@ -205,7 +205,7 @@ fn read(chassis_results: &[OpResult], ports: &[OpResult]) -> Bindings {
         let parsed_chassis = Chassis {
             hostname: text(row, "hostname"),
             encaps: tunnel_endpoints.collect(),
-            mappings: mappings(row),
+            bridge_mappings: mappings(row),
             applied_nb_cfg: applied_nb_cfgs.get(&name).copied().unwrap_or_default(),
         };
         chassis.insert(name, parsed_chassis);
@@ -277,10 +277,13 @@ mod tests {
             {"logical_port": "p2", "type": "", "chassis": id(1)},
         ]))];
         let found = read(&rest, &ports);
-        assert_eq!(found.gateway("basalt-net7"), Some("node1"));
-        assert_eq!(found.gateway("basalt-net8"), None);
+        assert_eq!(found.active_gateway("basalt-net7"), Some("node1"));
+        assert_eq!(found.active_gateway("basalt-net8"), None);
         let node = &found.chassis["node1"];
-        assert_eq!((node.mappings["up"].as_str(), node.mappings["a"].as_str(), node.applied_nb_cfg), ("br-up", "b", 6));
+        assert_eq!(
+            (node.bridge_mappings["up"].as_str(), node.bridge_mappings["a"].as_str(), node.applied_nb_cfg),
+            ("br-up", "b", 6)
+        );
         assert_eq!(node.encaps["geneve"], "10.0.0.1");
         assert_eq!((found.ports["p1"].up, found.ports["p2"].up, found.translated_nb_cfg), (false, true, 7));
     }

@@ -8,7 +8,7 @@
 //! ```
 //! Invariants: tables are a consistent snapshot, and advance from the end of one transaction to the end of a later one.
 //! Before the first load they are absent, not empty. While the link (the connection to the server) is down, they keep
-//! their last contents; [`Tables::epoch`] identifies the link that they came from.
+//! their last contents; [`Tables::link_number`] identifies the link that they came from.
 
 mod feed;
 mod update;
@@ -88,7 +88,7 @@ impl Tables {
 
     /// The number of the link that the tables came from ([`crate::session::Status::Up`],
     /// [`crate::session::Session::transact_on_link`]).
-    pub fn epoch(&self) -> u64 {
+    pub fn link_number(&self) -> u64 {
         self.epoch
     }
 }

@@ -43,7 +43,7 @@ pub use read::{gateways, read};
 use crate::nb::Rows;
 
 /// The desired rows for `facts`, tagged as belonging to the cluster with the id `owner`.
-pub fn rows(owner: Uuid, facts: &Facts) -> Rows {
+pub fn desired_rows(owner: Uuid, facts: &Facts) -> Rows {
     let mut rows = Rows::new(owner);
     for net in &facts.networks {
         network::add(&mut rows, net);

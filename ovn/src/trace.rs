@@ -84,7 +84,7 @@ pub struct Step {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PacketPath {
     pub steps: Vec<Step>,
-    pub end: PacketOutcome,
+    pub outcome: PacketOutcome,
 }
 
 /// The arguments of `ovn-trace` for a packet, except for those that select the database.

@@ -69,7 +69,7 @@ pub struct SwitchSettings {
     /// The integration bridge; `br-int` unless set.
     pub integration_bridge: String,
     /// Bridges by uplink name.
-    pub mappings: BTreeMap<String, String>,
+    pub bridge_mappings: BTreeMap<String, String>,
     /// The version of Open vSwitch.
     pub version: Option<String>,
     /// All keys that are set, including those above.
@@ -101,7 +101,7 @@ pub struct BoundPort {
     /// Whether the device is administratively down.
     pub is_down: bool,
     /// Whether the flows of the logical port are installed.
-    pub installed: bool,
+    pub has_flows_installed: bool,
 }
 
 impl Datapath {
@@ -146,9 +146,9 @@ impl Switch {
     ///
     /// # Errors
     /// The switch cannot be reached, or its database is empty.
-    pub async fn facts(&self) -> Result<SwitchSettings, Error> {
+    pub async fn settings(&self) -> Result<SwitchSettings, Error> {
         let tables = self.tables("read its facts").await?;
-        plan::facts(&tables).ok_or(Error::Uninitialised)
+        plan::switch_settings(&tables).ok_or(Error::Uninitialised)
     }
 
     /// Our ports, including those of instances that are gone.
@@ -158,7 +158,7 @@ impl Switch {
 
     /// Sets keys in the host's `external_ids`, and removes those without a value; other keys stay.
     pub async fn set_external_ids(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), Error> {
-        self.plan_and_write("set its external ids", |tables| plan::set_external(tables, values)).await.map(drop)
+        self.plan_and_write("set its external ids", |tables| plan::set_external_ids(tables, values)).await.map(drop)
     }
 
     /// Maps an uplink to a bridge, or removes its mapping; other mappings stay.
@@ -168,7 +168,7 @@ impl Switch {
     pub async fn set_mapping(&self, uplink: &str, bridge: Option<&str>) -> Result<(), Error> {
         for name in [Some(uplink), bridge].into_iter().flatten() {
             if name.is_empty() || name.contains([':', ',']) {
-                return Err(Error::Name { name: name.to_owned() });
+                return Err(Error::InvalidMappingName { name: name.to_owned() });
             }
         }
         self.plan_and_write("set its mappings", |tables| plan::set_mapping(tables, uplink, bridge)).await.map(drop)
@@ -231,15 +231,15 @@ impl Switch {
         let mut monitor = self.watch();
         let wait = monitor.wait_for(deadline, |tables| {
             let port = plan::ports_of(tables, iface_id).into_iter().next();
-            let is_up = port.as_ref().is_some_and(|p| p.installed && p.error.is_none());
+            let is_up = port.as_ref().is_some_and(|p| p.has_flows_installed && p.error.is_none());
             last_port_state = port;
             is_up.then_some(())
         });
-        match wait.await.map_err(|source| Error::Session { doing: "wait for a port", source })? {
+        match wait.await.map_err(|source| Error::Session { operation: "wait for a port", source })? {
             Some(()) => Ok(()),
             None => Err(Error::NotUp {
                 iface_id: iface_id.to_owned(),
-                deadline,
+                timeout: deadline,
                 why: plan::why_not_up(last_port_state.as_ref()),
             }),
         }
@@ -256,7 +256,10 @@ impl Switch {
     }
 
     async fn tables(&self, action: &'static str) -> Result<Arc<Tables>, Error> {
-        self.watch().wait_until_loaded(LOAD_TIMEOUT).await.map_err(|source| Error::Session { doing: action, source })
+        self.watch()
+            .wait_until_loaded(LOAD_TIMEOUT)
+            .await
+            .map_err(|source| Error::Session { operation: action, source })
     }
 
     /// Plans a change from the current tables and writes it; retries if the tables were out of date. Returns the number
@@ -280,7 +283,7 @@ impl Switch {
             attempts += 1;
             // `epoch` is the number of the database connection that the tables came from. No other connection sends the
             // change.
-            match self.session.transact_on_link(tables.epoch(), operations).await {
+            match self.session.transact_on_link(tables.link_number(), operations).await {
                 Ok(results) => return Ok(Some(next_cfg_of(&results, select_index))),
                 // The update with the other client's change arrives before this refusal, so the tables are current.
                 Err(error) if attempts < MAX_ATTEMPTS && (error.is_conflict() || plan::is_duplicate(&error)) => {
@@ -289,10 +292,10 @@ impl Switch {
                 // The connection that the tables came from is lost; wait for the tables of the next connection.
                 Err(error @ SessionError::NotSent { .. }) if attempts < MAX_ATTEMPTS => {
                     let connection = self.session.wait_until_connected(LOAD_TIMEOUT).await;
-                    connection.map_err(|_| Error::Session { doing: action, source: error })?;
-                    self.wait_for_reload(action, tables.epoch()).await?;
+                    connection.map_err(|_| Error::Session { operation: action, source: error })?;
+                    self.wait_for_reload(action, tables.link_number()).await?;
                 }
-                Err(source) => return Err(Error::Session { doing: action, source }),
+                Err(source) => return Err(Error::Session { operation: action, source }),
             }
         }
     }
@@ -300,8 +303,8 @@ impl Switch {
     /// Waits for tables from a connection whose number is higher than `epoch`.
     async fn wait_for_reload(&self, action: &'static str, epoch: u64) -> Result<(), Error> {
         let mut monitor = self.watch();
-        let result = monitor.wait_for(LOAD_TIMEOUT, |tables| (tables.epoch() > epoch).then_some(())).await;
-        result.map(drop).map_err(|source| Error::Session { doing: action, source })
+        let result = monitor.wait_for(LOAD_TIMEOUT, |tables| (tables.link_number() > epoch).then_some(())).await;
+        result.map(drop).map_err(|source| Error::Session { operation: action, source })
     }
 
     /// Waits until the daemon has applied a configuration.
@@ -312,9 +315,9 @@ impl Switch {
             let applied_cfg = root.get("cur_cfg").and_then(Datum::as_integer)?;
             (applied_cfg >= cfg_number).then_some(())
         });
-        match wait.await.map_err(|source| Error::Session { doing: "wait for the switch", source })? {
+        match wait.await.map_err(|source| Error::Session { operation: "wait for the switch", source })? {
             Some(()) => Ok(()),
-            None => Err(Error::NotApplied { deadline }),
+            None => Err(Error::NotApplied { timeout: deadline }),
         }
     }
 }

@@ -40,7 +40,7 @@ pub enum WireError {
 #[derive(Debug)]
 pub struct Decoder {
     buffer: BytesMut,
-    limit: usize,
+    max_message_bytes: usize,
     /// The position up to which the buffer has been scanned.
     scan_position: usize,
     /// The number of brackets and braces that are open at `scan_position`.
@@ -59,7 +59,13 @@ enum StringState {
 impl Decoder {
     /// A decoder for messages of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        Decoder { buffer: BytesMut::new(), limit, scan_position: 0, depth: 0, string_state: StringState::Outside }
+        Decoder {
+            buffer: BytesMut::new(),
+            max_message_bytes: limit,
+            scan_position: 0,
+            depth: 0,
+            string_state: StringState::Outside,
+        }
     }
 
     /// The buffer to read more bytes into.
@@ -85,8 +91,8 @@ impl Decoder {
             }
         }
         self.scan();
-        match (self.scan_position > self.limit, self.depth) {
-            (true, _) => Err(WireError::TooLarge(self.limit)),
+        match (self.scan_position > self.max_message_bytes, self.depth) {
+            (true, _) => Err(WireError::TooLarge(self.max_message_bytes)),
             (false, 0) => {
                 let end = std::mem::take(&mut self.scan_position);
                 let Some(text) = self.buffer.get(..end).filter(|text| text.len() <= MAX_COPIED_MESSAGE) else {

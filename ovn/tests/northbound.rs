@@ -25,7 +25,7 @@ use bed::{Central, facts_of, lacks};
 const OURS: Uuid = Uuid::from_u128(0xba5a17);
 
 fn example() -> Arc<Rows> {
-    Arc::new(topology::rows(OURS, &world::example()))
+    Arc::new(topology::desired_rows(OURS, &world::example()))
 }
 
 fn connect(central: &Central) -> LiveNorthbound {
@@ -45,12 +45,12 @@ async fn settle(reconciler: &mut Reconciler, northbound: &dyn Northbound, desire
     for _ in 0..5 {
         let pass = reconciler.run_pass(northbound, desired.clone(), 3).await.unwrap();
         assert_eq!(pass.refused, []);
-        if pass.transactions == 0 {
+        if pass.transaction_count == 0 {
             return all;
         }
-        all.transactions += pass.transactions;
-        for (fault, count) in pass.repairs {
-            *all.repairs.entry(fault).or_default() += count;
+        all.transaction_count += pass.transaction_count;
+        for (fault, count) in pass.repair_counts {
+            *all.repair_counts.entry(fault).or_default() += count;
         }
     }
     let snapshot = northbound.snapshot().unwrap();
@@ -75,7 +75,7 @@ async fn changes_to_our_rows_are_undone_and_foreign_rows_are_kept() {
     there(&live).await;
     let mut reconciler = Reconciler::new(OURS);
     let desired = example();
-    assert_eq!(settle(&mut reconciler, &live, &desired).await.transactions, 1);
+    assert_eq!(settle(&mut reconciler, &live, &desired).await.transaction_count, 1);
     let made = facts_of(&live, OURS);
 
     // A foreign NAT rule on our router, which must stay.
@@ -88,10 +88,10 @@ async fn changes_to_our_rows_are_undone_and_foreign_rows_are_kept() {
         (&["lsp-set-addresses", "basalt-net7-instance-2-eth0", "unknown"], &[Fault::Altered]),
         (&["lsp-set-port-security", "basalt-net7-instance-2-eth0"], &[Fault::Altered]),
         (&["lsp-set-enabled", "basalt-net7-instance-2-eth0", "disabled"], &[Fault::Altered]),
-        (&["lsp-set-dhcpv4-options", "basalt-net7-instance-2-eth0"], &[Fault::Reference]),
+        (&["lsp-set-dhcpv4-options", "basalt-net7-instance-2-eth0"], &[Fault::WrongReference]),
         (&["clear", "Logical_Switch_Port", "basalt-net7-instance-3-eth0", "external_ids"], &[Fault::Altered]),
         (&["clear", "Logical_Switch", "basalt-net7-ls-int", "external_ids"], &[Fault::Altered]),
-        (&["clear", "Port_Group", "basalt_net7", "ports"], &[Fault::Reference]),
+        (&["clear", "Port_Group", "basalt_net7", "ports"], &[Fault::WrongReference]),
         (&["pg-del", "basalt_net7"], &[Fault::Missing]),
         (&["lr-route-del", lr, "0.0.0.0/0"], &[Fault::Missing]),
         (&["lr-nat-del", lr, "snat", "10.7.0.0/24"], &[Fault::Missing]),
@@ -122,9 +122,9 @@ async fn changes_to_our_rows_are_undone_and_foreign_rows_are_kept() {
         edit(&central, &live, command).await;
         let pass = settle(&mut reconciler, &live, &desired).await;
         assert_eq!(facts_of(&live, OURS), made, "{command:?}");
-        assert!(faults.iter().all(|fault| pass.repairs.contains_key(fault)), "{command:?}: {pass:?}");
+        assert!(faults.iter().all(|fault| pass.repair_counts.contains_key(fault)), "{command:?}: {pass:?}");
         if command[0] == "ls-del" {
-            assert_eq!(pass.repairs[&Fault::Missing], 6, "the switch, its three ports, and the limits of one");
+            assert_eq!(pass.repair_counts[&Fault::Missing], 6, "the switch, its three ports, and the limits of one");
         }
     }
     let theirs = central.nb(&["show", "theirs"]) + &central.nb(&["lr-list"]);
@@ -144,7 +144,7 @@ async fn a_foreign_row_in_our_router_stays_as_long_as_the_router() {
     settle(&mut reconciler, &live, &desired).await;
     edit(&central, &live, &["lr-nat-add", "basalt-net7-lr", "dnat_and_snat", "192.0.2.77", "10.7.0.77"]).await;
     edit(&central, &live, &["lr-route-del", "basalt-net7-lr", "0.0.0.0/0"]).await;
-    assert!(settle(&mut reconciler, &live, &desired).await.transactions > 0);
+    assert!(settle(&mut reconciler, &live, &desired).await.transaction_count > 0);
     assert!(central.nb(&["lr-nat-list", "basalt-net7-lr"]).contains("192.0.2.77"));
     settle(&mut reconciler, &live, &Arc::new(Rows::new(OURS))).await;
     let left = central.nb(&["lr-list"]) + &central.nb(&["ls-list"]) + &central.nb(&["list", "NAT"]);
@@ -169,7 +169,7 @@ async fn late_transactions_of_an_old_leader_are_refused() {
     let late = vec![marker::guard_operation(OURS, 3), Operation::insert("Logical_Switch", row)];
     let from = first.snapshot().unwrap();
     assert_eq!(
-        new.run_pass(&second, example(), 5).await.unwrap().transactions,
+        new.run_pass(&second, example(), 5).await.unwrap().transaction_count,
         0,
         "claimed, although there is nothing to change"
     );
@@ -196,7 +196,7 @@ async fn the_fake_behaves_like_the_real_database() {
     let mut runner = TestRunner::deterministic();
     for _ in 0..40 {
         let facts = world::facts().new_tree(&mut runner).unwrap().current();
-        let desired = Arc::new(topology::rows(OURS, &facts));
+        let desired = Arc::new(topology::desired_rows(OURS, &facts));
         let done = settle(&mut real, &live, &desired).await;
         assert_eq!(done, settle(&mut faked, &fake, &desired).await);
         assert_eq!(facts_of(&live, OURS), facts_of(&fake, OURS));
@@ -218,9 +218,9 @@ async fn a_lost_reply_does_not_duplicate_rows() {
     fake.set_availability(Availability::Down);
     assert!(matches!(reconciler.run_pass(&fake, example(), 3).await, Err(PassError::Northbound(_))));
     fake.set_availability(Availability::Up);
-    let before = fake.transactions();
+    let before = fake.transaction_count();
     assert_eq!(reconciler.run_pass(&fake, example(), 3).await.unwrap(), PassReport::default());
-    assert_eq!(fake.transactions(), before);
+    assert_eq!(fake.transaction_count(), before);
 }
 
 /// northd accepts the rows without warnings, and generates the intended flows.

@@ -103,14 +103,14 @@ proptest! {
         let db = FakeNorthbound::new();
         add_foreign_rows(&db);
         let theirs = foreign(&db.tables());
-        let old = topology::rows(OURS, &before);
+        let old = topology::desired_rows(OURS, &before);
         prop_assert_eq!(apply(&db, &old), Ok(()));
         prop_assert_eq!(check(&db.tables(), &old), Ok(()));
         for (serial, by) in harms.iter().enumerate() {
             // The database discards changes that it would refuse.
             let _ = db.modify_externally(|tables| harm(tables, by, serial as u128));
         }
-        for desired in [old, topology::rows(OURS, &after)] {
+        for desired in [old, topology::desired_rows(OURS, &after)] {
             prop_assert_eq!(apply(&db, &desired), Ok(()));
             prop_assert_eq!(check(&db.tables(), &desired), Ok(()));
             let again: Vec<_> = plan(&db, &desired).into_iter().flat_map(|transaction| transaction.changes).collect();
@@ -127,11 +127,11 @@ proptest! {
 fn a_network_is_one_transaction_and_so_is_a_new_port() {
     let mut facts = world::example();
     let db = FakeNorthbound::new();
-    apply(&db, &topology::rows(OURS, &facts)).unwrap();
-    assert_eq!(db.transactions(), 1);
+    apply(&db, &topology::desired_rows(OURS, &facts)).unwrap();
+    assert_eq!(db.transaction_count(), 1);
     let more = world::instance(7, 9);
     facts.networks[0].ports.push(more);
-    let next = plan(&db, &topology::rows(OURS, &facts));
+    let next = plan(&db, &topology::desired_rows(OURS, &facts));
     assert_eq!(next.len(), 1, "{next:#?}");
     // The port; the switch and the group that refer to it; its DNS record.
     let names: Vec<_> = next[0].operations.iter().map(|o| (o.name(), o.table().unwrap().to_string())).collect();
@@ -144,7 +144,7 @@ fn a_network_is_one_transaction_and_so_is_a_new_port() {
 /// Names are unique, and the existing row cannot be deleted because a foreign switch refers to it too.
 #[test]
 fn a_row_with_another_key_is_found_by_its_name() {
-    let desired = topology::rows(OURS, &world::example());
+    let desired = topology::desired_rows(OURS, &world::example());
     let db = FakeNorthbound::new();
     apply(&db, &desired).unwrap();
     let port = |tables: &Tables| {
@@ -169,7 +169,7 @@ fn a_row_with_another_key_is_found_by_its_name() {
 /// Golden test for the rows of one network. `UPDATE_GOLDEN=1` writes the file again.
 #[test]
 fn rows_of_one_network_match_the_golden_file() {
-    let rows = topology::rows(OURS, &world::example());
+    let rows = topology::desired_rows(OURS, &world::example());
     let text = world::shown(&rows);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/reconcile/network.golden");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {

@@ -37,12 +37,12 @@ fn parsed(index: usize, direction: Direction, action: Action, fields: &[(&str, &
         icmp_type: get("icmp_type"),
         icmp_code: get("icmp_code"),
     };
-    AccessRule { index, direction, action, logged: index == 0, terms: parse_rule(&rule, direction).unwrap() }
+    AccessRule { index, direction, action, logged: index == 0, match_terms: parse_rule(&rule, direction).unwrap() }
 }
 
 fn acls(lists: &[&str], ingress: Action, egress: Action) -> Option<PortAcls> {
     let lists = lists.iter().map(|name| world::list(name)).collect();
-    Some(PortAcls { lists, ingress: (ingress, false), egress: (egress, true) })
+    Some(PortAcls { lists, default_ingress: (ingress, false), default_egress: (egress, true) })
 }
 
 /// Networks 7 (blue) and 8 (red), peered. On blue, port 2 has list `web`, 3 has `db` and drops by default, 4 has none.
@@ -74,7 +74,7 @@ fn facts() -> Facts {
             address: "192.0.2.20".parse().unwrap(),
             default_target: None,
             ports: vec![(Transport::Tcp, 80, targets)],
-            health_check: Some(HealthCheck { interval: 5, timeout: 10, success_count: 2, failure_count: 2 }),
+            health_check: Some(HealthCheck { interval_secs: 5, timeout_secs: 10, success_count: 2, failure_count: 2 }),
             answers_neighbour_requests: true,
         },
         Listener {
@@ -128,7 +128,7 @@ fn facts() -> Facts {
         (world::set(name), AddressSet { number, nets })
     };
     let office = set("office", 1, &["10.7.0.4/32", "10.9.0.0/16", "fd42:7::4/128"]);
-    Facts { networks: vec![blue, red], lists, sets: [office, set("nobody", 2, &[])].into() }
+    Facts { networks: vec![blue, red], access_lists: lists, address_sets: [office, set("nobody", 2, &[])].into() }
 }
 
 /// A packet from an interface (network, number) to a hardware address: the datapath and flow for ovn-trace.
@@ -156,7 +156,7 @@ async fn packets_follow_access_lists_and_forwards() {
         tokio::time::timeout(Duration::from_secs(20), northbound.changed(None)).await.expect("a database");
     }
     let mut reconciler = Reconciler::new(OURS);
-    let desired = Arc::new(topology::rows(OURS, &facts()));
+    let desired = Arc::new(topology::desired_rows(OURS, &facts()));
     let pass = reconciler.run_pass(&northbound, desired.clone(), 1).await.unwrap();
     assert_eq!(pass.refused, []);
     central.nb(&["--wait=sb", "sync"]);
@@ -279,7 +279,7 @@ async fn packets_follow_access_lists_and_forwards() {
         central.warnings().into_iter().filter(|line| !line.contains("Unknown chassis")).collect();
     assert_eq!(warnings, Vec::<String>::new());
     // All rows can be removed again.
-    let none = Arc::new(topology::rows(OURS, &Facts::default()));
+    let none = Arc::new(topology::desired_rows(OURS, &Facts::default()));
     reconciler.run_pass(&northbound, none, 1).await.unwrap();
     for table in ["ACL", "Load_Balancer", "Port_Group", "Logical_Router_Port"] {
         assert_eq!(central.nb(&["--bare", "--columns=_uuid", "list", table]).trim(), "", "{table}");

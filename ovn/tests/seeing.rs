@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::acl::{Action, Direction, Rule, RuleState, parse_rule};
-use basalt_ovn::doctor::{ExpectedNetwork, Port, bindings, rows};
+use basalt_ovn::doctor::{ExpectedNetwork, Port, check_bindings, check_rows};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::southbound::Southbound;
@@ -32,7 +32,7 @@ fn facts() -> Facts {
     net.ports = [2, 3, 4].map(|n| world::instance(7, n)).into();
     let name = world::list("strict");
     let allow = (Action::Allow, false);
-    net.ports[1].acls = Some(PortAcls { lists: [name.clone()].into(), ingress: allow, egress: allow });
+    net.ports[1].acls = Some(PortAcls { lists: [name.clone()].into(), default_ingress: allow, default_egress: allow });
     let none = String::new();
     let rule = Rule {
         action: Action::Drop,
@@ -47,8 +47,9 @@ fn facts() -> Facts {
         icmp_code: none,
     };
     let terms = parse_rule(&rule, Direction::Ingress).unwrap();
-    let parsed = AccessRule { index: 0, direction: Direction::Ingress, action: Action::Drop, logged: false, terms };
-    facts.lists.insert(name.clone(), AccessList { name, number: 5, rules: vec![parsed] });
+    let parsed =
+        AccessRule { index: 0, direction: Direction::Ingress, action: Action::Drop, logged: false, match_terms: terms };
+    facts.access_lists.insert(name.clone(), AccessList { name, number: 5, rules: vec![parsed] });
     facts
 }
 
@@ -76,7 +77,7 @@ async fn packets_are_traced_to_their_end() {
     let mut central = Central::start();
     central.northd();
     let facts = facts();
-    let desired = topology::rows(OURS, &facts);
+    let desired = topology::desired_rows(OURS, &facts);
     translated(&central, &desired).await;
     let mut names = Names::new(&facts, &desired);
     names.ports.extend([2, 3, 4].map(|n| (port(n), format!("eth0 of c{n}"))));
@@ -86,18 +87,20 @@ async fn packets_are_traced_to_their_end() {
         trace::read(&central.program("ovn-trace", &trace::arguments(&packet)), &names)
     };
     let delivered = |n: u8| PacketOutcome::Delivered { port: port(n) };
-    assert_eq!(end(2, "10.7.0.4", Payload::Echo).end, delivered(4));
-    assert_eq!(end(2, "fd42:7::4", Payload::Tcp(80)).end, delivered(4));
-    assert_eq!(end(2, "10.7.0.3", Payload::Tcp(80)).end, delivered(3));
+    assert_eq!(end(2, "10.7.0.4", Payload::Echo).outcome, delivered(4));
+    assert_eq!(end(2, "fd42:7::4", Payload::Tcp(80)).outcome, delivered(4));
+    assert_eq!(end(2, "10.7.0.3", Payload::Tcp(80)).outcome, delivered(3));
     for to in ["10.7.0.3", "fd42:7::3"] {
-        let PacketOutcome::Dropped { by } = end(2, to, Payload::Tcp(23)).end else { panic!("telnet is not dropped") };
+        let PacketOutcome::Dropped { by } = end(2, to, Payload::Tcp(23)).outcome else {
+            panic!("telnet is not dropped")
+        };
         assert_eq!(by, "switch of blue: ACL strict, ingress rule 0");
     }
-    assert_eq!(end(2, "10.7.0.1", Payload::Echo).end, PacketOutcome::AnsweredByRouter);
-    assert_eq!(end(2, "fd42:7::1", Payload::Echo).end, PacketOutcome::AnsweredByRouter);
+    assert_eq!(end(2, "10.7.0.1", Payload::Echo).outcome, PacketOutcome::AnsweredByRouter);
+    assert_eq!(end(2, "fd42:7::1", Payload::Echo).outcome, PacketOutcome::AnsweredByRouter);
     // The hardware address of the next router is not known yet.
     let out = end(2, "198.51.100.1", Payload::Udp(53));
-    assert_eq!(out.end, PacketOutcome::AwaitsNeighbour { neighbour: "192.0.2.1".into() });
+    assert_eq!(out.outcome, PacketOutcome::AwaitsNeighbour { neighbour: "192.0.2.1".into() });
     let steps: Vec<String> = out.steps.iter().map(|step| format!("{}: {}", step.datapath, step.description)).collect();
     assert_eq!(
         steps[..2],
@@ -116,20 +119,20 @@ async fn problems_of_a_network_are_found() {
     }
     let mut central = Central::start();
     central.northd();
-    let desired = topology::rows(OURS, &facts());
+    let desired = topology::desired_rows(OURS, &facts());
     let northbound = translated(&central, &desired).await;
-    assert_eq!(rows("net7", &desired, &northbound.snapshot().unwrap().actual_rows(OURS)), []);
+    assert_eq!(check_rows("net7", &desired, &northbound.snapshot().unwrap().actual_rows(OURS)), []);
     central.sb(&["chassis-add", "chassis1", "geneve", "10.0.0.1"]);
     central.sb(&["set", "chassis", "chassis1", "other_config:ovn-bridge-mappings=UPLINK:br-up"]);
     let southbound = Southbound::connect(vec![central.southbound()], None).unwrap();
     let found = southbound.bindings("basalt-net7").await.unwrap();
     let chassis = &found.chassis["chassis1"];
-    assert_eq!((&*chassis.mappings["UPLINK"], &*chassis.encaps["geneve"]), ("br-up", "10.0.0.1"));
-    assert_eq!((found.ports[&port(2)].chassis.as_deref(), found.gateway("basalt-net7")), (None, None));
+    assert_eq!((&*chassis.bridge_mappings["UPLINK"], &*chassis.encaps["geneve"]), ("br-up", "10.0.0.1"));
+    assert_eq!((found.ports[&port(2)].chassis.as_deref(), found.active_gateway("basalt-net7")), (None, None));
     assert!(southbound.bindings("basalt-net9").await.unwrap().ports.is_empty());
 
     let wanted = ExpectedNetwork {
-        prefix: "basalt-net7".into(),
+        row_name_prefix: "basalt-net7".into(),
         uplink: Some("UPLINK".into()),
         gateways: vec!["chassis1".into()],
         ports: vec![Port {
@@ -141,7 +144,8 @@ async fn problems_of_a_network_are_found() {
         members: [("chassis1".to_owned(), "node1".to_owned())].into(),
         ..ExpectedNetwork::default()
     };
-    let problems: Vec<String> = bindings(&wanted, &found, None).into_iter().map(|finding| finding.problem).collect();
+    let problems: Vec<String> =
+        check_bindings(&wanted, &found, None).into_iter().map(|finding| finding.problem).collect();
     assert!(problems.iter().any(|what| what.contains("eth0 of c2 is not plugged in")), "{problems:?}");
     assert!(problems.iter().any(|what| what.contains("there is no gateway")), "{problems:?}");
     // Binds the ports, as ovn-controller would.
@@ -151,15 +155,15 @@ async fn problems_of_a_network_are_found() {
     central.nb(&["--wait=sb", "sync"]);
     central.sb(&["set", "port_binding", &port(2), "up=true"]);
     let found = southbound.bindings("basalt-net7").await.unwrap();
-    assert_eq!(found.gateway("basalt-net7"), Some("chassis1"));
-    assert_eq!(bindings(&wanted, &found, None), []);
+    assert_eq!(found.active_gateway("basalt-net7"), Some("chassis1"));
+    assert_eq!(check_bindings(&wanted, &found, None), []);
 
     // A user adds a foreign port to our switch, and deletes one of ours.
     central.nb(&["lsp-add", "basalt-net7-ls-int", "foreign", "--", "lsp-del", &port(4)]);
     let wrong = tokio::time::timeout(Duration::from_secs(10), async {
         loop {
             let snapshot = northbound.snapshot().unwrap();
-            let wrong = rows("net7", &desired, &snapshot.actual_rows(OURS));
+            let wrong = check_rows("net7", &desired, &snapshot.actual_rows(OURS));
             if !wrong.is_empty() {
                 return wrong;
             }

@@ -66,12 +66,12 @@ impl CountingNorthbound {
         let before = self.reads.load(Ordering::Relaxed);
         let pass = reconciler.run_pass(self, Arc::clone(desired), 3).await.unwrap();
         assert_eq!(pass.refused, []);
-        (pass.transactions, self.reads.load(Ordering::Relaxed) - before)
+        (pass.transaction_count, self.reads.load(Ordering::Relaxed) - before)
     }
 }
 
 fn example() -> Arc<Rows> {
-    Arc::new(topology::rows(OURS, &world::example()))
+    Arc::new(topology::desired_rows(OURS, &world::example()))
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn nothing_is_compared_while_nothing_has_changed() {
     assert_eq!(db.pass(&mut reconciler, &example()).await, (0, 0));
     let mut more = world::example();
     more.networks[0].ports.push(world::instance(7, 9));
-    let more = Arc::new(topology::rows(OURS, &more));
+    let more = Arc::new(topology::desired_rows(OURS, &more));
     assert_eq!(db.pass(&mut reconciler, &more).await, (1, 1));
 }
 
@@ -104,7 +104,7 @@ async fn external_changes_are_repaired_after_idle_passes() {
     };
     db.db.modify_externally(edit).unwrap();
     let pass = reconciler.run_pass(&db, desired.clone(), 3).await.unwrap();
-    assert_eq!((pass.transactions, pass.repairs), (1, [(Fault::Altered, 1)].into()));
+    assert_eq!((pass.transaction_count, pass.repair_counts), (1, [(Fault::Altered, 1)].into()));
     assert_eq!(db.pass(&mut reconciler, &desired).await, (0, 1));
     assert_eq!(db.pass(&mut reconciler, &desired).await, (0, 0));
 }
@@ -118,13 +118,13 @@ async fn another_leader_is_noticed_without_network_changes() {
         db.pass(&mut reconciler, &desired).await;
     }
     let found = db.snapshot().unwrap();
-    db.db.apply(&marker::claim_operations(OURS, 5, found.marker(OURS))).unwrap();
+    db.db.apply(&marker::claim_operations(OURS, 5, found.leader_marker(OURS))).unwrap();
     assert!(reconciler.run_pass(&db, desired.clone(), 3).await.is_err());
     // In a later term the same member has to claim the marker again.
     let mut later = Reconciler::new(OURS);
     later.run_pass(&db, desired.clone(), 5).await.unwrap();
     later.run_pass(&db, desired.clone(), 6).await.unwrap();
-    assert_eq!(marker::holder(OURS, 6, db.snapshot().unwrap().marker(OURS)), marker::Holder::Ours);
+    assert_eq!(marker::holder(OURS, 6, db.snapshot().unwrap().leader_marker(OURS)), marker::Holder::Ours);
 }
 
 #[test]
@@ -139,9 +139,9 @@ fn rows_are_recomputed_only_when_networks_change() {
     assert!(Arc::ptr_eq(&first, &desired.compute_rows(&view(2, &state))));
     let name = basalt_model::NetworkName::new("inside").unwrap();
     let kind = basalt_model::network::NetworkKind::Ovn;
-    let network = basalt_model::network::Network { number: 1, ..basalt_model::network::Network::new(name, kind) };
+    let network = basalt_model::network::Network { ovn_number: 1, ..basalt_model::network::Network::new(name, kind) };
     state.networks.insert(network.id(), network);
     let more = desired.compute_rows(&view(3, &state));
     assert!(more.len() > first.len());
-    assert_eq!(*more, topology::rows(OURS, &topology::read(&state)));
+    assert_eq!(*more, topology::desired_rows(OURS, &topology::read(&state)));
 }

@@ -64,7 +64,7 @@ pub struct Leadership {
     pub term: u64,
     /// Whether this member is the leader, has heard from a quorum within an election timeout, and has applied
     /// everything that was committed before its term.
-    pub is_mine: bool,
+    pub is_local_leader: bool,
 }
 
 /// The channels through which the rest of the program watches the status. They outlive a `Core`.
@@ -81,7 +81,7 @@ pub(crate) struct Core {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) raft: Raft,
     pub(crate) batcher: Batcher,
-    pub(crate) thread: EngineThread,
+    pub(crate) engine_thread: EngineThread,
     pub(crate) log: Log,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) raft_dir: PathBuf,
@@ -99,10 +99,10 @@ pub(crate) struct Core {
     pub(crate) relay_position: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
     /// The limits on the size of the log.
-    limits: Limits,
+    log_limits: Limits,
     /// The longest election timeout.
     pub(crate) election_max: Duration,
-    pub(crate) published: StatusChannels,
+    pub(crate) status_channels: StatusChannels,
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
@@ -146,7 +146,7 @@ impl Core {
         Ok(Arc::new(Core {
             batcher: Batcher::start(&thread, raft.clone()),
             raft,
-            thread,
+            engine_thread: thread,
             identity: Arc::new(identity),
             log,
             dialer,
@@ -159,9 +159,9 @@ impl Core {
             worker_ticks: AtomicU64::new(0),
             relay_position: watch::Sender::default(),
             snapshots,
-            limits: Limits::from_options(options),
+            log_limits: Limits::from_options(options),
             election_max: options.election_max,
-            published: status_channels.clone(),
+            status_channels: status_channels.clone(),
             metrics: metrics.clone(),
             leader_contact: Mutex::default(),
             is_relayed: AtomicBool::new(false),
@@ -197,19 +197,19 @@ impl Core {
 
     /// Whether this member leads a quorum, or has heard from a leader within an election timeout.
     pub(crate) fn has_working_leader(&self) -> bool {
-        self.published.leadership.borrow().is_mine || !self.leader_is_silent()
+        self.status_channels.leadership.borrow().is_local_leader || !self.leader_is_silent()
     }
 
     /// The last entry that this member has applied.
-    pub(crate) fn applied(&self) -> Version {
-        self.published.state.view.borrow().version
+    pub(crate) fn applied_index(&self) -> Version {
+        self.status_channels.state.view.borrow().version
     }
 
     /// Decodes an append request, and rejects entries if there is no space for them.
     pub(crate) fn decode_append_request(&self, body: &[u8]) -> Result<AppendRequest, Status> {
         let rpc: AppendRequest = decode(body)?;
         // After a recovery by force, refuse a leader of the cluster's earlier history.
-        if history::is_former_leader(&rpc, self.applied()) {
+        if history::is_former_leader(&rpc, self.applied_index()) {
             return Err(history::former_history_error());
         }
         if !rpc.entries.is_empty() {

@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The log or a snapshot on disk is corrupt. The damaged state is never served; the message says how to continue.
-    #[error("{}: {what}. This member's copy of the replicated state is damaged and is not used. To rejoin: on another \
+    #[error("{}: {damage}. This member's copy of the replicated state is damaged and is not used. To rejoin: on another \
              member run `basalt cluster remove --force NAME`, here stop basaltd, delete only `raft` and `identity` in \
              the state directory, then join again with a new token", .path.display())]
-    Damaged { path: PathBuf, what: String },
-    /// The log of the only member is damaged, but intact up to the entry with the index `last`.
-    #[error("{}: {what}. The replicated log is damaged and is not used. It is good up to entry {last}, and this is the \
+    Damaged { path: PathBuf, damage: String },
+    /// The log of the only member is damaged, but intact up to the entry with the index `last_good_index`.
+    #[error("{}: {damage}. The replicated log is damaged and is not used. It is good up to entry {last_good_index}, and this is the \
              only member: run `basaltd --recover-log` with the usual options of basaltd to drop everything after that \
              entry, then start basaltd again", .path.display())]
-    DamagedOnlyMember { path: PathBuf, what: String, last: u64 },
+    DamagedOnlyMember { path: PathBuf, damage: String, last_good_index: u64 },
     /// The log of the only member is damaged from its beginning.
-    #[error("{}: {what}. The replicated log is damaged from the start, and this is the only member: move the directories \
+    #[error("{}: {damage}. The replicated log is damaged from the start, and this is the only member: move the directories \
          `raft` and `identity` aside, then restore a backup with `basaltd --restore-state FILE`, or start over with \
          `basalt init`", .path.display())]
-    DamagedFromStart { path: PathBuf, what: String },
+    DamagedFromStart { path: PathBuf, damage: String },
     /// The log cannot be recovered by truncation; the text says why.
     #[error("the log was not recovered: {0}")]
     NotRecovered(String),
@@ -54,7 +54,7 @@ impl Error {
     }
 
     pub(crate) fn damaged(path: &Path, description: impl Into<String>) -> Error {
-        Error::Damaged { path: path.to_owned(), what: description.into() }
+        Error::Damaged { path: path.to_owned(), damage: description.into() }
     }
 
     /// Whether an error means that the disk is full, so that waiting for free space may help.

@@ -48,7 +48,7 @@ pub struct RaftCluster {
     supervisor: Supervisor,
     metrics: Metrics,
     /// The channels through which the state, the leadership and this member's removal are published.
-    published: StatusChannels,
+    status_channels: StatusChannels,
     /// Locked for as long as the directory is open.
     _lock: File,
     state: Mutex<State>,
@@ -89,7 +89,7 @@ impl RaftCluster {
         let cluster = Arc::new(RaftCluster {
             metrics: Metrics::register(registry)?,
             supervisor: supervisor.child(),
-            published: StatusChannels::default(),
+            status_channels: StatusChannels::default(),
             _lock: lock,
             state: Mutex::new(State::Fresh),
             running_core: watch::Sender::default(),
@@ -131,9 +131,9 @@ impl RaftCluster {
         let result = init_result.and_then(|()| identity.store(&self.options.identity_dir));
         if result.is_err() {
             self.stop(State::Fresh).await;
-            self.published.state.view.send_replace(StateView::default());
-            self.published.state.applied.send_replace(Version::default());
-            self.published.state.settings.send_replace(Version::default());
+            self.status_channels.state.view.send_replace(StateView::default());
+            self.status_channels.state.applied_version.send_replace(Version::default());
+            self.status_channels.state.settings_version.send_replace(Version::default());
         }
         result
     }
@@ -176,7 +176,8 @@ impl RaftCluster {
         let result = basalt_runtime::spawn_blocking("store the identity", store).await;
         let identity = result.map_err(|panic| Error::Engine(panic.to_string()))??;
         self.rotated_identity.store(Some(Arc::new(identity)));
-        let certificates = self.current_view().members.values().map(|member| member.certificate.clone()).collect();
+        let certificates =
+            self.current_view().members.values().map(|member| member.certificate_fingerprint.clone()).collect();
         self.former_certificates.store(Arc::new(certificates));
         if let Ok(core) = self.core() {
             core.dialer.replace_tls_config(&tls).await;
@@ -191,13 +192,13 @@ impl RaftCluster {
     }
 
     /// Returns a receiver that is woken when a leader is found, lost or replaced.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.published.leadership.subscribe()
+    pub fn subscribe_leadership(&self) -> watch::Receiver<Leadership> {
+        self.status_channels.leadership.subscribe()
     }
 
     /// Returns a receiver whose value becomes true once the cluster has removed this member.
-    pub fn removed(&self) -> watch::Receiver<bool> {
-        self.published.removed.subscribe()
+    pub fn subscribe_removed(&self) -> watch::Receiver<bool> {
+        self.status_channels.removed.subscribe()
     }
 
     /// Prepares a clean stop: if this member leads, transfers leadership to another voter, and waits at most 2 s for
@@ -242,11 +243,11 @@ impl RaftCluster {
     }
 
     pub(crate) fn current_view(&self) -> StateView {
-        self.published.state.view.borrow().clone()
+        self.status_channels.state.view.borrow().clone()
     }
 
     pub(crate) fn subscribe_views(&self) -> watch::Receiver<StateView> {
-        self.published.state.view.subscribe()
+        self.status_channels.state.view.subscribe()
     }
 
     fn check_uninitialised(&self) -> Result<(), Error> {
@@ -271,7 +272,7 @@ impl RaftCluster {
 
     async fn start_core(self: &Arc<Self>, identity: NodeIdentity) -> Result<Arc<Core>, Error> {
         let identity = self.rotated_identity.load_full().map_or(identity, Arc::unwrap_or_clone);
-        let core = Core::start(&self.options, identity, &self.published, &self.metrics).await?;
+        let core = Core::start(&self.options, identity, &self.status_channels, &self.metrics).await?;
         *self.state.lock() = State::Running(Arc::clone(&core));
         let supervisor = &self.supervisor;
         let cluster: Arc<dyn Cluster> = Arc::clone(self) as _;
@@ -291,7 +292,7 @@ impl RaftCluster {
             State::Fresh | State::Stopped(..) => {}
         }
         self.running_core.send_replace(None);
-        self.published.leadership.send_replace(Leadership::default());
+        self.status_channels.leadership.send_replace(Leadership::default());
         self.metrics.is_leader.set(0);
     }
 }
@@ -320,7 +321,7 @@ impl Cluster for RaftCluster {
     }
 
     async fn settings_changed_since(&self, version: Version) -> StateView {
-        let mut settings = self.published.state.settings.subscribe();
+        let mut settings = self.status_channels.state.settings_version.subscribe();
         let result = settings.wait_for(|settings| *settings > version).await;
         result.expect("the sender lives as long as self");
         self.current_view()
@@ -330,15 +331,15 @@ impl Cluster for RaftCluster {
         match self.core() {
             Ok(core) => core.status(&self.options, self.current_view().version),
             Err(_) => RaftStatus {
-                me: self.identity().map_or(NodeId::default(), |identity| identity.node_id),
+                local_id: self.identity().map_or(NodeId::default(), |identity| identity.node_id),
                 leader: None,
                 term: 0,
                 voters: Vec::new(),
                 learners: Vec::new(),
-                last_contact: None,
-                stale: true,
-                last_log: self.current_view().version.0,
-                applied: self.current_view().version,
+                since_leader_contact: None,
+                is_view_stale: true,
+                last_log_index: self.current_view().version.0,
+                applied_index: self.current_view().version,
             },
         }
     }

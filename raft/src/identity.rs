@@ -29,7 +29,8 @@ pub struct NodeIdentity {
     pub ca_certificate: String,
     /// During a rotation of the CA: the key and certificate that the member will use next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<KeyAndCertificate>,
+    #[serde(rename = "next")]
+    pub next_key_and_certificate: Option<KeyAndCertificate>,
 }
 
 impl std::fmt::Debug for NodeIdentity {
@@ -75,7 +76,7 @@ impl NodeIdentity {
             key: read(&dir.join(KEY_FILE))?,
             certificate: read(&dir.join(CERTIFICATE_FILE))?,
             ca_certificate: read(&dir.join(CA_FILE))?,
-            next: None,
+            next_key_and_certificate: None,
         }))
     }
 
@@ -83,7 +84,7 @@ impl NodeIdentity {
     pub fn store(&self, dir: &Path) -> Result<(), Error> {
         block_in_place(|| {
             DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
-            if self.next.is_some() {
+            if self.next_key_and_certificate.is_some() {
                 self.replace(dir)?;
             } else {
                 remove(&dir.join(ROTATED_FILE))?;

@@ -37,8 +37,8 @@ pub(crate) struct LeaderTasks {
 
 impl LeaderTasks {
     pub(crate) async fn run(self) -> Result<(), BoxError> {
-        let mut leadership = self.core.published.leadership.subscribe();
-        let mut settings = self.core.published.state.settings.subscribe();
+        let mut leadership = self.core.status_channels.leadership.subscribe();
+        let mut settings = self.core.status_channels.state.settings_version.subscribe();
         let mut shutdown_notices = self.core.shutdown_notices.subscribe();
         let mut last_transfer = None;
         let mut last_preconnect = None::<Instant>;
@@ -48,9 +48,9 @@ impl LeaderTasks {
                 // A follower connects to the other followers, so that an election need not wait for connections.
                 self.core.preconnect().await;
             }
-            if leadership.borrow_and_update().is_mine {
+            if leadership.borrow_and_update().is_local_leader {
                 settings.mark_unchanged();
-                let view = self.core.published.state.view.borrow().clone();
+                let view = self.core.status_channels.state.view.borrow().clone();
                 // Errors are logged where they happen. The next round starts again from the current state.
                 self.run_round(&view, &mut last_transfer).await;
             }

@@ -151,9 +151,9 @@ fn settled_group(core: &Core, pending_removals: &PendingRemovals) -> Option<Grou
     Some(Group {
         voters,
         learners,
-        joint_target,
-        removing: pending_removals.current(),
-        lagging: core.lag_notices.current(),
+        joint_target_voters: joint_target,
+        pending_removals: pending_removals.current(),
+        lagging_spares: core.lag_notices.current(),
     })
 }
 

@@ -23,14 +23,14 @@ use time::{Duration, OffsetDateTime};
 /// Why a key or certificate cannot be created or used. `what` names the key or certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot make {what}")]
-    Make { what: &'static str, source: rcgen::Error },
+    #[error("cannot make {subject}")]
+    Make { subject: &'static str, source: rcgen::Error },
     #[error("the signing request is not acceptable")]
     Request(#[source] rcgen::Error),
-    #[error("{what} is not a single certificate or key in PEM format")]
-    Pem { what: &'static str },
-    #[error("TLS cannot be set up with {what}: {why}")]
-    Tls { what: &'static str, why: String },
+    #[error("{subject} is not a single certificate or key in PEM format")]
+    Pem { subject: &'static str },
+    #[error("TLS cannot be set up with {subject}: {why}")]
+    Tls { subject: &'static str, why: String },
 }
 
 /// A key and its certificate, as PEM. `Debug` never shows the key.
@@ -66,7 +66,7 @@ pub fn make_secrets(cluster_id: uuid::Uuid, api_names: &[String]) -> Result<Secr
 
 /// Makes the CA of a cluster.
 pub fn make_ca(cluster_id: uuid::Uuid) -> Result<Authority, Error> {
-    let to_error = |source| Error::Make { what: "the cluster's CA", source };
+    let to_error = |source| Error::Make { subject: "the cluster's CA", source };
     let key = new_key("the cluster's CA")?;
     let mut params = certificate_params(Vec::new(), &format!("Basalt cluster {cluster_id}")).map_err(to_error)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -78,7 +78,7 @@ pub fn make_ca(cluster_id: uuid::Uuid) -> Result<Authority, Error> {
 /// Creates the self-signed API certificate. It gets at least one DNS name, because clients written in Go check only DNS
 /// names.
 pub fn make_api_certificate(names: &[String]) -> Result<KeyAndCertificate, Error> {
-    let to_error = |source| Error::Make { what: "the API certificate", source };
+    let to_error = |source| Error::Make { subject: "the API certificate", source };
     let key = new_key("the API certificate")?;
     let mut names = names.to_vec();
     if !names.iter().any(|n| n.parse::<std::net::IpAddr>().is_err()) {
@@ -106,7 +106,7 @@ impl std::fmt::Debug for NodeRequest {
 
 /// Makes a node's key and its signing request.
 pub fn node_request(name: &MemberName) -> Result<NodeRequest, Error> {
-    let to_error = |source| Error::Make { what: "the node's signing request", source };
+    let to_error = |source| Error::Make { subject: "the node's signing request", source };
     let key = new_key("the node's key")?;
     let params = certificate_params(Vec::new(), name.as_str()).map_err(to_error)?;
     let csr = params.serialize_request(&key).and_then(|r| r.pem()).map_err(to_error)?;
@@ -135,7 +135,7 @@ pub(crate) fn sign_node_with_validity(
     valid_from: OffsetDateTime,
     valid_until: OffsetDateTime,
 ) -> Result<String, Error> {
-    let to_error = |source| Error::Make { what: "the node's certificate", source };
+    let to_error = |source| Error::Make { subject: "the node's certificate", source };
     let request = CertificateSigningRequestParams::from_pem(csr).map_err(Error::Request)?;
     let ca_key = KeyPair::from_pem(&secrets.ca_key).map_err(to_error)?;
     let issuer = Issuer::from_ca_cert_pem(&secrets.ca_certificate, ca_key).map_err(to_error)?;
@@ -173,11 +173,11 @@ pub fn node_server_name(id: NodeId) -> ServerName<'static> {
 }
 
 pub(crate) fn parse_certificate(pem: &str, description: &'static str) -> Result<CertificateDer<'static>, Error> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { what: description })
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { subject: description })
 }
 
 fn new_key(description: &'static str) -> Result<KeyPair, Error> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| Error::Make { what: description, source })
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| Error::Make { subject: description, source })
 }
 
 fn certificate_params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, rcgen::Error> {

@@ -57,7 +57,7 @@ impl Replica {
     }
 
     fn become_only_voter(&mut self, options: &Options) -> Result<(), Error> {
-        self.state.next_node += SKIPPED_MEMBER_IDS;
+        self.state.next_node_id += SKIPPED_MEMBER_IDS;
         restart::make_only_voter(&options.raft_dir, self.identity.node_id, self.term, self.index, &self.state)
     }
 }

@@ -58,7 +58,7 @@ fn classify(view: &StateView, caller_id: NodeId, certificate: &PeerCertificate) 
     match view.members.get(&caller_id) {
         Some(_) if view.is_certificate_of(caller_id, certificate.0.as_str()) => Caller::Trusted,
         Some(_) => Caller::WrongCertificate,
-        None if view.is_initialised() && caller_id.0 < view.next_node => Caller::Removed,
+        None if view.is_initialised() && caller_id.0 < view.next_node_id => Caller::Removed,
         None => Caller::Trusted,
     }
 }
@@ -134,7 +134,11 @@ fn encode_reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status>
 fn decode_vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
     let message: VoteMessage = decode(message.content())?;
     let rpc = message.into_request(core.vote());
-    if history::is_former_candidate(&rpc, core.applied()) { Err(history::former_history_error()) } else { Ok(rpc) }
+    if history::is_former_candidate(&rpc, core.applied_index()) {
+        Err(history::former_history_error())
+    } else {
+        Ok(rpc)
+    }
 }
 
 fn engine_stopped_error(error: impl Into<EngineError>) -> Status {
@@ -193,7 +197,7 @@ impl Raft for Service {
         // The sender has put its vote into one of two fields: see `transport::level`.
         let vote: Vote = decode(level::used_field(&head.vote, &head.gated_vote))?;
         let meta: SnapshotMeta = decode(&head.meta)?;
-        if history::predates_recovery(meta.last_log_id, core.applied()) {
+        if history::predates_recovery(meta.last_log_id, core.applied_index()) {
             return Err(history::former_history_error());
         }
         let to_storage_error =

@@ -22,7 +22,7 @@ pub struct LocalCluster {
     /// The outdated state that this replica shows while it lags.
     outdated_view: Mutex<Option<StateView>>,
     /// Number of linearizable reads.
-    reads: AtomicU64,
+    read_count: AtomicU64,
     has_quorum: AtomicBool,
 }
 
@@ -36,7 +36,7 @@ impl LocalCluster {
     }
 
     /// A cluster that was initialised with `init`, seen from member 1.
-    pub fn begun(init: Init) -> Arc<Self> {
+    pub fn initialised_with(init: Init) -> Arc<Self> {
         let cluster = Self::new(NodeId(1));
         cluster
             .apply(&Command::Cluster(basalt_model::command::ClusterCommand::Init(Box::new(init))))
@@ -50,7 +50,7 @@ impl LocalCluster {
             view,
             failures: Mutex::default(),
             outdated_view: Mutex::default(),
-            reads: AtomicU64::default(),
+            read_count: AtomicU64::default(),
             has_quorum: AtomicBool::new(true),
         })
     }
@@ -66,8 +66,8 @@ impl LocalCluster {
     }
 
     /// Returns the number of linearizable reads so far.
-    pub fn reads(&self) -> u64 {
-        self.reads.load(Ordering::Relaxed)
+    pub fn read_count(&self) -> u64 {
+        self.read_count.load(Ordering::Relaxed)
     }
 
     /// Makes the next proposal that matches the predicate fail without effect, as when the leader changes at that
@@ -123,7 +123,7 @@ impl Cluster for LocalCluster {
     }
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.read_count.fetch_add(1, Ordering::Relaxed);
         if !self.has_quorum.load(Ordering::Relaxed) {
             return Err(ReadError("no majority answers".into()));
         }
@@ -139,15 +139,15 @@ impl Cluster for LocalCluster {
     fn raft_status(&self) -> RaftStatus {
         let view = self.view();
         RaftStatus {
-            me: self.local_id,
+            local_id: self.local_id,
             leader: view.is_initialised().then_some(NodeId(1)),
             term: 1,
             voters: view.members.keys().copied().take(3).collect(),
             learners: view.members.keys().copied().skip(3).collect(),
-            last_contact: Some(std::time::Duration::ZERO),
-            stale: false,
-            last_log: view.version.0,
-            applied: view.version,
+            since_leader_contact: Some(std::time::Duration::ZERO),
+            is_view_stale: false,
+            last_log_index: view.version.0,
+            applied_index: view.version,
         }
     }
 }

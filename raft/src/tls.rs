@@ -25,7 +25,7 @@ const PROTOCOLS: [&[u8]; 3] = [FRAMES_PROTOCOL, b"h2", b"http/1.1"];
 
 /// Settings with which a member accepts other members.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error> {
-    let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { what: subject, why: e.to_string() };
+    let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { subject, why: e.to_string() };
     let inner = WebPkiClientVerifier::builder_with_provider(roots(identity)?, basalt_tls::provider())
         .build()
         .map_err(|e| tls_error("the cluster's CA")(&e))?;
@@ -43,7 +43,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
 /// Settings with which a member connects to other members, under the name from [`crate::pki::node_server_name`]. No ALPN is
 /// set: HTTP clients that negotiate set their own in a clone.
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error> {
-    let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { what: subject, why: e.to_string() };
+    let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { subject, why: e.to_string() };
     let (chain, key) = chain_and_key(identity)?;
     let config = ClientConfig::builder_with_provider(basalt_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -63,11 +63,11 @@ fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
     let subject = "the cluster's CA";
     for authority in CertificateDer::pem_slice_iter(identity.ca_certificate.as_bytes()) {
-        let authority = authority.map_err(|_| Error::Pem { what: subject })?;
-        roots.add(authority).map_err(|e| Error::Tls { what: subject, why: e.to_string() })?;
+        let authority = authority.map_err(|_| Error::Pem { subject })?;
+        roots.add(authority).map_err(|e| Error::Tls { subject, why: e.to_string() })?;
     }
     if roots.is_empty() {
-        return Err(Error::Pem { what: subject });
+        return Err(Error::Pem { subject });
     }
     Ok(Arc::new(roots))
 }
@@ -77,7 +77,7 @@ type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 fn chain_and_key(identity: &NodeIdentity) -> Result<ChainAndKey, Error> {
     let chain = vec![parse_certificate(&identity.certificate, "the node's certificate")?];
     let key =
-        PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(|_| Error::Pem { what: "the node's key" })?;
+        PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(|_| Error::Pem { subject: "the node's key" })?;
     Ok((chain, key))
 }
 

@@ -130,7 +130,10 @@ async fn a_lost_voter_is_replaced_and_a_removed_one_is_notified() {
     let mut nodes = group(4).await;
     let learner = nodes.iter().position(|n| !voters(&nodes[0]).contains(&n.id())).unwrap();
     let learner_id = nodes[learner].id();
-    let lost = nodes.iter().position(|n| n.id() != learner_id && !n.cluster.leadership().borrow().is_mine).unwrap();
+    let lost = nodes
+        .iter()
+        .position(|n| n.id() != learner_id && !n.cluster.subscribe_leadership().borrow().is_local_leader)
+        .unwrap();
     let mut gone = nodes.remove(lost);
     let gone_id = gone.id();
     gone.stop().await;
@@ -157,8 +160,8 @@ async fn a_lost_voter_is_replaced_and_a_removed_one_is_notified() {
     write_with_retry(&nodes[0].cluster, "still").await;
     assert_eq!(nodes[0].cluster.raft_status().term, term, "no election was forced");
     assert!(!has(&nodes[0].cluster, "ghost"));
-    assert!(back.cluster.raft_status().stale);
-    until("it was notified", || *back.cluster.removed().borrow()).await;
+    assert!(back.cluster.raft_status().is_view_stale);
+    until("it was notified", || *back.cluster.subscribe_removed().borrow()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,7 +201,7 @@ async fn a_removed_leader_transfers_leadership_and_leaves() {
     })
     .await;
     write_with_retry(&other.cluster, "without").await;
-    until("it knows", || *nodes[old].cluster.removed().borrow()).await;
+    until("it knows", || *nodes[old].cluster.subscribe_removed().borrow()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -261,7 +264,7 @@ async fn the_size_of_the_log_is_limited_in_bytes() {
     first.cluster.propose(write("p")).await.unwrap();
     let update = |i: usize| ProjectCommand::Update {
         name: ProjectName::new("p").unwrap(),
-        expect: None,
+        expected_generation: None,
         description: format!("{}{i:03}", "x".repeat(CHANGE)),
         config: Default::default(),
     };
@@ -302,8 +305,11 @@ async fn a_minority_refuses_writes_and_stays_readable() {
     let refused = alone.cluster.propose(write("lost2")).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NoLeader(_)), "{refused}");
     assert!(alone.cluster.linearizable().await.is_err());
-    assert!(alone.cluster.raft_status().stale);
-    assert!(!alone.cluster.leadership().borrow().is_mine, "a member without a quorum does not act as leader");
+    assert!(alone.cluster.raft_status().is_view_stale);
+    assert!(
+        !alone.cluster.subscribe_leadership().borrow().is_local_leader,
+        "a member without a quorum does not act as leader"
+    );
     assert!(alone.cluster.view().is_initialised());
     alone.stop().await;
 }
@@ -383,7 +389,7 @@ async fn leadership_is_transferred_on_request() {
     let old = leader(&nodes).await;
     let began = Instant::now();
     nodes[old].cluster.transfer_leadership().await;
-    until("it has stepped down", || !nodes[old].cluster.leadership().borrow().is_mine).await;
+    until("it has stepped down", || !nodes[old].cluster.subscribe_leadership().borrow().is_local_leader).await;
     write_with_retry(&nodes[(old + 1) % 3].cluster, "after").await;
     println!("transfer to next commit: {:?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(5));
@@ -430,7 +436,7 @@ async fn shrink(mut nodes: Vec<Node>, leader_first: bool) {
         let asked = (removed + 1) % nodes.len();
         remove(&nodes[asked].cluster, nodes[removed].id()).await;
         let mut gone = nodes.remove(removed);
-        until("it is notified", || *gone.cluster.removed().borrow()).await;
+        until("it is notified", || *gone.cluster.subscribe_removed().borrow()).await;
         gone.stop().await;
         // No pause: the next removal may come while the group still adapts to this one.
     }
@@ -493,7 +499,11 @@ async fn the_only_member_recovers_to_the_last_good_entry() {
         let done = RaftCluster::recover_log(&options).unwrap_or_else(|e| panic!("{segment} at {at}: {e}"));
         let named = format!("good up to entry {},", done.last_index);
         assert!(error.contains(&named) && error.contains("basaltd --recover-log"), "{error}");
-        assert_eq!(std::fs::read(done.backup.join(path.file_name().unwrap())).unwrap(), bytes, "it is kept as it was");
+        assert_eq!(
+            std::fs::read(done.backup_directory.join(path.file_name().unwrap())).unwrap(),
+            bytes,
+            "it is kept as it was"
+        );
         let again = RaftCluster::recover_log(&options).unwrap_err();
         assert!(matches!(again, basalt_raft::Error::NotRecovered(_)), "{again}");
 

@@ -11,9 +11,9 @@ const LIMITS: [(&str, &str, &str); 9] = [
     ("api/src/body.rs", "BODY_DEADLINE: Duration = Duration::from_secs(30);", "within 30 s;"),
     ("raft/src/store/log.rs", "MAX_COMMAND_BYTES: usize = 1 << 20;", "as the cluster stores it | 1 MiB |"),
     ("api/port/src/parts.rs", "MAX_TEMPLATE_SIZE: usize = 1 << 20;", "| template for a file in a guest | 1 MiB |"),
-    ("api/src/serve.rs", "header_bytes: 64 * 1024,", "| head of a request | 64 KiB |"),
-    ("api/src/serve.rs", "connections: 4096,", "| connections to one port | 4096,"),
-    ("api/src/serve.rs", "usize::try_from(files / 4)", "a quarter of `LimitNOFILE`"),
+    ("api/src/serve.rs", "max_header_bytes: 64 * 1024,", "| head of a request | 64 KiB |"),
+    ("api/src/serve.rs", "max_connections: 4096,", "| connections to one port | 4096,"),
+    ("api/src/serve.rs", "usize::try_from(max_open_files / 4)", "a quarter of `LimitNOFILE`"),
     ("api/src/stream/exec/record.rs", "MAX_BYTES: usize = 4 << 20;", "4 MiB for each stream"),
     ("api/src/stream/exec/record.rs", "MAX_STREAMS: usize = 64;", "64 streams"),
 ];

@@ -122,7 +122,7 @@ async fn answer(cluster: &Arc<basalt_raft::RaftCluster>, question: &str) -> Stri
             Ok(view) => view.projects.contains_key(&ProjectName::new(name).unwrap()).to_string(),
             Err(error) => error.to_string(),
         },
-        ("leads", _) => cluster.leadership().borrow().is_mine.to_string(),
+        ("leads", _) => cluster.subscribe_leadership().borrow().is_local_leader.to_string(),
         other => format!("what is {other:?}"),
     }
 }

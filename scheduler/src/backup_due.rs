@@ -36,7 +36,7 @@ impl DueTimes {
         created_at: Timestamp,
     ) -> bool {
         // A backup that is in progress is not overdue.
-        if series.is_some_and(|series| series.current.is_some()) {
+        if series.is_some_and(|series| series.running_backup_id.is_some()) {
             return false;
         }
         let last_minute = (self.now.0 / MINUTE_MICROS).saturating_sub(GRACE_MINUTES);
@@ -45,7 +45,8 @@ impl DueTimes {
             let schedule = BACKUPS_SCHEDULE.read(volume_schedule).unwrap_or_else(|| target.schedule());
             calendar::last_due(&schedule, last_minute.saturating_sub(MONTH_MINUTES)..=last_minute)
         });
-        let last_backup_at = series.and_then(|series| series.last.as_ref()).map_or(created_at, |run| run.at);
+        let last_backup_at =
+            series.and_then(|series| series.last_attempt.as_ref()).map_or(created_at, |run| run.ended_at);
         last_due_at.is_some_and(|last_due_at| last_due_at > last_backup_at)
     }
 }

@@ -18,18 +18,18 @@ pub(crate) struct Candidate<'a> {
     /// Load from its last heartbeat.
     pub(crate) load: Option<Load>,
     /// Index of its failure domain.
-    pub(crate) domain: usize,
+    pub(crate) domain_index: usize,
     /// `scheduler.memory_overcommit` of the member.
     overcommit_percent: u64,
-    pub(crate) instances: u64,
+    pub(crate) instance_count: u64,
     /// Sum of `limits.memory` over the instances that set it, in bytes.
-    pub(crate) memory: u64,
+    pub(crate) committed_memory: u64,
     /// The part of `memory` that is in huge pages.
-    pub(crate) huge_pages: u64,
+    pub(crate) committed_huge_pages: u64,
     /// Number of instances without `limits.memory`.
     pub(crate) unlimited_instances: u64,
     /// Total size of root disks, by pool. Storage volumes reserve nothing: they only reduce the measured free space.
-    pub(crate) disk: BTreeMap<PoolName, u64>,
+    pub(crate) committed_disk: BTreeMap<PoolName, u64>,
     /// The parts of `memory` and `disk` that were committed in this batch, which the measured load does not include
     /// yet.
     pub(crate) batch_memory: u64,
@@ -38,23 +38,23 @@ pub(crate) struct Candidate<'a> {
 
 impl Candidate<'_> {
     /// Returns the bytes that a memory limit, which may be a percentage, amounts to on this member.
-    pub(crate) fn memory_of(&self, limit: Option<Memory>) -> u64 {
-        limit.map_or(0, |m| m.on_host(self.member.announced.memory))
+    pub(crate) fn memory_limit_bytes(&self, limit: Option<Memory>) -> u64 {
+        limit.map_or(0, |m| m.bytes_on_host(self.member.announced.memory_bytes))
     }
 
     /// Returns how much memory may be committed for `bytes` of physical memory on this member.
-    pub(crate) fn overcommitted(&self, bytes: u64) -> u64 {
+    pub(crate) fn committable_bytes(&self, bytes: u64) -> u64 {
         u64::try_from(u128::from(bytes) * u128::from(self.overcommit_percent) / 100).unwrap_or(u64::MAX)
     }
 
     /// Counts one more instance with this memory limit, and returns the limit in bytes.
     fn commit_memory(&mut self, limit: Option<Memory>, in_huge_pages: bool) -> u64 {
-        let bytes = self.memory_of(limit);
-        self.instances += 1;
+        let bytes = self.memory_limit_bytes(limit);
+        self.instance_count += 1;
         self.unlimited_instances += u64::from(limit.is_none());
-        self.memory = self.memory.saturating_add(bytes);
+        self.committed_memory = self.committed_memory.saturating_add(bytes);
         if in_huge_pages {
-            self.huge_pages = self.huge_pages.saturating_add(bytes);
+            self.committed_huge_pages = self.committed_huge_pages.saturating_add(bytes);
         }
         bytes
     }
@@ -64,27 +64,27 @@ impl Candidate<'_> {
 #[derive(Clone, Default)]
 pub(crate) struct Domain {
     /// Number of members that accept instances.
-    pub(crate) open_members: u64,
+    pub(crate) accepting_member_count: u64,
     /// Number of instances in the domain, for each family in the requests. A family is the instances of a project whose
     /// names have the same stem, such as `web-1` and `web-2`.
-    families: BTreeMap<ProjectName, BTreeMap<String, u64>>,
+    family_sizes: BTreeMap<ProjectName, BTreeMap<String, u64>>,
 }
 
 impl Domain {
     /// Returns the number of instances in this domain that belong to the request's family.
-    pub(crate) fn siblings(&self, request: &Request) -> u64 {
-        self.families.get(&request.project).and_then(|stems| stems.get(request.name_stem())).copied().unwrap_or(0)
+    pub(crate) fn sibling_count(&self, request: &Request) -> u64 {
+        self.family_sizes.get(&request.project).and_then(|stems| stems.get(request.name_stem())).copied().unwrap_or(0)
     }
 
     fn add(&mut self, project: &ProjectName, stem: &str, count: u64) {
         if count > 0 {
-            let stems = self.families.entry(project.clone()).or_default();
+            let stems = self.family_sizes.entry(project.clone()).or_default();
             *stems.entry(stem.to_owned()).or_default() += count;
         }
     }
 
     fn remove(&mut self, project: &ProjectName, stem: &str) {
-        if let Some(count) = self.families.get_mut(project).and_then(|stems| stems.get_mut(stem)) {
+        if let Some(count) = self.family_sizes.get_mut(project).and_then(|stems| stems.get_mut(stem)) {
             *count = count.saturating_sub(1);
         }
     }
@@ -129,17 +129,17 @@ impl<'a> ClusterCapacity<'a> {
                 self.domains.push(Domain::default());
             }
             let is_open = member.duty == Duty::Active && member.health == Health::Online;
-            self.domains[domain].open_members += u64::from(is_open);
+            self.domains[domain].accepting_member_count += u64::from(is_open);
             self.candidates.push(Candidate {
                 member,
                 load: liveness.load(member.id),
-                domain,
+                domain_index: domain,
                 overcommit_percent: SCHEDULER_MEMORY_OVERCOMMIT.of(&member.config),
-                instances: 0,
-                memory: 0,
-                huge_pages: 0,
+                instance_count: 0,
+                committed_memory: 0,
+                committed_huge_pages: 0,
                 unlimited_instances: 0,
-                disk: BTreeMap::new(),
+                committed_disk: BTreeMap::new(),
                 batch_memory: 0,
                 batch_disk: BTreeMap::new(),
             });
@@ -150,15 +150,15 @@ impl<'a> ClusterCapacity<'a> {
         let saturate_to_u64 = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
         let families = families(requests);
         for candidate in &mut self.candidates {
-            let Some(member_sums) = sums.on(candidate.member.id) else { continue };
-            candidate.instances = saturate_to_u64(member_sums.instances);
-            candidate.memory = saturate_to_u64(member_sums.memory);
-            candidate.huge_pages = saturate_to_u64(member_sums.huge_pages);
-            candidate.unlimited_instances = saturate_to_u64(member_sums.unlimited);
-            candidate.disk =
+            let Some(member_sums) = sums.committed_on(candidate.member.id) else { continue };
+            candidate.instance_count = saturate_to_u64(member_sums.instance_count);
+            candidate.committed_memory = saturate_to_u64(member_sums.memory);
+            candidate.committed_huge_pages = saturate_to_u64(member_sums.huge_pages);
+            candidate.unlimited_instances = saturate_to_u64(member_sums.unlimited_instances);
+            candidate.committed_disk =
                 member_sums.disk.iter().map(|(pool, size)| (pool.clone(), saturate_to_u64(*size))).collect();
             for (project, stem) in &families {
-                self.domains[candidate.domain].add(
+                self.domains[candidate.domain_index].add(
                     project,
                     stem,
                     saturate_to_u64(member_sums.family_size(project, stem)),
@@ -170,22 +170,22 @@ impl<'a> ClusterCapacity<'a> {
     /// Commits the resources of `request` on a candidate, so that later requests in the batch see them.
     pub(crate) fn allocate(&mut self, candidate_index: usize, request: &Request) {
         let candidate = &mut self.candidates[candidate_index];
-        let bytes = candidate.commit_memory(request.memory, request.huge_pages);
-        if !request.huge_pages {
+        let bytes = candidate.commit_memory(request.memory_limit, request.uses_huge_pages);
+        if !request.uses_huge_pages {
             candidate.batch_memory = candidate.batch_memory.saturating_add(bytes);
         }
-        if let (Some(pool), Some(size)) = (&request.pool, request.disk) {
-            for sums in [&mut candidate.disk, &mut candidate.batch_disk] {
+        if let (Some(pool), Some(size)) = (&request.pool, request.root_disk_bytes) {
+            for sums in [&mut candidate.committed_disk, &mut candidate.batch_disk] {
                 commit_disk(sums, pool, size);
             }
         }
-        self.domains[candidate.domain].add(&request.project, request.name_stem(), 1);
+        self.domains[candidate.domain_index].add(&request.project, request.name_stem(), 1);
     }
 
     /// Removes the instance of `request` from the count of its family in the member's failure domain. Its resources
     /// stay committed, because the measured load does not show them as free yet.
     pub(crate) fn remove_from_family(&mut self, candidate_index: usize, request: &Request) {
-        let domain = self.candidates[candidate_index].domain;
+        let domain = self.candidates[candidate_index].domain_index;
         self.domains[domain].remove(&request.project, request.name_stem());
     }
 }

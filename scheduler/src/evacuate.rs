@@ -4,8 +4,8 @@
 //! [`Destinations`] chosen earlier; see [`basalt_model::evacuation`] for the stages. The leader plans after every
 //! change and proposes the resulting commands. A step that was planned for an outdated state is refused.
 //!
-//! Each affected instance has an `Evacuation` record: `origin` is the member to which it returns, and `starts` says
-//! whether to start it at the end. Its stages are `Leaving` (stop it, and move it away if `moves` is set), `Returning`,
+//! Each affected instance has an `Evacuation` record: `origin_member` is the member to which it returns, and `starts_afterwards` says
+//! whether to start it at the end. Its stages are `Leaving` (stop it, and move it away if `moves_away` is set), `Returning`,
 //! `Arrived` (it is being started) and `Idle` (nothing to do until the next order).
 
 // Decides what an evacuation does to an instance.
@@ -32,7 +32,7 @@ pub use self::forecast::{Forecast, GuestEffect, forecast, forecast_restore};
 use crate::place::check_member;
 
 /// Returns the next steps for all members. `destinations` keeps the chosen targets from one call to the next.
-pub fn evacuations(
+pub fn next_evacuation_commands(
     view: &ClusterState,
     liveness: &dyn Liveness,
     destinations: &mut Destinations,
@@ -40,9 +40,9 @@ pub fn evacuations(
 ) -> Vec<Command> {
     destinations.update(view, liveness);
     let planner = Planner { view, liveness, destinations, now };
-    let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.next_step(i)).collect();
+    let mut commands: Vec<Command> = view.instances.needing_controller().filter_map(|i| planner.next_step(i)).collect();
     for member in view.members.values() {
-        if let Some(order) = member.order {
+        if let Some(order) = member.evacuation_order {
             commands.extend(planner.batch_commands(member, order));
         }
     }
@@ -77,12 +77,12 @@ impl Planner<'_> {
     fn next_step(&self, instance: &Instance) -> Option<Command> {
         let evacuation = instance.pending.evacuation.as_ref()?;
         let Placement::On { node, .. } = instance.placement else { return self.abort_move(instance, evacuation) };
-        if instance.run.intent == Intent::Deleted {
+        if instance.desired_run.intent == Intent::Deleted {
             return None;
         }
-        let origin_accepts_instances = self.accepts_instances(evacuation.origin);
+        let origin_accepts_instances = self.accepts_instances(evacuation.origin_member);
         match evacuation.stage {
-            Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => {
+            Stage::Idle if !self.view.members.contains_key(&evacuation.origin_member) => {
                 Some(self.step_command(instance, None))
             }
             Stage::Idle => None,
@@ -92,8 +92,8 @@ impl Planner<'_> {
             {
                 None
             }
-            Stage::Leaving { from, moves: true }
-                if node == from && evacuation.starts && has_shut_down_by_itself(instance) =>
+            Stage::Leaving { from, moves_away: true }
+                if node == from && evacuation.starts_afterwards && has_shut_down_by_itself(instance) =>
             {
                 Some(self.cancel_start_command(instance, evacuation))
             }
@@ -104,44 +104,46 @@ impl Planner<'_> {
             // The evacuation resumes when the member is online again.
             Stage::Leaving { .. } if !self.view.is_online(node) => None,
             // An instance whose live migration has failed is not stopped for another attempt.
-            Stage::Leaving { from, moves: true }
-                if stays_running(self.view, instance) || instance.pending.move_failed.is_some() =>
+            Stage::Leaving { from, moves_away: true }
+                if stays_running(self.view, instance) || instance.pending.move_failure.is_some() =>
             {
                 Some(self.move_command(instance, evacuation, self.destination(instance, from)))
             }
             // The guest was paused after its evacuation had begun, and a move would discard its memory.
-            Stage::Leaving { moves: true, .. } if let Some(reason) = paused_blocker(self.view, instance) => {
+            Stage::Leaving { moves_away: true, .. } if let Some(reason) = paused_blocker(self.view, instance) => {
                 Some(abandon_move(instance, evacuation, &reason, self.now))
             }
-            Stage::Leaving { from, moves } => match self.stop_progress(instance) {
+            Stage::Leaving { from, moves_away: moves } => match self.stop_progress(instance) {
                 StopProgress::Stopped if moves => self.depart_stopped(instance, evacuation, from),
                 StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
                 progress => self.stop_command(instance, evacuation, progress),
             },
-            Stage::Returning if node == evacuation.origin && origin_accepts_instances => {
+            Stage::Returning if node == evacuation.origin_member && origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, None))
             }
             // The member is being evacuated again.
-            Stage::Returning if node == evacuation.origin => Some(self.set_idle(instance, evacuation, None)),
+            Stage::Returning if node == evacuation.origin_member => Some(self.set_idle(instance, evacuation, None)),
             Stage::Returning if !origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, Some("its member was evacuated again, or removed")))
             }
             Stage::Returning if !self.view.is_online(node) => Some(self.leave_behind(instance, evacuation, node)),
-            Stage::Returning if evacuation.starts && has_shut_down_by_itself(instance) => {
+            Stage::Returning if evacuation.starts_afterwards && has_shut_down_by_itself(instance) => {
                 Some(self.cancel_start_command(instance, evacuation))
             }
-            Stage::Returning if stays_running(self.view, instance) || instance.pending.move_failed.is_some() => {
-                Some(self.move_command(instance, evacuation, Some(evacuation.origin)))
+            Stage::Returning if stays_running(self.view, instance) || instance.pending.move_failure.is_some() => {
+                Some(self.move_command(instance, evacuation, Some(evacuation.origin_member)))
             }
             Stage::Returning if let Some(reason) = paused_blocker(self.view, instance) => {
                 Some(abandon_move(instance, evacuation, &reason, self.now))
             }
             Stage::Returning => match self.stop_progress(instance) {
-                StopProgress::Stopped => self.depart_stopped(instance, evacuation, evacuation.origin),
+                StopProgress::Stopped => self.depart_stopped(instance, evacuation, evacuation.origin_member),
                 progress => self.stop_command(instance, evacuation, progress),
             },
             // The target went offline before the guest started there. The guest starts when the target is back.
-            Stage::Arrived if !instance.is_settled() && node != evacuation.origin && !self.view.is_online(node) => {
+            Stage::Arrived
+                if !instance.is_settled() && node != evacuation.origin_member && !self.view.is_online(node) =>
+            {
                 Some(self.leave_behind(instance, evacuation, node))
             }
             Stage::Arrived if !instance.is_settled() => None,
@@ -159,7 +161,7 @@ impl Planner<'_> {
     fn abort_move(&self, instance: &Instance, evacuation: &Evacuation) -> Option<Command> {
         let is_before_cutover = |stage: Option<LiveStage>| stage.is_none_or(|stage| stage == LiveStage::Copying);
         let instance_move =
-            instance.placement.moving().filter(|instance_move| is_before_cutover(instance_move.stage()))?;
+            instance.placement.current_move().filter(|instance_move| is_before_cutover(instance_move.stage()))?;
         let reason = match evacuation.stage {
             Stage::Leaving { from, .. } if self.accepts_instances(from) => {
                 "its member accepts instances again".to_owned()
@@ -177,9 +179,11 @@ impl Planner<'_> {
     /// Leaves an instance on its offline member. A guest that was stopped for the move starts again when the member is
     /// back.
     fn leave_behind(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
-        let must_start = evacuation.is_in_progress() && evacuation.starts && instance.run.intent == Intent::Stopped;
+        let must_start = evacuation.is_in_progress()
+            && evacuation.starts_afterwards
+            && instance.desired_run.intent == Intent::Stopped;
         let failure = Some(offline_reason(self.view, node));
-        let idle_evacuation = Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() };
+        let idle_evacuation = Evacuation { stage: Stage::Idle, failure, ..evacuation.clone() };
         evacuate_command(
             instance,
             Some(idle_evacuation),
@@ -190,13 +194,13 @@ impl Planner<'_> {
 
     /// Records that the guest must not be started after its move.
     fn cancel_start_command(&self, instance: &Instance, evacuation: &Evacuation) -> Command {
-        self.step_command(instance, Some(Evacuation { starts: false, ..evacuation.clone() }))
+        self.step_command(instance, Some(Evacuation { starts_afterwards: false, ..evacuation.clone() }))
     }
 
     /// Returns the target that was chosen for an instance when the evacuation of `from` began, if it still fits. With
     /// `None`, the leader chooses again.
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
-        let planned_target = self.destinations.of(from, instance.id)?;
+        let planned_target = self.destinations.target_for(from, instance.id)?;
         let request = request_elsewhere(self.view, instance).ok()?;
         check_member(self.view, self.liveness, &request, planned_target).is_ok().then_some(planned_target)
     }
@@ -204,25 +208,27 @@ impl Planner<'_> {
     /// Ends the evacuation step of an instance whose guest has started, or has failed to start.
     fn finish_command(&self, instance: &Instance, evacuation: &Evacuation, origin_accepts_instances: bool) -> Command {
         let report = instance.current_report();
-        let is_down = match instance.run.intent {
+        let is_down = match instance.desired_run.intent {
             Intent::Running => instance.phase() != Some(Phase::Running),
-            Intent::Frozen => !instance.runs(),
+            Intent::Frozen => !instance.is_running_or_frozen(),
             Intent::Stopped | Intent::Deleted => false,
         };
         // A guest that had shut down by itself before the move is not expected to run.
-        let failure = if evacuation.starts && is_down {
+        let failure = if evacuation.starts_afterwards && is_down {
             Some(report.and_then(Report::reason_text).unwrap_or_else(|| "it did not start".into()))
         } else {
-            evacuation.failed.clone()
+            evacuation.failure.clone()
         };
-        let is_on_origin = instance.placement.owner().is_some_and(|(node, _)| node == evacuation.origin);
+        let is_on_origin = instance.placement.owner().is_some_and(|(node, _)| node == evacuation.origin_member);
         // The instance came back, and its user has moved it since: it now belongs where it is.
-        let order = self.view.members.get(&evacuation.origin).and_then(|member| member.order);
-        let was_moved_by_user = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
+        let order = self.view.members.get(&evacuation.origin_member).and_then(|member| member.evacuation_order);
+        let was_moved_by_user =
+            order.is_some_and(|order| order.task == Task::Restore && order.ordered_at == evacuation.ordered_at);
         match (&failure, (is_on_origin || was_moved_by_user) && origin_accepts_instances) {
             (None, true) => self.step_command(instance, None),
-            (_, _) => self
-                .step_command(instance, Some(Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() })),
+            (_, _) => {
+                self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failure, ..evacuation.clone() }))
+            }
         }
     }
 
@@ -233,26 +239,20 @@ impl Planner<'_> {
                 let id = instance.id;
                 let intent = Intent::Stopped;
                 let now = self.now;
-                Some(Command::Instance(InstanceCommand::SetRun {
-                    id,
-                    intent,
-                    restart: false,
-                    stop: stop_mode,
-                    at: now,
-                }))
+                Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode, at: now }))
             }
             StopProgress::CannotStop(reason) => Some(self.set_idle(instance, evacuation, Some(reason))),
         }
     }
 
     fn stop_progress(&self, instance: &Instance) -> StopProgress {
-        if instance.run.intent != Intent::Stopped {
+        if instance.desired_run.intent != Intent::Stopped {
             return StopProgress::NeedsStop(self.stop_mode(instance, false));
         }
         match instance.phase() {
             Some(_) | None if !instance.is_settled() => StopProgress::Stopping,
             Some(Phase::Stopped | Phase::Failed) => StopProgress::Stopped,
-            Some(Phase::Running | Phase::Frozen) if instance.run.stop.force => {
+            Some(Phase::Running | Phase::Frozen) if instance.desired_run.stop_mode.force => {
                 let reason = instance.current_report().and_then(Report::reason_text);
                 StopProgress::CannotStop(reason.unwrap_or_else(|| "it cannot be stopped".into()))
             }
@@ -271,16 +271,16 @@ impl Planner<'_> {
     /// Begins the move, unless it has already failed for a reason that would recur.
     fn move_command(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
         let should_retry = was_interrupted(instance) && stays_running(self.view, instance);
-        if let Some(reason) = &instance.pending.move_failed
+        if let Some(reason) = &instance.pending.move_failure
             && !should_retry
         {
             return abandon_move(instance, evacuation, &reason.to_string(), self.now);
         }
         let plan = MovePlan {
-            target: if to == Some(evacuation.origin) {
-                evacuation.target.clone()
+            placement_target: if to == Some(evacuation.origin_member) {
+                evacuation.original_placement_target.clone()
             } else {
-                target_elsewhere(&evacuation.target)
+                target_elsewhere(&evacuation.original_placement_target)
             },
             project: instance.project.clone(),
             name: instance.name.clone(),
@@ -294,12 +294,12 @@ impl Planner<'_> {
                 id,
                 to,
                 plan,
-                expect: expected_generation,
-                budget_ms: None,
+                expected_generation,
+                cutover_budget_ms: None,
                 may_restart: true,
             }
         } else {
-            InstanceCommand::Move { id, to, plan, expect: expected_generation }
+            InstanceCommand::Move { id, to, plan, expected_generation }
         })
     }
 
@@ -310,7 +310,7 @@ impl Planner<'_> {
     }
 
     fn set_idle(&self, instance: &Instance, evacuation: &Evacuation, failure: Option<String>) -> Command {
-        self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() }))
+        self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failure, ..evacuation.clone() }))
     }
 
     /// Returns the command that replaces the instance's evacuation record. `None` ends the evacuation.
@@ -327,24 +327,24 @@ fn offline_reason(view: &ClusterState, node: NodeId) -> String {
 /// Whether a guest that should run has shut down by itself. After a failed move this is `false`: the guest may only
 /// have failed to start again.
 fn has_shut_down_by_itself(instance: &Instance) -> bool {
-    let should_run = instance.run.intent == Intent::Running && instance.is_settled();
-    if !should_run || instance.pending.move_failed.is_some() {
+    let should_run = instance.desired_run.intent == Intent::Running && instance.is_settled();
+    if !should_run || instance.pending.move_failure.is_some() {
         return false;
     }
-    instance.current_report().is_some_and(|report| !report.phase.runs() && !report.starts_by_itself())
+    instance.current_report().is_some_and(|report| !report.phase.is_running_or_frozen() && !report.starts_by_itself())
 }
 
 /// Whether the last move was aborted only because the agent of its target restarted.
 fn was_interrupted(instance: &Instance) -> bool {
-    instance.pending.move_failed.as_ref().is_some_and(|reason| reason.has_cause(Cause::TargetRestarted))
+    instance.pending.move_failure.as_ref().is_some_and(|reason| reason.has_cause(Cause::TargetRestarted))
 }
 
 /// Whether a guest runs, or is about to.
 fn runs_or_will_run(instance: &Instance) -> bool {
     if instance.is_settled() {
-        instance.runs()
+        instance.is_running_or_frozen()
     } else {
-        matches!(instance.run.intent, Intent::Running | Intent::Frozen)
+        matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen)
     }
 }
 
@@ -356,15 +356,21 @@ fn evacuate_command(
     run: Option<(Intent, StopMode)>,
     now: Timestamp,
 ) -> Command {
-    let step = EvacuationStep { expect: instance.pending.evacuation.clone(), to: new_evacuation, run, at: now };
+    let step = EvacuationStep {
+        expected_evacuation: instance.pending.evacuation.clone(),
+        next_evacuation: new_evacuation,
+        run_request: run,
+        at: now,
+    };
     Command::Instance(InstanceCommand::Evacuate { id: instance.id, step: Box::new(step) })
 }
 
 fn arrival_command(instance: &Instance, evacuation: &Evacuation, failure: Option<&str>, now: Timestamp) -> Command {
     // A guest that could not be moved may be down because its host has rebooted since.
-    let is_down = instance.run.intent == Intent::Stopped || instance.is_settled() && !instance.runs();
-    let must_start = evacuation.starts && is_down;
-    let evacuation = Evacuation { stage: Stage::Arrived, failed: failure.map(str::to_owned), ..evacuation.clone() };
+    let is_down =
+        instance.desired_run.intent == Intent::Stopped || instance.is_settled() && !instance.is_running_or_frozen();
+    let must_start = evacuation.starts_afterwards && is_down;
+    let evacuation = Evacuation { stage: Stage::Arrived, failure: failure.map(str::to_owned), ..evacuation.clone() };
     evacuate_command(instance, Some(evacuation), must_start.then(|| (Intent::Running, StopMode::default())), now)
 }
 
@@ -374,7 +380,7 @@ fn abandon_move(instance: &Instance, evacuation: &Evacuation, reason: &str, now:
         Stage::Returning => arrival_command(instance, evacuation, Some(reason), now),
         Stage::Leaving { .. } | Stage::Arrived | Stage::Idle => {
             let idle_evacuation =
-                Evacuation { stage: Stage::Idle, failed: Some(reason.to_owned()), ..evacuation.clone() };
+                Evacuation { stage: Stage::Idle, failure: Some(reason.to_owned()), ..evacuation.clone() };
             evacuate_command(instance, Some(idle_evacuation), None, now)
         }
     }

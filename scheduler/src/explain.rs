@@ -7,7 +7,7 @@ use basalt_model::{InstanceName, MemberName};
 use crate::Reason;
 
 /// Returns the refusal of a request, with every member and its reason.
-pub fn explain(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String {
+pub fn explain_refusal(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String {
     if reasons.is_empty() {
         format!("no member can take instance {name}: the cluster has none")
     } else {
@@ -57,7 +57,7 @@ mod tests {
         let short = Reason::Memory { free: 512 << 20, total: 2 << 30, needed: 3 << 29 };
         let reasons = [(member("n1"), Reason::Offline), (member("n2"), short), (member("n3"), Reason::Offline)];
         assert_eq!(
-            explain(&name, &reasons),
+            explain_refusal(&name, &reasons),
             "no member can take instance web: n1, n3: offline; n2: not enough memory: 512 MiB free of 2 GiB, 1.5 GiB needed"
         );
     }

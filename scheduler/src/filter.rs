@@ -11,7 +11,7 @@ use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, Poo
 
 use crate::Request;
 use crate::capacity::Candidate;
-use crate::size::bytes;
+use crate::size::format_bytes;
 
 /// Reason why a member cannot take a request. The checks run from the most obvious to the most specific, and the first
 /// failure is the reason. Sizes are in bytes. `has` is what the member has, and `wants` is what the request needs.
@@ -36,7 +36,7 @@ pub enum Reason {
     #[error("evacuated")]
     Evacuated,
     #[error("scheduler.instance=manual: takes only instances that name it as target")]
-    Manual,
+    ManualPlacementOnly,
     #[error("scheduler.instance=group: takes only instances that name it or one of its groups as target")]
     GroupOnly,
     #[error("architecture is {has}, not {wants}")]
@@ -46,13 +46,13 @@ pub enum Reason {
     #[error("emulates virtual machines, and the running one has KVM")]
     NoKvm,
     #[error("has KVM, and the running VM is emulated")]
-    Kvm,
+    KvmButVmEmulated,
     #[error("cannot take over the running VM: {0}")]
     CpuModel(String),
     #[error("has no nested virtualisation (hardware.nested)")]
-    NotNested,
+    NoNestedVirtualisation,
     #[error("cannot run microVMs, which need KVM (`basalt-vmm probe` reports what is missing): use vm.engine=qemu")]
-    NoMicro,
+    NoMicrovmSupport,
     #[error("its QEMU {has} does not support the machine type {wants}")]
     MachineType { has: String, wants: String },
     #[error("storage pool {0} does not exist")]
@@ -63,7 +63,7 @@ pub enum Reason {
     PoolNotReady { pool: PoolName, why: String },
     #[error(
         "not enough space in storage pool {pool}: {} of {} is neither used nor committed, {} needed",
-        bytes(*.free), bytes(*.total), bytes(*.needed)
+        format_bytes(*.free), format_bytes(*.total), format_bytes(*.needed)
     )]
     Disk { pool: PoolName, free: u64, total: u64, needed: u64 },
     #[error("storage volume {0} does not exist")]
@@ -71,7 +71,7 @@ pub enum Reason {
     #[error("storage volume {volume} is on member {owner}")]
     VolumeElsewhere { volume: VolumeName, owner: MemberName },
     #[error("has another storage volume {volume} in pool {pool}")]
-    VolumeNamesake { volume: VolumeName, pool: PoolName },
+    VolumeNameTaken { volume: VolumeName, pool: PoolName },
     #[error("cannot take storage volume {volume}: {why}")]
     VolumePool { volume: VolumeName, why: Box<Reason> },
     #[error("network {0} does not exist")]
@@ -80,10 +80,10 @@ pub enum Reason {
     Cpus { has: u32, needed: u32 },
     #[error("has no CPU {cpu}: it has {has}")]
     NoSuchCpu { cpu: u32, has: u32 },
-    #[error("not enough memory: {} free of {}, {} needed", bytes(*.free), bytes(*.total), bytes(*.needed))]
+    #[error("not enough memory: {} free of {}, {} needed", format_bytes(*.free), format_bytes(*.total), format_bytes(*.needed))]
     Memory { free: u64, total: u64, needed: u64 },
     #[error(
-        "not enough huge pages (vm.nr_hugepages): {} free of {}, {} needed", bytes(*.free), bytes(*.total), bytes(*.needed)
+        "not enough huge pages (vm.nr_hugepages): {} free of {}, {} needed", format_bytes(*.free), format_bytes(*.total), format_bytes(*.needed)
     )]
     HugePages { free: u64, total: u64, needed: u64 },
 }
@@ -101,22 +101,22 @@ impl Reason {
             | Reason::ClosedToProject
             | Reason::Offline
             | Reason::Evacuated
-            | Reason::Manual
+            | Reason::ManualPlacementOnly
             | Reason::GroupOnly
             | Reason::Architecture { .. }
             | Reason::Kind { .. }
             | Reason::NoKvm
-            | Reason::Kvm
+            | Reason::KvmButVmEmulated
             | Reason::CpuModel(_)
-            | Reason::NotNested
-            | Reason::NoMicro
+            | Reason::NoNestedVirtualisation
+            | Reason::NoMicrovmSupport
             | Reason::MachineType { .. }
             | Reason::NoPool(_)
             | Reason::PoolNotReady { .. }
             | Reason::Disk { .. }
             | Reason::NoVolume(_)
             | Reason::VolumeElsewhere { .. }
-            | Reason::VolumeNamesake { .. }
+            | Reason::VolumeNameTaken { .. }
             | Reason::NoNetwork(_)
             | Reason::Cpus { .. }
             | Reason::NoSuchCpu { .. }
@@ -133,16 +133,19 @@ pub(crate) const MAX_LOAD_AGE: std::time::Duration = std::time::Duration::from_s
 pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     check_target(candidate.member, request)?;
     // `request.groups` are the only cluster groups that the project may use.
-    if let Some(groups) = &request.groups
+    if let Some(groups) = &request.allowed_groups
         && groups.is_disjoint(&candidate.member.groups)
     {
         return Err(Reason::ClosedToProject);
     }
-    if let Some(load) = candidate.load.as_ref().filter(|load| load.age > MAX_LOAD_AGE) {
-        return Err(Reason::Silent { secs: load.age.as_secs() });
+    if let Some(load) = candidate.load.as_ref().filter(|load| load.heartbeat_age > MAX_LOAD_AGE) {
+        return Err(Reason::Silent { secs: load.heartbeat_age.as_secs() });
     }
     check_engine(candidate.member, request)?;
-    request.pool.as_ref().map_or(Ok(()), |name| check_pool(view, candidate, name, request.disk.unwrap_or(0)))?;
+    request
+        .pool
+        .as_ref()
+        .map_or(Ok(()), |name| check_pool(view, candidate, name, request.root_disk_bytes.unwrap_or(0)))?;
     check_volumes(view, candidate, request)?;
     if let Some(missing_network) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
         return Err(Reason::NoNetwork(missing_network.name.clone()));
@@ -156,7 +159,7 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
     if request.excluded_member == Some(member.id) {
         return Err(Reason::AlreadyThere);
     }
-    match &request.target {
+    match &request.placement_target {
         Target::Any => {}
         Target::Member(name) if *name == member.name => {}
         Target::Member(_) => return Err(Reason::NotTarget),
@@ -172,10 +175,10 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
         Duty::Evacuated => return Err(Reason::Evacuated),
     }
     // Treat an unknown value as the strictest one: the operator meant to restrict placement on this member.
-    match (keys::member::SCHEDULER_INSTANCE.text(&member.config), &request.target) {
+    match (keys::member::SCHEDULER_INSTANCE.text(&member.config), &request.placement_target) {
         (None | Some("all"), _) | (Some(_), Target::Member(_)) | (Some("group"), Target::Group(_)) => Ok(()),
         (Some("group"), Target::Any) => Err(Reason::GroupOnly),
-        (Some(_), Target::Any | Target::Group(_)) => Err(Reason::Manual),
+        (Some(_), Target::Any | Target::Group(_)) => Err(Reason::ManualPlacementOnly),
     }
 }
 
@@ -185,16 +188,16 @@ fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
         return Err(Reason::Architecture { has: member_architecture.clone(), wants: request.architecture.clone() });
     }
     if request.is_microvm {
-        return member.announced.drivers.get(Engine::Vmm.as_str()).map(drop).ok_or(Reason::NoMicro);
+        return member.announced.engine_versions.get(Engine::Vmm.as_str()).map(drop).ok_or(Reason::NoMicrovmSupport);
     }
     let engine_version =
-        member.announced.drivers.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
+        member.announced.engine_versions.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
     if !request.may_restart {
         check_vm_can_resume(member, request)?;
     }
-    // `offer` is the member's VM capabilities.
-    if request.nested && member.announced.offer.is_some_and(|offer| !offer.nested) {
-        return Err(Reason::NotNested);
+    // `vm_capabilities` is the member's VM capabilities.
+    if request.needs_nesting && member.announced.vm_capabilities.is_some_and(|offer| !offer.supports_nesting) {
+        return Err(Reason::NoNestedVirtualisation);
     }
     match &request.machine_type {
         Some(machine_type) if needs_newer_qemu(machine_type, engine_version) => {
@@ -206,12 +209,12 @@ fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
 
 /// Checks whether a running VM can continue on the member. If either CPU is unknown, the member itself decides later.
 pub(crate) fn check_vm_can_resume(member: &Member, request: &Request) -> Result<(), Reason> {
-    match (request.emulated, member.announced.emulates) {
+    match (request.is_emulated, member.announced.emulates_vms) {
         (Some(false), true) => return Err(Reason::NoKvm),
-        (Some(true), false) => return Err(Reason::Kvm),
+        (Some(true), false) => return Err(Reason::KvmButVmEmulated),
         (Some(_) | None, _) => {}
     }
-    let cpus = request.cpu_model.as_ref().zip(member.announced.cpu.as_ref());
+    let cpus = request.cpu_model.as_ref().zip(member.announced.best_vm_cpu.as_ref());
     cpus.and_then(|(guest_cpu, host_cpu)| guest_cpu.incompatibility_with(host_cpu))
         .map_or(Ok(()), |reason| Err(Reason::CpuModel(reason)))
 }
@@ -236,7 +239,7 @@ fn check_pool(
 ) -> Result<(), Reason> {
     let Some(pool) = view.pools.get(name) else { return Err(Reason::NoPool(name.clone())) };
     let total_bytes = match pool.status.get(&candidate.member.id) {
-        Some(PoolStatus::Ready { total: total_bytes }) => *total_bytes,
+        Some(PoolStatus::Ready { total_bytes }) => *total_bytes,
         Some(PoolStatus::Failed { reason }) => {
             return Err(Reason::PoolNotReady { pool: name.clone(), why: reason.clone() });
         }
@@ -248,8 +251,8 @@ fn check_pool(
     }
     // `candidate.disk` is the committed size by pool. `batch_disk` is the part of it that this batch of placements has
     // added, which the measured load does not include yet.
-    let uncommitted_bytes = total_bytes.saturating_sub(candidate.disk.get(name).copied().unwrap_or(0));
-    let measured_free = candidate.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
+    let uncommitted_bytes = total_bytes.saturating_sub(candidate.committed_disk.get(name).copied().unwrap_or(0));
+    let measured_free = candidate.load.as_ref().and_then(|load| load.pool_free_bytes.get(name.as_str()));
     let measured_free =
         measured_free.map(|free_bytes| free_bytes.saturating_sub(candidate.batch_disk.get(name).copied().unwrap_or(0)));
     let free_bytes = measured_free.map_or(uncommitted_bytes, |measured_free| measured_free.min(uncommitted_bytes));
@@ -274,7 +277,7 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
         }
         // A shared volume can change its owner unless an instance uses it on that owner.
         let can_change_owner =
-            |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_on_holder(volume).is_none();
+            |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_pinning_shared_volume(volume).is_none();
         if let Some(volume) = view.volumes_named(pool, &request.project, name).find(can_change_owner) {
             check_volume_can_move(view, candidate, volume)?;
             continue;
@@ -297,7 +300,7 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
 /// and the move queries it.
 fn check_volume_can_move(view: &ClusterState, candidate: &Candidate<'_>, volume: &CustomVolume) -> Result<(), Reason> {
     if view.has_volume_of_same_name(candidate.member.id, volume) {
-        return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });
+        return Err(Reason::VolumeNameTaken { volume: volume.name.clone(), pool: volume.pool.clone() });
     }
     let wrap_reason = |reason| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(reason) };
     check_pool(view, candidate, &volume.pool, 0).map_err(wrap_reason)
@@ -305,7 +308,7 @@ fn check_volume_can_move(view: &ClusterState, candidate: &Candidate<'_>, volume:
 
 fn check_cpu(member: &Member, request: &Request) -> Result<(), Reason> {
     let cpu_count = member.announced.cpus;
-    match &request.cpu {
+    match &request.cpu_limit {
         None => Ok(()),
         Some(Cpu::Count(needed_cpus)) if *needed_cpus > cpu_count => {
             Err(Reason::Cpus { has: cpu_count, needed: *needed_cpus })
@@ -321,13 +324,13 @@ fn check_cpu(member: &Member, request: &Request) -> Result<(), Reason> {
 /// Huge pages cannot be overcommitted. A member that does not announce its huge pages checks them when the guest
 /// starts.
 fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
-    if !request.huge_pages {
+    if !request.uses_huge_pages {
         return Ok(());
     }
-    let Some(offer) = candidate.member.announced.offer else { return Ok(()) };
-    let total_bytes = offer.huge_pages;
-    let needed_bytes = candidate.memory_of(request.memory);
-    let free_bytes = total_bytes.saturating_sub(candidate.huge_pages);
+    let Some(offer) = candidate.member.announced.vm_capabilities else { return Ok(()) };
+    let total_bytes = offer.huge_page_bytes;
+    let needed_bytes = candidate.memory_limit_bytes(request.memory_limit);
+    let free_bytes = total_bytes.saturating_sub(candidate.committed_huge_pages);
     if needed_bytes > free_bytes {
         Err(Reason::HugePages { free: free_bytes, total: total_bytes, needed: needed_bytes })
     } else {
@@ -336,16 +339,16 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
 }
 
 fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
-    let needed_bytes = candidate.memory_of(request.memory);
-    let total_bytes = candidate.overcommitted(candidate.member.announced.memory);
+    let needed_bytes = candidate.memory_limit_bytes(request.memory_limit);
+    let total_bytes = candidate.committable_bytes(candidate.member.announced.memory_bytes);
     // `candidate.memory` is the committed memory. `batch_memory` is the part of it that this batch of placements has
     // added.
-    let uncommitted_bytes = total_bytes.saturating_sub(candidate.memory);
+    let uncommitted_bytes = total_bytes.saturating_sub(candidate.committed_memory);
     // The measured free memory includes memory that is committed but not used yet, so the lower of both figures counts.
     let available_bytes =
-        |load: &Load| candidate.overcommitted(load.memory_available).saturating_sub(candidate.batch_memory);
+        |load: &Load| candidate.committable_bytes(load.memory_available).saturating_sub(candidate.batch_memory);
     // The kernel does not count huge pages as available.
-    let measured_free = if request.huge_pages { None } else { candidate.load.as_ref().map(available_bytes) };
+    let measured_free = if request.uses_huge_pages { None } else { candidate.load.as_ref().map(available_bytes) };
     let free_bytes = measured_free.map_or(uncommitted_bytes, |measured_free| measured_free.min(uncommitted_bytes));
     if needed_bytes > free_bytes {
         Err(Reason::Memory { free: free_bytes, total: total_bytes, needed: needed_bytes })

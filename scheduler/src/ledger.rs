@@ -44,7 +44,7 @@ impl Ledger {
 /// incrementally.
 fn have_same_inputs(old_state: &ClusterState, new_state: &ClusterState) -> bool {
     fn memory_sizes(state: &ClusterState) -> impl Iterator<Item = (NodeId, u64)> {
-        state.members.values().map(|member| (member.id, member.announced.memory))
+        state.members.values().map(|member| (member.id, member.announced.memory_bytes))
     }
     memory_sizes(old_state).eq(memory_sizes(new_state))
         && old_state.projects == new_state.projects
@@ -59,20 +59,20 @@ pub(crate) struct Sums(BTreeMap<NodeId, Committed>);
 /// undone.
 #[derive(Debug, Default)]
 pub(crate) struct Committed {
-    pub(crate) instances: i128,
+    pub(crate) instance_count: i128,
     pub(crate) memory: i128,
     pub(crate) huge_pages: i128,
     /// Number of instances without a memory limit.
-    pub(crate) unlimited: i128,
+    pub(crate) unlimited_instances: i128,
     pub(crate) disk: BTreeMap<PoolName, i128>,
     /// Number of instances in each family. A family is the instances of a project whose names have the same stem, such
     /// as `web-1` and `web-2`.
-    families: BTreeMap<ProjectName, BTreeMap<String, i128>>,
+    family_sizes: BTreeMap<ProjectName, BTreeMap<String, i128>>,
 }
 
 impl Committed {
     pub(crate) fn family_size(&self, project: &ProjectName, stem: &str) -> i128 {
-        self.families.get(project).and_then(|stems| stems.get(stem)).copied().unwrap_or(0)
+        self.family_sizes.get(project).and_then(|stems| stems.get(stem)).copied().unwrap_or(0)
     }
 }
 
@@ -93,7 +93,7 @@ impl Sums {
         sums
     }
 
-    pub(crate) fn on(&self, node: NodeId) -> Option<&Committed> {
+    pub(crate) fn committed_on(&self, node: NodeId) -> Option<&Committed> {
         self.0.get(&node)
     }
 
@@ -109,7 +109,7 @@ impl Sums {
         // The layers are the instance's own configuration and that of its profiles.
         let layers = profiles.layers(instance);
         // A moving instance uses capacity at both ends until the move is complete.
-        let move_target = instance.placement.moving().and_then(|m| m.to);
+        let move_target = instance.placement.current_move().and_then(|m| m.to);
         let owner = instance.placement.owner().map(|(node, _)| node);
         for node in owner.into_iter().chain(move_target.filter(|move_target| owner != Some(*move_target))) {
             let Some(member) = view.members.get(&node) else { continue };
@@ -118,23 +118,27 @@ impl Sums {
             if let Some(Root { pool, size: Some(size) }) = layers.root() {
                 add(&mut member_sums.disk, pool, sign * i128::from(*size));
             }
-            if instance.run.intent == Intent::Deleted {
+            if instance.desired_run.intent == Intent::Deleted {
                 continue;
             }
-            member_sums.instances += sign;
+            member_sums.instance_count += sign;
             // A running VM retains the memory that it had before its limit was lowered.
             match with_retained(memory(instance.spec.kind, &layers), instance) {
                 Some(limit) => {
-                    let bytes = sign * i128::from(limit.on_host(member.announced.memory));
+                    let bytes = sign * i128::from(limit.bytes_on_host(member.announced.memory_bytes));
                     member_sums.memory += bytes;
                     if is_enabled_for_vm(instance.spec.kind, &layers, &LIMITS_MEMORY_HUGEPAGES) {
                         member_sums.huge_pages += bytes;
                     }
                 }
-                None => member_sums.unlimited += sign,
+                None => member_sums.unlimited_instances += sign,
             }
             if count_family {
-                add(member_sums.families.entry(instance.project.clone()).or_default(), name_stem(&instance.name), sign);
+                add(
+                    member_sums.family_sizes.entry(instance.project.clone()).or_default(),
+                    name_stem(&instance.name),
+                    sign,
+                );
             }
         }
     }

@@ -46,12 +46,14 @@ mod standby;
 // Chooses the members that take over the instances of a lost member.
 mod takeover;
 
-pub use evacuate::{Destinations, Forecast, GuestEffect, evacuations, forecast, forecast_restore, give_up_move};
-pub use explain::{explain, remove_capacity_figures};
+pub use evacuate::{
+    Destinations, Forecast, GuestEffect, forecast, forecast_restore, give_up_move, next_evacuation_commands,
+};
+pub use explain::{explain_refusal, remove_capacity_figures};
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{
-    Choice, Decision, Unplaceable, check_member, explained_choice, initial_choice, move_request, next_owner,
+    Choice, Decision, Unplaceable, check_member, choose_move_target, explained_choice, initial_choice, move_request,
     next_placements, next_placements_with, only_eligible_member, place,
 };
 pub use rebalance::{Step, Usage, rebalance};

@@ -6,7 +6,7 @@ use basalt_model::target::Target;
 use basalt_model::{ClusterState, InstanceId, InstanceName, MemberName, NodeId};
 
 use crate::capacity::ClusterCapacity;
-use crate::explain::{explain, format_reasons};
+use crate::explain::{explain_refusal, format_reasons};
 use crate::filter::{self, Reason};
 use crate::layers::Profiles;
 use crate::ledger::{Ledger, Sums};
@@ -19,7 +19,7 @@ const MAX_LISTED_MEMBERS: usize = 5;
 
 /// No member can take the instance. Lists every member with its reason, in order of id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", explain(.name, .reasons))]
+#[error("{}", explain_refusal(.name, .reasons))]
 pub struct Unplaceable {
     pub name: InstanceName,
     pub reasons: Vec<(MemberName, Reason)>,
@@ -85,7 +85,7 @@ pub fn explained_choice(
 ) -> Result<Choice, Unplaceable> {
     let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
     let ranking = Ranking::of(&capacity, request)?;
-    Ok(Choice { node: capacity.candidates[ranking.best].member.id, why: ranking.explain(request) })
+    Ok(Choice { node: capacity.candidates[ranking.best_index].member.id, why: ranking.explain(request) })
 }
 
 /// Like [`explained_choice`], for an instance without an owner.
@@ -104,7 +104,7 @@ pub fn initial_choice(
 /// The best candidate for a request, and the data that explains the choice.
 struct Ranking {
     /// Index of the best candidate.
-    best: usize,
+    best_index: usize,
     score: Score,
     /// Score of the second-best candidate.
     runner_up: Option<Score>,
@@ -132,14 +132,14 @@ impl Ranking {
             }
         }
         match leading_candidate {
-            Some((score, best)) => Ok(Ranking { best, score, runner_up, refusals }),
+            Some((score, best)) => Ok(Ranking { best_index: best, score, runner_up, refusals }),
             None => Err(Unplaceable { name: request.name.clone(), reasons: refusals }),
         }
     }
 
     /// Explains why the best candidate was chosen.
     fn explain(self, request: &Request) -> String {
-        let advantage = match (&request.target, self.runner_up) {
+        let advantage = match (&request.placement_target, self.runner_up) {
             (Target::Member(_), _) => "it is the target",
             (Target::Any | Target::Group(_), Some(runner_up)) => self.score.advantage_over(&runner_up),
             (Target::Any | Target::Group(_), None) => "no other member can take it",
@@ -174,9 +174,9 @@ pub fn next_placements_with(
 ) -> Vec<Decision> {
     let mut unplaced_instances: Vec<&Instance> = view
         .instances
-        .unsettled()
+        .needing_controller()
         .filter(|i| match &i.placement {
-            Placement::Unplaced { refused } => refused.is_none(),
+            Placement::Unplaced { refusal: refused } => refused.is_none(),
             Placement::On { .. } | Placement::Moving(_) => false,
         })
         .collect();
@@ -194,10 +194,10 @@ pub fn next_placements_with(
     let mut capacity = ClusterCapacity::from_sums(view, liveness, &requests, ledger.update(view));
     let decide = |(instance, request): (&&Instance, &Request)| match Ranking::of(&capacity, request) {
         Ok(ranking) => {
-            capacity.allocate(ranking.best, request);
+            capacity.allocate(ranking.best_index, request);
             Decision::Place {
                 id: instance.id,
-                node: capacity.candidates[ranking.best].member.id,
+                node: capacity.candidates[ranking.best_index].member.id,
                 why: ranking.explain(request),
             }
         }
@@ -214,7 +214,7 @@ pub fn next_placements_with(
 /// concurrently: only one member is eligible, and no memory or disk space has to be reserved.
 pub fn only_eligible_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
     let request = Request::of(view, instance);
-    if request.memory.is_some() || request.disk.is_some() {
+    if request.memory_limit.is_some() || request.root_disk_bytes.is_some() {
         return None;
     }
     let capacity = ClusterCapacity::from_sums(view, liveness, &[], &Sums::default());
@@ -237,7 +237,7 @@ fn preferred_member(view: &ClusterState, instance: &Instance) -> Option<NodeId> 
 }
 
 /// Chooses the target for a moving instance that has none yet. Returns `None` if there is nothing to choose.
-pub fn next_owner(
+pub fn choose_move_target(
     view: &ClusterState,
     liveness: &dyn Liveness,
     instance: &Instance,
@@ -249,18 +249,18 @@ pub fn next_owner(
 /// Returns the request for a moving instance that has no target yet: a member other than its current owner, unless the
 /// user names one. Returns `None` if there is nothing to choose.
 pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request> {
-    let migration = instance.placement.moving().filter(|m| m.to.is_none())?;
+    let migration = instance.placement.current_move().filter(|m| m.to.is_none())?;
     let plan = &migration.plan;
     let planned_instance = Instance {
         project: plan.project.clone(),
         name: plan.name.clone(),
         spec: plan.spec.clone(),
-        target: plan.target.clone(),
+        placement_target: plan.placement_target.clone(),
         ..instance.clone()
     };
-    let names_member = matches!(plan.target, Target::Member(_));
+    let names_member = matches!(plan.placement_target, Target::Member(_));
     // Much less data has to be sent to a member that keeps a standby copy.
-    let standby_member = view.standbys_of(instance.id).find(|node| view.is_online(*node));
+    let standby_member = view.standby_members_of(instance.id).find(|node| view.is_online(*node));
     let excluded_member = if names_member { None } else { Some(migration.from) };
     let request = Request { preferred_member: standby_member, excluded_member, ..Request::of(view, &planned_instance) }
         .with_volumes(&view.volumes_moving_with(instance.id));
@@ -272,5 +272,5 @@ pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request>
 
 /// Returns the index of the best candidate.
 pub(crate) fn choose(capacity: &ClusterCapacity<'_>, request: &Request) -> Result<usize, Unplaceable> {
-    Ranking::of(capacity, request).map(|ranking| ranking.best)
+    Ranking::of(capacity, request).map(|ranking| ranking.best_index)
 }

@@ -35,7 +35,7 @@ pub struct Usage {
     /// Memory in bytes.
     pub memory: u64,
     /// Number of busy CPUs, such as 1.5.
-    pub cpus: f64,
+    pub busy_cpus: f64,
 }
 
 /// Move of one instance.
@@ -72,7 +72,7 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
     let mut busy_cpus: BTreeMap<NodeId, f64> = BTreeMap::new();
     for (id, usage) in usage {
         if let Some((owner, _)) = view.instances.get(id).and_then(|instance| instance.placement.owner()) {
-            *busy_cpus.entry(owner).or_default() += usage.cpus;
+            *busy_cpus.entry(owner).or_default() += usage.busy_cpus;
         }
     }
     let busy_cpus_of = |candidate: &Candidate<'_>| busy_cpus.get(&candidate.member.id).copied().unwrap_or_default();
@@ -92,9 +92,9 @@ fn is_movable(view: &ClusterState, instance: &Instance) -> bool {
     };
     instance.can_move_live()
         && stays_running(view, instance)
-        && instance.placement.moving().is_none()
+        && instance.placement.current_move().is_none()
         && instance.pending.evacuation.is_none()
-        && view.bound_device(&instance.project, &instance.spec).is_none()
+        && view.first_member_bound_device(&instance.project, &instance.spec).is_none()
         && view.volume_live_migration_blocker(instance, &instance.project, &instance.spec).is_none()
         && !is_set_to_stop()
 }
@@ -120,25 +120,27 @@ impl Utilisation {
     fn of(candidate: &Candidate<'_>, busy_cpus: f64) -> Option<Self> {
         let member = candidate.member;
         let accepts_instances = member.duty == Duty::Active && member.health == Health::Online;
-        let load = candidate.load.as_ref().filter(|load| accepts_instances && load.age <= filter::MAX_LOAD_AGE)?;
-        let total = Usage { memory: member.announced.memory.max(1), cpus: f64::from(member.announced.cpus.max(1)) };
-        let free_memory = load.memory_available.saturating_add(load.memory_cached);
-        let used = Usage { memory: total.memory.saturating_sub(free_memory), cpus: load.load1.min(busy_cpus) };
+        let load =
+            candidate.load.as_ref().filter(|load| accepts_instances && load.heartbeat_age <= filter::MAX_LOAD_AGE)?;
+        let total =
+            Usage { memory: member.announced.memory_bytes.max(1), busy_cpus: f64::from(member.announced.cpus.max(1)) };
+        let free_memory = load.memory_available.saturating_add(load.zfs_cache_bytes);
+        let used = Usage { memory: total.memory.saturating_sub(free_memory), busy_cpus: load.load1.min(busy_cpus) };
         Some(Utilisation { used, total })
     }
 
     fn share(&self) -> f64 {
-        (self.used.memory as f64 / self.total.memory as f64).max(self.used.cpus / self.total.cpus)
+        (self.used.memory as f64 / self.total.memory as f64).max(self.used.busy_cpus / self.total.busy_cpus)
     }
 
     fn with_guest(self, guest: Usage) -> Self {
         let memory = self.used.memory.saturating_add(guest.memory);
-        Utilisation { used: Usage { memory, cpus: self.used.cpus + guest.cpus }, ..self }
+        Utilisation { used: Usage { memory, busy_cpus: self.used.busy_cpus + guest.busy_cpus }, ..self }
     }
 
     fn without_guest(self, guest: Usage) -> Self {
         let memory = self.used.memory.saturating_sub(guest.memory);
-        Utilisation { used: Usage { memory, cpus: (self.used.cpus - guest.cpus).max(0.0) }, ..self }
+        Utilisation { used: Usage { memory, busy_cpus: (self.used.busy_cpus - guest.busy_cpus).max(0.0) }, ..self }
     }
 }
 
@@ -203,9 +205,9 @@ impl Plan<'_> {
 
     /// Whether the member at index `to` can take an instance without concentrating its family in one failure domain.
     fn can_move(&self, request: &Request, from: usize, to: usize) -> bool {
-        let old_domain = self.capacity.candidates[from].domain;
-        let new_domain = self.capacity.candidates[to].domain;
-        let count_siblings = |domain: usize| self.capacity.domains[domain].siblings(request);
+        let old_domain = self.capacity.candidates[from].domain_index;
+        let new_domain = self.capacity.candidates[to].domain_index;
+        let count_siblings = |domain: usize| self.capacity.domains[domain].sibling_count(request);
         // The old domain counts the instance itself.
         let keeps_spread = old_domain == new_domain || count_siblings(new_domain) < count_siblings(old_domain);
         keeps_spread && filter::check(self.capacity.view, &self.capacity.candidates[to], request).is_ok()

@@ -23,35 +23,35 @@ pub struct Request {
     pub kind: Kind,
     /// Architecture as named by the kernel; empty for any.
     pub architecture: String,
-    pub target: Target,
+    pub placement_target: Target,
     /// The only cluster groups whose members the project may use; `None` for all.
-    pub groups: Option<BTreeSet<GroupName>>,
+    pub allowed_groups: Option<BTreeSet<GroupName>>,
     /// Pool of the root disk.
     pub pool: Option<PoolName>,
     /// Size of the root disk in bytes, if it is limited.
-    pub disk: Option<u64>,
+    pub root_disk_bytes: Option<u64>,
     pub networks: BTreeSet<NetworkKey>,
     /// Storage volumes, each in its pool.
     pub volumes: BTreeSet<(PoolName, VolumeName)>,
     /// The storage volumes that move with the instance.
     pub moving_volumes: BTreeSet<VolumeId>,
     /// `limits.memory`.
-    pub memory: Option<Memory>,
+    pub memory_limit: Option<Memory>,
     /// Whether the memory is in huge pages.
-    pub huge_pages: bool,
+    pub uses_huge_pages: bool,
     /// Whether a virtual machine needs nested virtualisation.
-    pub nested: bool,
+    pub needs_nesting: bool,
     /// Whether the instance is a microVM.
     pub is_microvm: bool,
     /// `limits.cpu`.
-    pub cpu: Option<Cpu>,
+    pub cpu_limit: Option<Cpu>,
     /// QEMU machine type that the virtual machine keeps across restarts.
     pub machine_type: Option<String>,
     /// Whether a VM is emulated. Only set for live migration, which needs a target that runs it the same way.
-    pub emulated: Option<bool>,
+    pub is_emulated: Option<bool>,
     /// The CPU of a running VM. Also only set for live migration.
     pub cpu_model: Option<CpuModel>,
-    /// Whether `emulated` and `cpu_model` are only preferences, because the VM is restarted on a target that does not
+    /// Whether `is_emulated` and `cpu_model` are only preferences, because the VM is restarted on a target that does not
     /// match.
     pub may_restart: bool,
     /// The current owner of the instance. If that member has a volume of a requested name, volumes of the same name on
@@ -82,20 +82,20 @@ impl Request {
             name: instance.name.clone(),
             kind: instance.spec.kind,
             architecture: instance.spec.architecture.clone(),
-            target: instance.target.clone(),
-            groups: view.projects.get(&instance.project).and_then(restriction::allowed_groups),
+            placement_target: instance.placement_target.clone(),
+            allowed_groups: view.projects.get(&instance.project).and_then(restriction::allowed_groups),
             pool,
-            disk,
+            root_disk_bytes: disk,
             networks: networks.map(|name| view.resolve_network_name(&instance.project, name)).collect(),
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
             moving_volumes: BTreeSet::new(),
-            memory: memory(instance.spec.kind, layers),
-            huge_pages: is_enabled_for_vm(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
-            nested: is_enabled_for_vm(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
+            memory_limit: memory(instance.spec.kind, layers),
+            uses_huge_pages: is_enabled_for_vm(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
+            needs_nesting: is_enabled_for_vm(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
             is_microvm: instance.spec.kind == Kind::VirtualMachine && engine == Engine::Vmm.as_str(),
-            cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
+            cpu_limit: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
-            emulated: None,
+            is_emulated: None,
             cpu_model: None,
             may_restart: false,
             owner: instance.placement.owner().map(|(owner, _)| owner),
@@ -106,14 +106,14 @@ impl Request {
 
     /// Adds the requirements that a target must meet for the guest to keep running.
     pub(crate) fn for_live_migration(self, view: &ClusterState, instance: &Instance, may_restart: bool) -> Request {
-        let memory = with_retained(self.memory, instance);
+        let memory = with_retained(self.memory_limit, instance);
         if self.kind != Kind::VirtualMachine || self.is_microvm {
-            return Request { memory, ..self };
+            return Request { memory_limit: memory, ..self };
         }
-        let owner = instance.placement.moving().map(|instance_move| instance_move.from).or(self.owner);
-        let is_emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates);
+        let owner = instance.placement.current_move().map(|instance_move| instance_move.from).or(self.owner);
+        let is_emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates_vms);
         let cpu_model = CpuModel::from_volatile_key(&instance.spec.config);
-        Request { emulated: is_emulated, cpu_model, may_restart, memory, ..self }
+        Request { is_emulated, cpu_model, may_restart, memory_limit: memory, ..self }
     }
 
     /// Adds the storage volumes that the instance takes along.
@@ -139,8 +139,8 @@ pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
 
 /// Returns the memory that the guest can occupy: a running VM keeps the size that it had before its `limit` was lowered.
 pub(crate) fn with_retained(limit: Option<Memory>, instance: &Instance) -> Option<Memory> {
-    match (limit, instance.pending.retained) {
-        (Some(Memory::Bytes(bytes)), Some(retained)) => Some(Memory::Bytes(bytes.max(retained.memory))),
+    match (limit, instance.pending.retained_resources) {
+        (Some(Memory::Bytes(bytes)), Some(retained)) => Some(Memory::Bytes(bytes.max(retained.memory_bytes))),
         (Some(_) | None, _) => limit,
     }
 }

@@ -27,9 +27,9 @@ impl Liveness for NoLoad {
 pub fn memory_shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
     let needs_failover_memory = |instance: &&Instance| match instance.placement {
         Placement::On { node, .. } => {
-            let should_run = matches!(instance.run.intent, Intent::Running | Intent::Frozen);
+            let should_run = matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen);
             // A guarded instance has automatic failover: its owner kills the guest when the owner's lease ends.
-            instance.is_guarded() && should_run && view.is_online(node)
+            instance.is_lease_guarded() && should_run && view.is_online(node)
         }
         Placement::Unplaced { .. } | Placement::Moving(_) => false,
     };
@@ -87,11 +87,11 @@ mod tests {
         let mut state = ClusterState::default();
         for id in [1, 2, 3].map(NodeId) {
             let mut member = testing::member(id, &format!("node{id}"));
-            member.announced.drivers = map(&[("container", "lxc")]);
-            member.announced.memory = 8 << 30;
+            member.announced.engine_versions = map(&[("container", "lxc")]);
+            member.announced.memory_bytes = 8 << 30;
             state.members.insert(id, member);
         }
-        let status = [1, 2, 3].map(|id| (NodeId(id), PoolStatus::Ready { total: 1 << 40 })).into();
+        let status = [1, 2, 3].map(|id| (NodeId(id), PoolStatus::Ready { total_bytes: 1 << 40 })).into();
         let pool = Pool { status, ..testing::pool("default") };
         state.pools.insert(pool.name.clone(), pool);
         for (name, owner, keeper, memory) in instances {
@@ -99,10 +99,10 @@ mod tests {
             instance.spec.profiles.clear();
             instance.spec.devices = testing::root_disk("default");
             instance.spec.config = map(&[("limits.memory", *memory)]);
-            instance.run.intent = Intent::Running;
+            instance.desired_run.intent = Intent::Running;
             instance.placement = Placement::On { node: NodeId(*owner), epoch: Epoch(1) };
-            instance.pending.guarded = Some(Epoch(1));
-            state.standbys.insert(instance.id, [NodeId(*keeper)].into());
+            instance.pending.lease_guard_epoch = Some(Epoch(1));
+            state.standby_members.insert(instance.id, [NodeId(*keeper)].into());
             state.instances.insert(instance.id, instance);
         }
         state
@@ -133,7 +133,7 @@ mod tests {
         for is_covered in [true, false] {
             let mut state = cluster(&[("a", 1, 2, "6GiB"), ("b", 2, 3, "6GiB")]);
             let id = testing::instance("a").id;
-            state.instances.get_mut(&id).unwrap().pending.guarded = is_covered.then_some(Epoch(1));
+            state.instances.get_mut(&id).unwrap().pending.lease_guard_epoch = is_covered.then_some(Epoch(1));
             let expected = if is_covered { vec![(1, vec!["a".to_owned()])] } else { Vec::new() };
             assert_eq!(names(&state), expected);
         }

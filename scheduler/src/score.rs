@@ -20,39 +20,42 @@ pub struct Score {
     pub is_emulated: bool,
     /// Instances of the same family (`web-1`, `web-2`) in the failure domain, times 1000, divided by the number of its
     /// members that accept instances; 0 if there is only one domain.
-    pub siblings: u64,
+    pub sibling_density: u64,
     /// CPU load in coarse steps. A heartbeat is too old and too noisy to show small differences, and a finer scale
     /// would send a whole burst of requests to one member.
     pub load_step: u8,
     /// Committed memory including this request, in millionths of what the member may commit.
-    pub memory: u64,
-    pub instances: u64,
+    pub committed_memory_ppm: u64,
+    pub instance_count: u64,
     /// Breaks ties.
     pub node: NodeId,
 }
 
 impl Score {
     pub(crate) fn of(capacity: &ClusterCapacity<'_>, candidate: &Candidate<'_>, request: &Request) -> Score {
-        let domain = &capacity.domains[candidate.domain];
-        let siblings =
-            if capacity.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open_members.max(1) } else { 0 };
+        let domain = &capacity.domains[candidate.domain_index];
+        let siblings = if capacity.domains.len() > 1 {
+            domain.sibling_count(request) * 1000 / domain.accepting_member_count.max(1)
+        } else {
+            0
+        };
         // Instances without a memory limit count with `ASSUMED_MEMORY`.
-        let unlimited_count = candidate.unlimited_instances + u64::from(request.memory.is_none());
-        let committed_bytes = u128::from(candidate.memory)
-            + u128::from(candidate.memory_of(request.memory))
+        let unlimited_count = candidate.unlimited_instances + u64::from(request.memory_limit.is_none());
+        let committed_bytes = u128::from(candidate.committed_memory)
+            + u128::from(candidate.memory_limit_bytes(request.memory_limit))
             + u128::from(unlimited_count) * u128::from(ASSUMED_MEMORY);
-        let commit_limit = candidate.overcommitted(candidate.member.announced.memory);
+        let commit_limit = candidate.committable_bytes(candidate.member.announced.memory_bytes);
         let millionths = committed_bytes * 1_000_000 / u128::from(commit_limit.max(1));
         Score {
             needs_restart: filter::check_vm_can_resume(candidate.member, request).is_err(),
             is_not_preferred: request
                 .preferred_member
                 .is_some_and(|preferred_member| preferred_member != candidate.member.id),
-            is_emulated: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates,
-            siblings,
+            is_emulated: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates_vms,
+            sibling_density: siblings,
             load_step: load_step(candidate),
-            memory: u64::try_from(millionths).unwrap_or(u64::MAX),
-            instances: candidate.instances,
+            committed_memory_ppm: u64::try_from(millionths).unwrap_or(u64::MAX),
+            instance_count: candidate.instance_count,
             node: candidate.member.id,
         }
     }
@@ -65,13 +68,13 @@ impl Score {
             "it already has the data"
         } else if self.is_emulated != runner_up.is_emulated {
             "it has KVM"
-        } else if self.siblings != runner_up.siblings {
+        } else if self.sibling_density != runner_up.sibling_density {
             "it is separate from instances with similar names"
         } else if self.load_step != runner_up.load_step {
             "its CPUs are less busy"
-        } else if self.memory != runner_up.memory {
+        } else if self.committed_memory_ppm != runner_up.committed_memory_ppm {
             "it has committed less of its memory"
-        } else if self.instances != runner_up.instances {
+        } else if self.instance_count != runner_up.instance_count {
             "it has fewer instances"
         } else {
             "it is as good as any"

@@ -1,7 +1,7 @@
 //! Formats sizes for refusal messages.
 
 /// Formats a size in the largest unit of which it has at least one, with one decimal unless that is zero.
-pub(crate) fn bytes(size: u64) -> String {
+pub(crate) fn format_bytes(size: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     for (unit, shift) in UNITS {
         let whole_units = size >> shift;
@@ -22,9 +22,9 @@ mod tests {
 
     #[test]
     fn sizes_for_people() {
-        assert_eq!(bytes(0), "0 B");
-        assert_eq!(bytes(1023), "1023 B");
-        assert_eq!(bytes(5 << 40), "5 TiB");
-        assert_eq!(bytes(u64::MAX), "16777215.9 TiB");
+        assert_eq!(format_bytes(0), "0 B");
+        assert_eq!(format_bytes(1023), "1023 B");
+        assert_eq!(format_bytes(5 << 40), "5 TiB");
+        assert_eq!(format_bytes(u64::MAX), "16777215.9 TiB");
     }
 }

@@ -18,7 +18,8 @@ use crate::calendar;
 /// `snapshots.pattern` is not understood or produces an invalid name; the text says why.
 pub fn name(volume: Volume<'_>, taken_at: Timestamp) -> Result<SnapshotName, String> {
     let pattern = instance::SNAPSHOTS_PATTERN.of(&volume.config());
-    let used_names = volume.state.snapshots_of_any(volume.id).filter(|snapshot| snapshot.holds_name());
+    let used_names =
+        volume.state.snapshots_of_any_volume(volume.id).filter(|snapshot| snapshot.is_ready_or_being_created());
     let used_names: Vec<String> = used_names.map(|snapshot| snapshot.name.to_string()).collect();
     SnapshotName::new(next_free_name(&pattern, taken_at, &used_names)?).map_err(|e| e.to_string())
 }

@@ -23,34 +23,34 @@ pub fn due_snapshots(view: &StateView, now: Timestamp, postponed: &BTreeSet<Volu
     };
     let due_volumes = view.ready_volumes().filter(|volume| {
         schedule(*volume).is_some_and(|schedule| is_due(volume.id, &schedule))
-            && is_active(*volume)
+            && is_schedule_active(*volume)
             && volume.owner().is_some_and(|(owner, _)| view.is_online(owner))
     });
     due_volumes.filter_map(|volume| Some((volume.id, create_command(volume, now)?))).collect()
 }
 
 /// Whether a volume's schedule currently applies. By default, the schedule of a stopped instance does not.
-pub fn is_active(volume: Volume<'_>) -> bool {
+pub fn is_schedule_active(volume: Volume<'_>) -> bool {
     volume.instance().is_none_or(|volume_instance| {
-        volume_instance.runs() || instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&volume.config())
+        volume_instance.is_running_or_frozen() || instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&volume.config())
     })
 }
 
 /// Returns the schedule of a volume, if its project allows snapshots.
 fn schedule(volume: Volume<'_>) -> Option<Schedule> {
     let schedule = instance::SNAPSHOTS_SCHEDULE.of(&volume.config())?;
-    are_allowed(volume.state, volume.project()).then_some(schedule)
+    allows_scheduled_snapshots(volume.state, volume.project()).then_some(schedule)
 }
 
 /// Whether a project allows scheduled snapshots. By default, a restricted project does not, because its users can set
 /// the schedule, and snapshots are unlimited without `limits.snapshots`.
-pub fn are_allowed(view: &ClusterState, project: &ProjectName) -> bool {
+pub fn allows_scheduled_snapshots(view: &ClusterState, project: &ProjectName) -> bool {
     let project = view.projects.get(project);
     project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
 }
 
 /// Whether a project has as many snapshots as `limits.snapshots` allows.
-pub fn is_at_limit(view: &StateView, project: &ProjectName) -> bool {
+pub fn is_at_snapshot_limit(view: &StateView, project: &ProjectName) -> bool {
     quota::remaining(view, project, &Resource::Snapshots) == Some(0)
 }
 
@@ -58,13 +58,13 @@ pub fn is_at_limit(view: &StateView, project: &ProjectName) -> bool {
 /// proposes it.
 pub fn startup_snapshot(view: &StateView, instance: &Instance, now: Timestamp) -> Option<Command> {
     let root = Volume::root(view, instance);
-    // `made` says that the root file system exists.
-    let reported_at = instance.current_report().filter(|report| report.made)?.at;
+    // `is_root_created` says that the root file system exists.
+    let reported_at = instance.current_report().filter(|report| report.is_root_created)?.at;
     // The owner reports every start. If there is a snapshot since the last report, a failed start is being retried, and
     // the files have not changed.
-    let has_run = !view.snapshots_of(instance.id).any(|snapshot| snapshot.created_at > reported_at);
-    let is_required = has_run && schedule(root).is_some_and(|schedule| schedule.at_start);
-    (is_required && !is_at_limit(view, &instance.project)).then(|| create_command(root, now)).flatten()
+    let has_run = !view.snapshots_of_instance(instance.id).any(|snapshot| snapshot.created_at > reported_at);
+    let is_required = has_run && schedule(root).is_some_and(|schedule| schedule.includes_startup);
+    (is_required && !is_at_snapshot_limit(view, &instance.project)).then(|| create_command(root, now)).flatten()
 }
 
 fn create_command(volume: Volume<'_>, now: Timestamp) -> Option<Command> {

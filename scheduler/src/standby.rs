@@ -32,7 +32,7 @@ pub struct Standbys {
     pub id: InstanceId,
     pub nodes: BTreeSet<NodeId>,
     /// Why there are fewer members than the instance's configuration asks for.
-    pub refused: Option<String>,
+    pub shortfall_reason: Option<String>,
 }
 
 /// Returns the instances whose copies are not where they should be, or that have too few.
@@ -46,8 +46,8 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
         let copy_count = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
         // A copy would be in the same storage as the original.
         let copy_count = if copy_count > 0 && view.is_shared_volume(instance.id) { 0 } else { copy_count };
-        let is_affected = copy_count > 0 || view.standbys.contains_key(&instance.id);
-        (is_affected && instance.has_root_volume() && instance.run.intent != Intent::Deleted)
+        let is_affected = copy_count > 0 || view.standby_members.contains_key(&instance.id);
+        (is_affected && instance.has_root_volume() && instance.desired_run.intent != Intent::Deleted)
             .then_some((node, copy_count))
     };
     let mut instances: Vec<_> = view.instances.values().filter_map(|i| Some((i, owner_and_copy_count(i)?))).collect();
@@ -55,21 +55,22 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
         return Vec::new();
     }
     let mut copies_by_member: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for node in view.standbys.values().flatten() {
+    for node in view.standby_members.values().flatten() {
         *copies_by_member.entry(*node).or_default() += 1;
     }
-    let mut planner = Planner { capacity: ClusterCapacity::new(view, liveness, &[]), copies: copies_by_member, now };
+    let mut planner =
+        Planner { capacity: ClusterCapacity::new(view, liveness, &[]), copy_counts: copies_by_member, now };
     // Instances with copies come first, so that an instance that joins a group gets the group's members.
-    instances.sort_by_key(|(instance, _)| !view.standbys.contains_key(&instance.id));
+    instances.sort_by_key(|(instance, _)| !view.standby_members.contains_key(&instance.id));
     let mut members_by_group: BTreeMap<InstanceId, Vec<NodeId>> = BTreeMap::new();
     let plans = instances.into_iter().map(|(instance, (owner, copy_count))| {
-        let group = view.group_of(instance);
+        let group = view.instance_group_of(instance);
         let mut request = Request {
             // A target that names one member is widened to any member.
-            target: target_elsewhere(&instance.target),
+            placement_target: target_elsewhere(&instance.placement_target),
             excluded_member: Some(owner),
             // A standby copy needs no memory.
-            memory: None,
+            memory_limit: None,
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
         if group.volumes.is_empty() {
@@ -83,13 +84,17 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
         }
         plan
     });
-    plans.filter(|plan| plan.refused.is_some() || !plan.nodes.iter().copied().eq(view.standbys_of(plan.id))).collect()
+    plans
+        .filter(|plan| {
+            plan.shortfall_reason.is_some() || !plan.nodes.iter().copied().eq(view.standby_members_of(plan.id))
+        })
+        .collect()
 }
 
 struct Planner<'a> {
     capacity: ClusterCapacity<'a>,
     /// Number of copies on each member.
-    copies: BTreeMap<NodeId, u64>,
+    copy_counts: BTreeMap<NodeId, u64>,
     now: Timestamp,
 }
 
@@ -105,7 +110,7 @@ impl Planner<'_> {
         group_members: &[NodeId],
     ) -> Standbys {
         let (mut available_members, lost_members): (Vec<_>, Vec<_>) =
-            self.capacity.view.standbys_of(id).partition(|node| self.is_available(*node));
+            self.capacity.view.standby_members_of(id).partition(|node| self.is_available(*node));
         for candidate in
             self.capacity.candidates.iter().filter(|candidate| group_members.contains(&candidate.member.id))
         {
@@ -120,13 +125,13 @@ impl Planner<'_> {
         let mut nodes: BTreeSet<NodeId> = available_members.into_iter().take(copy_count).collect();
         while nodes.len() < copy_count {
             let Some(node) = self.best_member(owner, &nodes, request) else { break };
-            *self.copies.entry(node).or_default() += 1;
+            *self.copy_counts.entry(node).or_default() += 1;
             nodes.insert(node);
         }
         let refusal = (nodes.len() < copy_count).then(|| self.refusal(&nodes, request));
         let missing_count = copy_count - nodes.len();
         nodes.extend(lost_members.into_iter().take(missing_count));
-        Standbys { id, nodes, refused: refusal }
+        Standbys { id, nodes, shortfall_reason: refusal }
     }
 
     fn is_available(&self, node: NodeId) -> bool {
@@ -138,7 +143,11 @@ impl Planner<'_> {
 
     /// Returns the index of a member's failure domain.
     fn domain(&self, node: NodeId) -> Option<usize> {
-        self.capacity.candidates.iter().find(|candidate| candidate.member.id == node).map(|candidate| candidate.domain)
+        self.capacity
+            .candidates
+            .iter()
+            .find(|candidate| candidate.member.id == node)
+            .map(|candidate| candidate.domain_index)
     }
 
     /// Returns the best member for another copy: in a failure domain of its own, and with few other copies.
@@ -151,7 +160,7 @@ impl Planner<'_> {
         };
         let rank = |candidate: &&Candidate<'_>| {
             let node = candidate.member.id;
-            (used_domains.contains(&candidate.domain), self.copies.get(&node).copied().unwrap_or(0), node)
+            (used_domains.contains(&candidate.domain_index), self.copy_counts.get(&node).copied().unwrap_or(0), node)
         };
         self.capacity.candidates.iter().filter(fits).min_by_key(rank).map(|candidate| candidate.member.id)
     }
@@ -191,8 +200,8 @@ mod tests {
         for (id, domain) in (1..).map(NodeId).zip(domains) {
             let mut member = testing::member(id, &format!("node{id}"));
             member.failure_domain = (*domain).to_owned();
-            member.announced.drivers = testing::map(&[("container", "lxc")]);
-            status.insert(id, PoolStatus::Ready { total: 1 << 30 });
+            member.announced.engine_versions = testing::map(&[("container", "lxc")]);
+            status.insert(id, PoolStatus::Ready { total_bytes: 1 << 30 });
             state.members.insert(id, member);
         }
         let pool = Pool { status, ..testing::pool("default") };
@@ -209,9 +218,10 @@ mod tests {
         let made = true;
         let request = 0;
         let reason = None;
-        instance.report = Some(Report { epoch, generation, phase, made, request, reason, at });
+        instance.report =
+            Some(Report { epoch, generation, phase, is_root_created: made, request_number: request, reason, at });
         if !kept.is_empty() {
-            state.standbys.insert(instance.id, kept.iter().copied().map(NodeId).collect());
+            state.standby_members.insert(instance.id, kept.iter().copied().map(NodeId).collect());
         }
         state.instances.insert(instance.id, instance);
         state
@@ -220,7 +230,7 @@ mod tests {
     /// Returns where copies should be, if that changes, and whether any are missing.
     fn planned(state: &ClusterState, at: u64) -> Option<(Vec<u64>, bool)> {
         let plan = plan_standbys(state, &Unheard, Timestamp::default().plus_secs(at)).pop()?;
-        Some((plan.nodes.iter().map(|node| node.0).collect(), plan.refused.is_some()))
+        Some((plan.nodes.iter().map(|node| node.0).collect(), plan.shortfall_reason.is_some()))
     }
 
     #[test]

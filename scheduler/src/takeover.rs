@@ -25,7 +25,7 @@ pub fn shared_copies(view: &ClusterState, lost_instances: &[&Instance]) -> BTree
     let shared_instances = lost_instances
         .iter()
         .filter(|instance| view.has_only_shared_volumes(instance))
-        .flat_map(|instance| view.group_of(instance).instances);
+        .flat_map(|instance| view.instance_group_of(instance).instances);
     let copies_of = |instance| view.takeover_candidates(instance).into_iter().map(|node| (node, 0)).collect();
     shared_instances.map(|instance| (instance.id, copies_of(instance))).collect()
 }
@@ -43,7 +43,7 @@ pub fn choose_successors(
     let mut capacity = ClusterCapacity::new(view, liveness, &requests);
     let mut group_successors = BTreeMap::new();
     let choose = |(id, request): (InstanceId, Request)| {
-        let group = view.instances.get(&id).map(|instance| view.group_of(instance));
+        let group = view.instances.get(&id).map(|instance| view.instance_group_of(instance));
         if let Some(reason) = group.as_ref().and_then(|group| view.standby_copy_blocker(group)) {
             return (id, Err(reason));
         }
@@ -97,10 +97,10 @@ pub(crate) fn takeover_requests(view: &ClusterState, lost_instances: &[&Instance
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
             // A target that names one member is widened to any member.
-            target: target_elsewhere(&instance.target),
+            placement_target: target_elsewhere(&instance.placement_target),
             excluded_member: instance.placement.owner().map(|(owner, _)| owner),
             // The standby copy already occupies its disk space.
-            disk: None,
+            root_disk_bytes: None,
             ..Request::from_layers(view, instance, &layers)
         };
         let copied_volumes = view.volumes_of(instance);
@@ -170,12 +170,12 @@ mod tests {
         let mut status = BTreeMap::new();
         for id in [1, 2, 3].map(NodeId) {
             let mut member = testing::member(id, &format!("node{id}"));
-            member.announced.drivers = map(&[("container", "lxc")]);
-            member.announced.memory = 8 << 30;
+            member.announced.engine_versions = map(&[("container", "lxc")]);
+            member.announced.memory_bytes = 8 << 30;
             if id == NodeId(1) {
                 member.health = Health::Offline { since: Timestamp(1) };
             }
-            status.insert(id, PoolStatus::Ready { total: 1 << 40 });
+            status.insert(id, PoolStatus::Ready { total_bytes: 1 << 40 });
             state.members.insert(id, member);
         }
         let pool = Pool { status, ..testing::pool("default") };

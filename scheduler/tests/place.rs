@@ -22,7 +22,9 @@ use basalt_model::{
     ClusterState, Epoch, GroupName, InstanceId, MemberName, NetworkName, NodeId, PoolName, ProfileName, ProjectName,
     Timestamp, VolumeId,
 };
-use basalt_scheduler::{Decision, Request, explained_choice, next_owner, next_placements, only_eligible_member, place};
+use basalt_scheduler::{
+    Decision, Request, choose_move_target, explained_choice, next_placements, only_eligible_member, place,
+};
 
 const GIB: u64 = 1 << 30;
 
@@ -38,8 +40,8 @@ impl Liveness for Heard {
 fn member(id: u64) -> Member {
     let mut member = testing::member(NodeId(id), &format!("node{id}"));
     member.announced.cpus = 4;
-    member.announced.memory = 8 * GIB;
-    member.announced.drivers = map(&[("container", "lxc")]);
+    member.announced.memory_bytes = 8 * GIB;
+    member.announced.engine_versions = map(&[("container", "lxc")]);
     member
 }
 
@@ -57,7 +59,7 @@ fn cluster(members: impl IntoIterator<Item = Member>) -> ClusterState {
     let mut state = ClusterState::default();
     let mut status = BTreeMap::new();
     for member in members {
-        status.insert(member.id, PoolStatus::Ready { total: 100 * GIB });
+        status.insert(member.id, PoolStatus::Ready { total_bytes: 100 * GIB });
         state.members.insert(member.id, member);
     }
     let pool = Pool { status, ..testing::pool("default") };
@@ -97,7 +99,7 @@ fn an_owner_is_known_in_advance_only_if_other_instances_do_not_matter() {
     assert_eq!(only_eligible_member(&alone, &heard, &plain), Some(NodeId(1)));
     assert_eq!(only_eligible_member(&alone, &Heard::default(), &plain), None);
     assert_eq!(only_eligible_member(&pair, &heard, &plain), None);
-    let aimed = Instance { target: Target::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
+    let aimed = Instance { placement_target: Target::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
     assert_eq!(only_eligible_member(&pair, &heard, &aimed), Some(NodeId(2)));
     let [mut memory, mut disk, mut cpus] = [plain.clone(), plain.clone(), plain];
     set(&mut memory, "limits.memory", "1MiB");
@@ -242,14 +244,14 @@ fn a_move_goes_to_a_member_that_has_a_copy_and_is_online() {
     let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..member(3) };
     let mut state = cluster([member(1), member(2), offline, member(4)]);
     let mut web = instance(1, "web");
-    state.standbys.insert(web.id, [3, 4].map(NodeId).into());
-    let Instance { target, project, name, spec, .. } = web.clone();
-    let plan = MovePlan { target, project, name, spec };
+    state.standby_members.insert(web.id, [3, 4].map(NodeId).into());
+    let Instance { placement_target: target, project, name, spec, .. } = web.clone();
+    let plan = MovePlan { placement_target: target, project, name, spec };
     let from = NodeId(1);
     let epoch = Epoch(1);
     let target_epoch = Epoch(2);
     web.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live: None }));
-    assert_eq!(next_owner(&state, &Heard::default(), &web), Some(Ok(NodeId(4))));
+    assert_eq!(choose_move_target(&state, &Heard::default(), &web), Some(Ok(NodeId(4))));
 }
 
 #[test]
@@ -260,13 +262,13 @@ fn the_refusal_names_every_member_with_its_reason() {
     all[2].config.insert("scheduler.instance".into(), "manual".into());
     all[3].config.insert("scheduler.instance".into(), "group".into());
     all[4].announced.architecture = "aarch64".into();
-    all[5].announced.drivers.clear();
+    all[5].announced.engine_versions.clear();
     all[8].announced.cpus = 2;
-    all[9].announced.memory = GIB;
+    all[9].announced.memory_bytes = GIB;
     let mut state = cluster(all);
     let mut pool = state.pools.get(&PoolName::new("default").unwrap()).unwrap().clone();
     pool.status.remove(&NodeId(7));
-    pool.status.insert(NodeId(8), PoolStatus::Ready { total: GIB });
+    pool.status.insert(NodeId(8), PoolStatus::Ready { total_bytes: GIB });
     state.pools.insert(pool.name.clone(), pool);
     let heard = Heard([(NodeId(11), Load { memory_available: GIB / 2, ..Load::default() })].into());
     let mut web = instance(1, "web");
@@ -301,7 +303,7 @@ fn a_choice_is_explained() {
     // The member where the instance is now is no alternative.
     let away = Request { excluded_member: Some(NodeId(1)), ..any.clone() };
     assert_eq!(explained(away), (3, "it has committed less of its memory (node4: evacuated)".to_owned()));
-    let named = Request { target: Target::Member(MemberName::new("node2").unwrap()), ..any };
+    let named = Request { placement_target: Target::Member(MemberName::new("node2").unwrap()), ..any };
     assert_eq!(explained(named), (2, "it is the target".to_owned()));
 }
 
@@ -317,7 +319,7 @@ fn a_restricted_project_keeps_to_its_groups() {
     }
     assert_eq!(nodes(&next_placements(&state, &Heard::default(), 10)), [2, 2, 2]);
     let mut named = instance(9, "c9");
-    named.target = Target::Member(MemberName::new("node1").unwrap());
+    named.placement_target = Target::Member(MemberName::new("node1").unwrap());
     let refused = place(&state, &Heard::default(), &Request::of(&state, &named)).unwrap_err().to_string();
     assert!(refused.contains("node1: not in any cluster group that the project may use"), "{refused}");
 }
@@ -363,8 +365,8 @@ fn a_member_promises_as_much_memory_as_its_operator_allows() {
 fn vms_go_where_they_can_run_well() {
     let qemu = |id, version: &str, emulates| {
         let mut member = member(id);
-        member.announced.drivers = map(&[("virtual-machine", version)]);
-        member.announced.emulates = emulates;
+        member.announced.engine_versions = map(&[("virtual-machine", version)]);
+        member.announced.emulates_vms = emulates;
         member
     };
     let mut state = cluster([qemu(1, "10.0.2", true), qemu(2, "7.2.22", false)]);
@@ -388,25 +390,25 @@ fn vms_go_where_they_can_run_well() {
 
     // One that runs on must find the same there.
     state.members.insert(NodeId(3), qemu(3, "10.0.2", false));
-    let Instance { target, project, name, spec, .. } = vm.clone();
-    let plan = MovePlan { target, project, name, spec };
+    let Instance { placement_target: target, project, name, spec, .. } = vm.clone();
+    let plan = MovePlan { placement_target: target, project, name, spec };
     let from = NodeId(3);
     let live = Some(Live::new(None, false));
     let epoch = Epoch(1);
     let target_epoch = Epoch(2);
     vm.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
-    let refused = next_owner(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
+    let refused = choose_move_target(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
     assert!(refused.contains("node1: emulates virtual machines, and the running one has KVM"), "{refused}");
 
     // It must also find the features of its CPU there.
     let mut target = qemu(1, "10.0.2", false);
-    target.announced.cpu =
+    target.announced.best_vm_cpu =
         Some(CpuModel { vendor: "AMD".into(), address_bits: 48, features: ["aes".to_owned()].into() });
     state.members.insert(NodeId(1), target);
     set(&mut vm, "volatile.vm.cpu", "43 aes AMD");
-    assert_eq!(next_owner(&state, &Heard::default(), &vm), Some(Ok(NodeId(1))));
+    assert_eq!(choose_move_target(&state, &Heard::default(), &vm), Some(Ok(NodeId(1))));
     set(&mut vm, "volatile.vm.cpu", "43 aes,avx2 AMD");
-    let refused = next_owner(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
+    let refused = choose_move_target(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
     assert!(
         refused.contains("node1: cannot take over the running VM: its processor does not support avx2"),
         "{refused}"
@@ -417,8 +419,8 @@ fn vms_go_where_they_can_run_well() {
 fn vms_go_where_they_are_offered_what_they_need() {
     let offering = |id, offer| {
         let mut member = member(id);
-        member.announced.drivers = map(&[("virtual-machine", "7.2.22")]);
-        member.announced.offer = offer;
+        member.announced.engine_versions = map(&[("virtual-machine", "7.2.22")]);
+        member.announced.vm_capabilities = offer;
         member
     };
     let vm = |number, key: &str| {
@@ -427,7 +429,7 @@ fn vms_go_where_they_are_offered_what_they_need() {
         set(&mut vm, key, "true");
         vm
     };
-    let rich = VmCapabilities { nested: true, huge_pages: GIB };
+    let rich = VmCapabilities { supports_nesting: true, huge_page_bytes: GIB };
     let mut state = cluster([offering(1, Some(VmCapabilities::default())), offering(2, Some(rich))]);
     // What is set aside in huge pages is not available for anything else.
     let heard = Heard([(NodeId(2), Load { memory_available: GIB / 2, ..Load::default() })].into());
@@ -458,7 +460,7 @@ fn vms_go_where_they_are_offered_what_they_need() {
         "{refused}"
     );
     let mut without_qemu = member(4);
-    without_qemu.announced.drivers = map(&[("micro", "0.1.0")]);
+    without_qemu.announced.engine_versions = map(&[("micro", "0.1.0")]);
     assert_eq!(chosen(&cluster([offering(1, None), without_qemu]), &heard, &micro).unwrap().0, 4);
 }
 
@@ -479,7 +481,7 @@ fn a_profile_asks_for_its_instances_unless_they_say_otherwise() {
 fn refused_and_placed_instances_are_left_alone() {
     let mut state = cluster([member(1)]);
     let mut refused = instance(1, "refused");
-    refused.placement = Placement::Unplaced { refused: Some("no room".into()) };
+    refused.placement = Placement::Unplaced { refusal: Some("no room".into()) };
     add(&mut state, refused);
     let mut placed = instance(2, "placed");
     placed.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };

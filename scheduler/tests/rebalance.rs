@@ -33,7 +33,8 @@ impl Liveness for World {
     fn load(&self, node: NodeId) -> Option<Load> {
         let owner = |id: &InstanceId| self.state.instances.get(id).unwrap().placement.owner().unwrap().0;
         let here = self.used.iter().filter(|(id, _)| owner(id) == node).map(|(_, usage)| usage);
-        let (memory, cpus) = here.fold((0, 0.0), |(memory, cpus), usage| (memory + usage.memory, cpus + usage.cpus));
+        let (memory, cpus) =
+            here.fold((0, 0.0), |(memory, cpus), usage| (memory + usage.memory, cpus + usage.busy_cpus));
         Some(Load { memory_available: MEMORY.saturating_sub(memory), load1: cpus, ..Load::default() })
     }
 }
@@ -45,9 +46,9 @@ impl World {
         let mut status = BTreeMap::new();
         for id in 1..=members {
             let mut member = testing::member(NodeId(id), &format!("node{id}"));
-            (member.announced.memory, member.announced.cpus) = (MEMORY, CPUS);
-            member.announced.drivers = map(&[("container", "lxc")]);
-            status.insert(NodeId(id), PoolStatus::Ready { total: 1 << 40 });
+            (member.announced.memory_bytes, member.announced.cpus) = (MEMORY, CPUS);
+            member.announced.engine_versions = map(&[("container", "lxc")]);
+            status.insert(NodeId(id), PoolStatus::Ready { total_bytes: 1 << 40 });
             world.state.members.insert(NodeId(id), member);
         }
         let pool = Pool { status, ..testing::pool("default") };
@@ -65,14 +66,15 @@ impl World {
         let epoch = Epoch(1);
         let generation = Generation(1);
         instance.placement = Placement::On { node: NodeId(node), epoch };
-        instance.run.intent = Intent::Running;
+        instance.desired_run.intent = Intent::Running;
         let phase = Phase::Running;
-        let request = instance.run.request;
+        let request = instance.desired_run.request_number;
         let at = Timestamp(1);
-        instance.report = Some(Report { epoch, generation, phase, made: true, request, reason: None, at });
+        instance.report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: request, reason: None, at });
         self.state.instance_names.insert((instance.project.clone(), instance.name.clone()), id);
         self.state.instances.insert(id, instance);
-        self.used.insert(id, Usage { memory: memory * GIB, cpus });
+        self.used.insert(id, Usage { memory: memory * GIB, busy_cpus: cpus });
         id
     }
 
@@ -113,7 +115,7 @@ fn a_guest_moves_if_its_volumes_can() {
         let device = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
         instance.spec.devices.insert("data".into(), map(&device));
     };
-    world.change(second, |instance| instance.target = Target::Member(MemberName::new("node1").unwrap()));
+    world.change(second, |instance| instance.placement_target = Target::Member(MemberName::new("node1").unwrap()));
     world.change(first, attach);
     assert_eq!(world.plan(), [Step { id: first, from: NodeId(1), to: NodeId(2) }]);
     world.change(second, attach);
@@ -150,7 +152,7 @@ fn what_is_bound_or_has_no_place_stays() {
     };
     stays("placed by its user", &|world| {
         for id in world.used.clone().into_keys() {
-            world.change(id, |i| i.target = Target::Member(MemberName::new("node1").unwrap()));
+            world.change(id, |i| i.placement_target = Target::Member(MemberName::new("node1").unwrap()));
         }
     });
     stays("bound by a device", &|world| {
@@ -194,10 +196,14 @@ fn guests_do_not_make_space_for_what_passes() {
     }
     let plan = |change: fn(&mut Load)| rebalance(&world.state, &Changed(&world, change), &world.used);
     assert_eq!(plan(|load| load.load1 = 8.0), [], "a program of the host is busy");
-    assert_eq!(plan(|load| *load = Load { age: Duration::from_secs(9), ..Load::default() }), [], "it is silent");
+    assert_eq!(
+        plan(|load| *load = Load { heartbeat_age: Duration::from_secs(9), ..Load::default() }),
+        [],
+        "it is silent"
+    );
     let cached = |load: &mut Load| {
         load.memory_available -= 50 * GIB;
-        load.memory_cached = 50 * GIB;
+        load.zfs_cache_bytes = 50 * GIB;
     };
     assert_eq!(plan(cached), [], "ZFS has filled its cache");
     assert_ne!(plan(|load| load.memory_available -= 50 * GIB), [], "a program of the host needs memory");
@@ -213,7 +219,7 @@ fn what_is_planned_can_become_impossible() {
     };
     assert_eq!(can_come(&world), Ok(()));
     world.state.members.get_mut(&NodeId(2)).unwrap().config = map(&[("scheduler.instance", "manual")]);
-    assert_eq!(can_come(&world), Err(Reason::Manual));
+    assert_eq!(can_come(&world), Err(Reason::ManualPlacementOnly));
 }
 
 #[test]

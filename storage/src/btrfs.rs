@@ -25,5 +25,5 @@ pub mod stream;
 mod subvolumes;
 
 use crate::btrfs_kernel::call;
-pub(crate) use open::{grow, open, probe, remove, take_over, update};
+pub(crate) use open::{grow, open, probe, remove, take_over, update_mount_options};
 pub(crate) use source::pools_in_default_files;

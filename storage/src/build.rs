@@ -18,7 +18,7 @@ use crate::{Attached, Error, Guid};
 #[derive(Debug)]
 pub enum BuildStart {
     /// The volume is already complete, and nothing has to be read.
-    Already(Attached),
+    AlreadyComplete(Attached),
     /// The volume has to be built.
     New(Box<dyn Build>),
 }

@@ -33,7 +33,7 @@ impl Cancellation {
     pub(crate) fn commit<T>(&self, change: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let is_cancelled = self.is_cancelled.lock();
         if *is_cancelled {
-            Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() })
+            Err(Error::Busy { object: "volume".into(), why: "the operation was cancelled".into() })
         } else {
             change()
         }

@@ -14,7 +14,7 @@ type StateHash = [u8; 16];
 /// snapshot.
 #[derive(Debug)]
 pub struct ChangedBlocks {
-    pub(crate) state: StateHash,
+    pub(crate) state_hash: StateHash,
     /// The state of the earlier snapshot, and the pieces that may have changed since.
     changes_since_base: Option<(StateHash, ChangedPieces)>,
 }
@@ -38,7 +38,7 @@ impl ChangedBlocks {
         let changes_since_base = changes_since_base.map(|(base, ChangedPieces { written, freed })| {
             (hash_state(base), ChangedPieces { written: written.sorted(), freed: freed.sorted() })
         });
-        ChangedBlocks { state: hash_state(state), changes_since_base }
+        ChangedBlocks { state_hash: hash_state(state), changes_since_base }
     }
 
     /// Whether the piece at this offset still has the content that it had in state `old_state`. `was_zeros` says
@@ -102,8 +102,8 @@ mod tests {
         let unchanged = |former, was_zeros| -> Vec<u64> {
             (0..9).filter(|number| changes.is_unchanged(number * piece, former, was_zeros)).collect()
         };
-        assert_eq!(unchanged(base.state, false), [1, 4, 5]);
-        assert_eq!(unchanged(base.state, true), [0, 1, 4, 5, 6, 8]);
+        assert_eq!(unchanged(base.state_hash, false), [1, 4, 5]);
+        assert_eq!(unchanged(base.state_hash, true), [0, 1, 4, 5, 6, 8]);
         assert!(unchanged(StateHash::default(), true).is_empty(), "the map of another state proves nothing");
     }
 }

@@ -24,15 +24,20 @@ pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 /// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id
 /// map of the tree. Entries of the root directory that `exclude` names are left out. `on_copied` is called with the size
 /// of each file. Blocks.
-pub fn volume(source: &Path, target: &Path, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+pub fn copy_volume(source: &Path, target: &Path, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
     let source = Tree::open(source)?;
     let target = Tree::open(target)?;
-    tree(&source, &target, exclude, on_copied)?;
+    copy_tree(&source, &target, exclude, on_copied)?;
     copy_root(&source, &target)
 }
 
 /// Copies the entries of a tree into an empty one.
-pub(crate) fn tree(source: &Tree, target: &Tree, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+pub(crate) fn copy_tree(
+    source: &Tree,
+    target: &Tree,
+    exclude: &[&str],
+    on_copied: &mut dyn FnMut(u64),
+) -> io::Result<()> {
     TreeCopy { source, target, first_links: HashMap::new(), can_reflink: true, exclude }.run(on_copied)
 }
 
@@ -82,8 +87,8 @@ impl TreeCopy<'_> {
                 Visit::Leave => copy_attributes(node, &self.target.node(path)?),
             };
         }
-        if attributes.links > 1
-            && let Some(first_path) = self.first_links.get(&attributes.identity)
+        if attributes.link_count > 1
+            && let Some(first_path) = self.first_links.get(&attributes.device_and_inode)
         {
             let copy = self.target.node(first_path)?;
             copy.with_protection_cleared(|| self.target.hard_link(first_path, path))?;
@@ -100,8 +105,8 @@ impl TreeCopy<'_> {
         if attributes.kind != NodeKind::File {
             copy_attributes(node, &self.target.node(path)?)?;
         }
-        if attributes.links > 1 {
-            self.first_links.insert(attributes.identity, path.to_owned());
+        if attributes.link_count > 1 {
+            self.first_links.insert(attributes.device_and_inode, path.to_owned());
         }
         Ok(())
     }
@@ -115,7 +120,7 @@ impl TreeCopy<'_> {
             self.copy_content(&from, &to, attributes.size)?;
         }
         fs::fchown(&to, Some(Uid::from_raw(attributes.uid)), Some(Gid::from_raw(attributes.gid)))?;
-        for name in node.xattrs()? {
+        for name in node.xattr_names()? {
             if let Some(value) = node.xattr(&name)? {
                 fs::fsetxattr(&to, &name, &value, XattrFlags::empty())?;
             }
@@ -211,7 +216,7 @@ fn copy_buffered(from: &File, to: &File, mut offset: u64, end: u64) -> io::Resul
 pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
     let attributes = from.attributes();
     to.chown(attributes.uid, attributes.gid)?;
-    for name in from.xattrs()? {
+    for name in from.xattr_names()? {
         if let Some(value) = from.xattr(&name)? {
             to.set_xattr(&name, &value)?;
         }

@@ -102,7 +102,7 @@ pub(crate) async fn open(
 
 /// Opens the pool in this directory; creates it if it does not exist.
 pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<DirStore, Error> {
-    let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
+    let stamp = PoolStamp { pool: name.clone(), member: host.member_name.clone() };
     let pool = name.clone();
     let location = LocationRecord::new(host, name, base.data_path());
     let host = host.clone();
@@ -132,7 +132,7 @@ pub(crate) async fn remove(
 
 /// Removes the pool from this directory unless it holds volumes. Returns whether the pool existed.
 pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<bool, Error> {
-    let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
+    let stamp = PoolStamp { pool: name.clone(), member: host.member_name.clone() };
     let location = LocationRecord::new(host, name, base.data_path());
     spawn_blocking("remove pool", move || remove_directories(&base, &stamp, &location)).await?
 }
@@ -175,7 +175,7 @@ pub(crate) async fn take_over(
 
 /// Like [`take_over`], for the pool in `base`.
 pub(crate) async fn take_over_from(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<(), Error> {
-    let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
+    let stamp = PoolStamp { pool: name.clone(), member: host.member_name.clone() };
     spawn_blocking("take over pool", move || take_over_directory(&base, &stamp)).await?
 }
 
@@ -197,7 +197,7 @@ fn take_over_directory(base: &PoolBase, stamp: &PoolStamp) -> Result<(), Error> 
     };
     match stamp::is_locked(&lock_file).map_err(io_error)? {
         true => Err(Error::Busy {
-            what: error_context,
+            object: error_context,
             why: format!("member {} uses {}", existing_stamp.member, base.display()),
         }),
         false => stamp.write(base).map_err(io_error),
@@ -274,18 +274,18 @@ fn remove_directories(base: &PoolBase, stamp: &PoolStamp, location: &LocationRec
         entries => entries.map_err(io_error)?.next().is_some(),
     };
     if has_volumes && (*is_in_state_dir || existing_stamp.is_some()) {
-        return Err(Error::Busy { what: error_context, why: "it holds volumes".into() });
+        return Err(Error::Busy { object: error_context, why: "it holds volumes".into() });
     }
     // A pool in the state directory is removed entirely, so it must contain no foreign files.
     if *is_in_state_dir && let Some(name) = unexpected_entry(base, is_layout_entry).map_err(io_error)? {
         let reason = format!("{} is not part of it: move that elsewhere first", base.join(name).display());
-        return Err(Error::Busy { what: error_context, why: reason });
+        return Err(Error::Busy { object: error_context, why: reason });
     }
     location.forget()?;
     if existing_stamp.is_none() {
         return Ok(false);
     }
-    let trees = detect_capabilities(base).map_err(io_error)?.trees;
+    let trees = detect_capabilities(base).map_err(io_error)?.tree_operations;
     for (directory, _) in DIRECTORIES {
         trees.remove(&base.join(directory)).map_err(io_error)?;
     }
@@ -315,12 +315,12 @@ pub(crate) struct DirStore {
 #[derive(Debug)]
 struct Inner {
     pool: PoolName,
-    base: PathBuf,
+    pool_directory: PathBuf,
     /// Whether the pool's file system supports idmapped mounts.
-    idmap_mounts: bool,
+    supports_idmap_mounts: bool,
     is_on_state_disk: bool,
     /// Device number of the pool's file system.
-    device: Option<u64>,
+    device_number: Option<u64>,
     runner: Arc<dyn CommandRunner>,
     /// Switches running VMs to new qcow2 layers.
     engine: Option<Arc<dyn Engine>>,
@@ -331,6 +331,6 @@ struct Inner {
     /// Temporary directories that await removal.
     unused_directories: UnusedDirectories,
     /// Files that are kept between periodic copies of running volumes, so that the next copy is incremental.
-    regular_drafts: RegularDrafts,
+    periodic_draft_cache: RegularDrafts,
     capabilities: Capabilities,
 }

@@ -41,18 +41,18 @@ pub(crate) const SIZE_ALIGNMENT: u64 = 128 << 10;
 const ZERO_SCAN_BYTES: usize = 128 << 10;
 
 /// Describes a mounted volume: a directory or a disk.
-pub fn attach(directory: &Path, idmap_mounts: bool) -> io::Result<Attached> {
+pub fn describe_attached(directory: &Path, idmap_mounts: bool) -> io::Result<Attached> {
     let (content, size) = detect_content(directory)?;
     let Some(name) = content_file_name(content) else {
-        return Ok(Attached::Directory(Root { path: directory.join(ROOTFS), idmap_mounts }));
+        return Ok(Attached::Directory(Root { path: directory.join(ROOTFS), supports_idmap_mounts: idmap_mounts }));
     };
-    Ok(Attached::Device { disk: directory.join(name), state: ensure_state_directory(directory)?, size })
+    Ok(Attached::Device { disk: directory.join(name), state_directory: ensure_state_directory(directory)?, size })
 }
 
 /// Describes a mounted volume whose disk is a device.
-pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Attached> {
+pub(crate) fn describe_attached_device(directory: &Path, device: PathBuf) -> io::Result<Attached> {
     let size = length(&device)?;
-    Ok(Attached::Device { disk: device, state: ensure_state_directory(directory)?, size })
+    Ok(Attached::Device { disk: device, state_directory: ensure_state_directory(directory)?, size })
 }
 
 /// Creates the directory for the VM driver's small files if it is missing, and returns its path.
@@ -76,20 +76,21 @@ pub fn has_external_disk(directory: &Path) -> io::Result<bool> {
 pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
     match view.device() {
         Some(device) => Ok(Some(device.to_owned())),
-        None => Ok(content_file_name(detect_content(view.volume())?.0).map(|name| view.volume().join(name))),
+        None => Ok(content_file_name(detect_content(view.volume_directory())?.0)
+            .map(|name| view.volume_directory().join(name))),
     }
 }
 
 /// Like [`disk_of`], and also returns the length. Blocks.
-pub fn image(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
+pub fn path_and_length(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
     disk_of(view)?.map(|disk| length(&disk).map(|length| (disk, length))).transpose()
 }
 
 /// Returns the length in bytes of the disk of an opened volume or snapshot, if it has one, and closes `view`.
 pub(crate) async fn length_in(view: TreeView) -> Result<Option<u64>, Error> {
-    let measure = move || match image(&view) {
+    let measure = move || match path_and_length(&view) {
         Ok(disk) => Ok(disk.map(|(_, length)| length)),
-        Err(error) => Err(Error::io(view.volume().display().to_string(), "measure disk", error)),
+        Err(error) => Err(Error::io(view.volume_directory().display().to_string(), "measure disk", error)),
     };
     basalt_runtime::spawn_blocking("measure disk", measure).await?
 }
@@ -261,7 +262,7 @@ pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
 pub fn extend_partition_table(disk: &File, size: u64) -> io::Result<()> {
     // A hypervisor that uses the disk holds locks on it. Its guest sees the new size and moves the table itself.
     match rustix::fs::fcntl_lock(disk, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => gpt::extend(disk, size)?,
+        Ok(()) => gpt::move_backup_table(disk, size)?,
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => {}
         Err(error) => return Err(error.into()),
     }

@@ -19,7 +19,7 @@ pub enum Recurrence {
     Once,
     /// Drafts are made periodically. When the resulting snapshot is removed, the pool keeps its files for a while, so
     /// that the next draft copies only changes.
-    Regular,
+    Periodic,
 }
 
 /// A copy of a volume that was made while the volume was being written. It is not listed in the pool, and is removed

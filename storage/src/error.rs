@@ -27,30 +27,30 @@ pub enum ErrorKind {
 #[derive(thiserror::Error, Debug)]
 pub enum Error {
     /// The object does not exist.
-    #[error("{what} not found")]
+    #[error("{object} not found")]
     NotFound {
         /// Volume, image or pool.
-        what: String,
+        object: String,
     },
     /// The pool or its disk is full.
-    #[error("{place}: no space left ({step})")]
+    #[error("{location}: no space left ({step})")]
     NoSpace {
         /// The pool or directory that is full.
-        place: String,
+        location: String,
         /// The step that failed.
         step: String,
         source: BoxError,
     },
     /// The input is invalid.
-    #[error("{what}: {why}")]
+    #[error("{object}: {why}")]
     Invalid {
         /// The object with the wrong input.
-        what: String,
+        object: String,
         why: String,
     },
     /// The volume's epoch differs from the caller's: one of the two is stale, and nothing was changed.
     #[error("volume {id} has epoch {found}, not {wanted}")]
-    Epoch {
+    EpochMismatch {
         id: VolumeId,
         /// The epoch stamped on the volume.
         found: Epoch,
@@ -58,25 +58,25 @@ pub enum Error {
         wanted: Epoch,
     },
     /// This host or driver does not support the operation.
-    #[error("{what}: {why}")]
+    #[error("{feature}: {why}")]
     Unsupported {
         /// The requested feature.
-        what: String,
+        feature: String,
         /// Why it is not supported.
         why: String,
     },
     /// The object is in use.
-    #[error("{what} is in use: {why}")]
+    #[error("{object} is in use: {why}")]
     Busy {
-        what: String,
+        object: String,
         /// What uses the object.
         why: String,
     },
     /// A system call or command on the host failed.
-    #[error("{place}: {step}")]
+    #[error("{location}: {step}")]
     Host {
         /// The pool, volume or directory.
-        place: String,
+        location: String,
         /// The step that failed.
         step: String,
         source: BoxError,
@@ -89,7 +89,7 @@ impl Error {
         match self {
             Error::NotFound { .. } => ErrorKind::NotFound,
             Error::NoSpace { .. } => ErrorKind::NoSpace,
-            Error::Invalid { .. } | Error::Epoch { .. } => ErrorKind::Invalid,
+            Error::Invalid { .. } | Error::EpochMismatch { .. } => ErrorKind::Invalid,
             Error::Unsupported { .. } => ErrorKind::Unsupported,
             Error::Busy { .. } => ErrorKind::Busy,
             Error::Host { .. } => ErrorKind::Host,
@@ -97,21 +97,21 @@ impl Error {
     }
 
     pub fn invalid(object: impl Into<String>, reason: impl Into<String>) -> Self {
-        Error::Invalid { what: object.into(), why: reason.into() }
+        Error::Invalid { object: object.into(), why: reason.into() }
     }
 
     pub fn unsupported(feature: impl Into<String>, reason: impl Into<String>) -> Self {
-        Error::Unsupported { what: feature.into(), why: reason.into() }
+        Error::Unsupported { feature: feature.into(), why: reason.into() }
     }
 
     pub fn not_found(object: impl Into<String>) -> Self {
-        Error::NotFound { what: object.into() }
+        Error::NotFound { object: object.into() }
     }
 
     /// Makes a `NoSpace` error name the pool, instead of a directory in the pool.
     pub(crate) fn in_pool(self, pool: &str) -> Self {
         match self {
-            Error::NoSpace { step, source, .. } => Error::NoSpace { place: pool.to_owned(), step, source },
+            Error::NoSpace { step, source, .. } => Error::NoSpace { location: pool.to_owned(), step, source },
             other => other,
         }
     }
@@ -123,10 +123,12 @@ impl Error {
         let source = source.into();
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Error::NoSpace { place: context, step, source: source.into() }
+                Error::NoSpace { location: context, step, source: source.into() }
             }
-            io::ErrorKind::ResourceBusy => Error::Busy { what: format!("{context} ({step})"), why: source.to_string() },
-            _ => Error::Host { place: context, step, source: source.into() },
+            io::ErrorKind::ResourceBusy => {
+                Error::Busy { object: format!("{context} ({step})"), why: source.to_string() }
+            }
+            _ => Error::Host { location: context, step, source: source.into() },
         }
     }
 
@@ -146,18 +148,18 @@ impl Error {
             "write failed because no space",
             "greater than available space",
         ]) {
-            return Error::NoSpace { place: context, step, source: source.into() };
+            return Error::NoSpace { location: context, step, source: source.into() };
         }
         if stderr_contains_any(&["is busy", "device busy", "resource busy"]) {
-            return Error::Busy { what: format!("{context} ({step})"), why: source.stderr().trim().to_owned() };
+            return Error::Busy { object: format!("{context} ({step})"), why: source.stderr().trim().to_owned() };
         }
-        Error::Host { place: context, step, source: source.into() }
+        Error::Host { location: context, step, source: source.into() }
     }
 }
 
 /// Converts the panic of a blocking storage task.
 impl From<basalt_runtime::Panicked> for Error {
     fn from(panicked: basalt_runtime::Panicked) -> Self {
-        Error::Host { place: "storage".into(), step: panicked.name.into(), source: panicked.into() }
+        Error::Host { location: "storage".into(), step: panicked.name.into(), source: panicked.into() }
     }
 }

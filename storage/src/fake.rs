@@ -45,7 +45,7 @@ struct State {
 #[derive(Debug)]
 struct Volume {
     /// Whether the volume is the root of an instance, or a storage volume. Here, the owner is not a member.
-    owner: Owner,
+    belongs_to: Owner,
     epoch: Epoch,
     /// Oldest first.
     snapshots: Vec<(SnapshotId, Guid)>,
@@ -53,7 +53,7 @@ struct Volume {
 
 impl Volume {
     fn new(volume: &NewVolume) -> Self {
-        Volume { owner: volume.owner, epoch: volume.epoch, snapshots: Vec::new() }
+        Volume { belongs_to: volume.belongs_to, epoch: volume.epoch, snapshots: Vec::new() }
     }
 }
 
@@ -86,7 +86,7 @@ impl FakeStore {
 
     fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
         // The fake pool claims to support id-mapped mounts.
-        disk::attach(&self.path(id), true).map_err(host_error)
+        disk::describe_attached(&self.path(id), true).map_err(host_error)
     }
 
     /// Attaches the volume if it exists. A volume with another epoch is an error, unless it will be replaced.
@@ -97,7 +97,7 @@ impl FakeStore {
         match state.volumes.get(&new_volume.id) {
             Some(volume) if volume.epoch == new_volume.epoch => self.attach(new_volume.id).map(Some),
             Some(volume) if !(new_volume.may_replace && volume.epoch < new_volume.epoch) => {
-                Err(Error::Epoch { id: new_volume.id, found: volume.epoch, wanted: new_volume.epoch })
+                Err(Error::EpochMismatch { id: new_volume.id, found: volume.epoch, wanted: new_volume.epoch })
             }
             Some(_) | None => Ok(None),
         }
@@ -120,12 +120,12 @@ fn injected_error(method: &'static str, kind: ErrorKind) -> Error {
     let pool_name = "fake pool".to_owned();
     let message = format!("injected fault in {method}");
     match kind {
-        ErrorKind::NotFound => Error::NotFound { what: message },
-        ErrorKind::NoSpace => Error::NoSpace { place: pool_name, step: message, source: "injected".into() },
-        ErrorKind::Invalid => Error::Invalid { what: pool_name, why: message },
-        ErrorKind::Unsupported => Error::Unsupported { what: pool_name, why: message },
-        ErrorKind::Busy => Error::Busy { what: pool_name, why: message },
-        ErrorKind::Host => Error::Host { place: pool_name, step: message, source: "injected".into() },
+        ErrorKind::NotFound => Error::NotFound { object: message },
+        ErrorKind::NoSpace => Error::NoSpace { location: pool_name, step: message, source: "injected".into() },
+        ErrorKind::Invalid => Error::Invalid { object: pool_name, why: message },
+        ErrorKind::Unsupported => Error::Unsupported { feature: pool_name, why: message },
+        ErrorKind::Busy => Error::Busy { object: pool_name, why: message },
+        ErrorKind::Host => Error::Host { location: pool_name, step: message, source: "injected".into() },
     }
 }
 
@@ -147,10 +147,10 @@ impl Volumes for FakeStore {
         let state = self.lock_or_inject_fault("list")?;
         let describe_volume = |(id, volume): (&VolumeId, &Volume)| FoundVolume {
             id: *id,
-            owner: volume.owner,
+            belongs_to: volume.belongs_to,
             epoch: volume.epoch,
             bytes_used: None,
-            complete: true,
+            is_complete: true,
         };
         Ok(state.volumes.iter().map(describe_volume).collect())
     }

@@ -27,7 +27,7 @@ const BTRFS_MAGIC: u64 = 0x9123_683E;
 
 /// Whether the file system that holds `path` can be mounted with an id map. FUSE (hence zfs-fuse), NFS and overlayfs
 /// cannot. Kernel OpenZFS can from 2.2 on: its version is in `/sys/module/zfs/version`.
-pub fn idmap_mounts(path: &Path) -> io::Result<bool> {
+pub fn supports_idmap_mounts(path: &Path) -> io::Result<bool> {
     let magic = magic(path)?;
     if magic == ZFS_MAGIC {
         let version = basalt_runtime::fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn proc_has_no_idmap_and_is_a_mount() {
-        assert!(!idmap_mounts(Path::new("/proc")).unwrap());
+        assert!(!supports_idmap_mounts(Path::new("/proc")).unwrap());
         assert!(is_mount_point(Path::new("/proc")).unwrap());
         assert!(!is_readonly(&std::env::temp_dir()).unwrap());
         assert!(!is_mount_point(Path::new("/proc/none-such")).unwrap());

@@ -16,7 +16,7 @@ pub struct StorageHost {
     pub runner: Arc<dyn CommandRunner>,
     /// The member's name, which is recorded in its pools. One host may run several members, each with its own state
     /// directory and pools.
-    pub member: MemberName,
+    pub member_name: MemberName,
     /// Switches running VMs to new qcow2 layers. Without it, a layer that is in use cannot be made read-only.
     pub engine: Option<Arc<dyn Engine>>,
 }

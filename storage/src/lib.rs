@@ -77,7 +77,7 @@ pub use dir::{make_directory, make_empty};
 pub use disk::disk_of;
 pub use draft::{Draft, Recurrence};
 pub use error::{Error, ErrorKind};
-pub use filesystem::idmap_mounts;
+pub use filesystem::supports_idmap_mounts;
 pub use host::StorageHost;
 pub use loop_file::overcommitted_pools;
 pub use native::{Native, NativeBuild};

@@ -53,7 +53,7 @@ pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
         pools.extend((hole_bytes > 0).then_some(pool));
     }
     let has_enough_space =
-        pools.is_empty() || unallocated_bytes <= reserve::spare_bytes_blocking(&state_dir.join("disks"))?;
+        pools.is_empty() || unallocated_bytes <= reserve::bytes_above_reserve_blocking(&state_dir.join("disks"))?;
     Ok(if has_enough_space { Vec::new() } else { pools })
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn create(path: &Path, size: Option<u64>) -> io::Result<()> {
         let directory = path.parent().unwrap_or(path);
         let size = match size {
             Some(size) => size,
-            None => default_size(filesystem::free_bytes(directory)?, reserve::spare_bytes_blocking(directory)?),
+            None => default_size(filesystem::free_bytes(directory)?, reserve::bytes_above_reserve_blocking(directory)?),
         };
         let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
         file.set_len(size)?;
@@ -132,7 +132,7 @@ mod tests {
         let pools = || overcommitted_pools(dir.path()).unwrap().len();
         assert_eq!(pools(), 0);
         std::fs::create_dir(&disks).unwrap();
-        let size = reserve::spare_bytes_blocking(&disks).unwrap() / 3 * 2;
+        let size = reserve::bytes_above_reserve_blocking(&disks).unwrap() / 3 * 2;
         for (file, overcommitted) in [("a.img", 0), ("b.btrfs", 2)] {
             create(&disks.join(file), Some(size)).unwrap();
             assert_eq!(pools(), overcommitted);

@@ -53,7 +53,7 @@ impl LocationRecord {
         match self.was_created() {
             Ok(false) => Ok(()),
             Ok(true) => Err(Error::Host {
-                place: self.error_context.clone(),
+                location: self.error_context.clone(),
                 step: format!("the pool on {} is missing", self.location.display()),
                 source: "mount or restore what was there, or delete the pool and all its contents".into(),
             }),
@@ -116,7 +116,7 @@ mod tests {
         let host = |state_dir: &Path| StorageHost {
             state_dir: state_dir.into(),
             runner: runner.clone(),
-            member: member.clone(),
+            member_name: member.clone(),
             engine: None,
         };
         let pool = PoolName::new("fast").unwrap();

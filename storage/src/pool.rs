@@ -15,19 +15,19 @@ impl StorageHost {
     /// Creates the host for a state directory, and assigns the directory a name if it has none. Blocks.
     pub fn open(state_dir: &Path, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let state_dir = state_id::normalise(state_dir);
-        let member = state_id::ensure_name(&state_dir)
+        let member = state_id::ensure_member_name(&state_dir)
             .map_err(|error| Error::io(state_dir.display().to_string(), "identify state directory", error))?;
-        Ok(StorageHost { state_dir, runner, member, engine: None })
+        Ok(StorageHost { state_dir, runner, member_name: member, engine: None })
     }
 
     /// Gives a state directory the name of a lost one, so that it can open the lost directory's pools. A directory that
     /// contains pools keeps the name under which they were created. Blocks.
-    pub fn restore_name(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
+    pub fn restore_member_name(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
         let result = pools_in_state_dir(state_dir).and_then(|pools| {
             if pools.is_empty() {
-                state_id::store_name(state_dir, name)
+                state_id::store_member_name(state_dir, name)
             } else {
-                state_id::ensure_name(state_dir).map(drop)
+                state_id::ensure_member_name(state_dir).map(drop)
             }
         });
         result.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))
@@ -63,7 +63,7 @@ pub async fn update_pool(
 ) -> Result<(), Error> {
     match kind {
         PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => Ok(()),
-        PoolKind::Btrfs => btrfs::update(host, name, config).await,
+        PoolKind::Btrfs => btrfs::update_mount_options(host, name, config).await,
     }
 }
 
@@ -107,7 +107,7 @@ pub async fn take_over_pool(
 ) -> Result<(), Error> {
     match kind {
         PoolKind::Dir => dir::take_over(host, name, config).await,
-        PoolKind::Zfs => zfs::take(host, name, config).await,
+        PoolKind::Zfs => zfs::take_over(host, name, config).await,
         PoolKind::Btrfs => btrfs::take_over(host, name, config).await,
         PoolKind::Ceph | PoolKind::Shared => Err(not_local_error(kind)),
     }

@@ -19,7 +19,7 @@ use basalt_runtime::fs;
 
 use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
-use crate::volume::raised_size;
+use crate::volume::raised_size_limit;
 use crate::{
     Accounting, Attached, Build, BuildStart, Content, Draft, Error, FoundVolume, Guid, Native, NewVolume, Origin,
     Point, Progress, Recurrence, Selection, Space, TreeView,
@@ -35,7 +35,7 @@ pub struct Store {
     /// Copies of its volumes, and volumes that are sent and received.
     pub streams: Arc<dyn Streams>,
     /// Streams in the format of its file system, if that has one.
-    pub native: Option<Arc<dyn Native>>,
+    pub native_streams: Option<Arc<dyn Native>>,
 }
 
 impl Store {
@@ -44,7 +44,7 @@ impl Store {
         let volumes = driver.clone();
         let snapshots = driver.clone();
         let images = driver.clone();
-        Store { volumes, snapshots, images, streams: driver, native: None }
+        Store { volumes, snapshots, images, streams: driver, native_streams: None }
     }
 
     /// Whether the disk of a volume consists of qcow2 layers, so that it can be copied and snapshotted while its guest
@@ -75,8 +75,8 @@ impl Store {
         to: &NewVolume,
     ) -> Result<Attached, Error> {
         match self.streams.copy(from, selection, to, &Progress::new()).await {
-            Err(Error::Invalid { what, .. }) if what == "size" && to.content == Content::Files => {
-                let size = raised_size(self.volumes.usage(from).await?.max(to.size.unwrap_or(0)));
+            Err(Error::Invalid { object: what, .. }) if what == "size" && to.content == Content::Files => {
+                let size = raised_size_limit(self.volumes.usage(from).await?.max(to.size.unwrap_or(0)));
                 tracing::warn!(volume = %to.id, size, "the recovered files exceed their size: raising their limit");
                 self.streams.copy(from, selection, &NewVolume { size: Some(size), ..*to }, &Progress::new()).await
             }
@@ -99,7 +99,7 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// Creates the volume from `origin`, stamps it, and attaches it. Idempotent: a complete volume keeps its content
     /// whatever `origin` says; an incomplete one is made again. A complete volume with another epoch is refused with
-    /// [`Error::Epoch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. The image must be in
+    /// [`Error::EpochMismatch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. The image must be in
     /// the pool, else [`Error::NotFound`], and of the volume's kind.
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error>;
 
@@ -257,7 +257,7 @@ pub trait Images: Send + Sync + Debug {
 /// Creating volumes from other volumes, on this member or another one, and from any other content.
 ///
 /// All methods are idempotent like [`Volumes::ensure`]: a complete volume with this epoch is kept and nothing is read,
-/// one with another epoch is replaced or refused with [`Error::Epoch`], an incomplete one is recreated. Replacement is
+/// one with another epoch is replaced or refused with [`Error::EpochMismatch`], an incomplete one is recreated. Replacement is
 /// atomic: the old volume is unchanged until the new one is complete, even after a crash.
 #[async_trait]
 pub trait Streams: Send + Sync + Debug {
@@ -279,7 +279,7 @@ pub trait Streams: Send + Sync + Debug {
         snapshots: Vec<(SnapshotId, SnapshotId)>,
         to: &NewVolume,
     ) -> Result<(), Error> {
-        self.copy(from, &Selection { point: Point::Now, snapshots }, to, &Progress::new()).await.map(drop)
+        self.copy(from, &Selection { content_point: Point::Now, snapshots }, to, &Progress::new()).await.map(drop)
     }
 
     /// Begins to build the volume one state at a time: first the content of each snapshot, then the current content.

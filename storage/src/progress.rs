@@ -10,7 +10,7 @@ pub struct Progress {
     counters: Arc<(AtomicU64, AtomicU64)>,
     is_move: Arc<AtomicBool>,
     /// See `flattened_subvolumes`.
-    flattened: Arc<AtomicU64>,
+    flattened_subvolume_count: Arc<AtomicU64>,
 }
 
 impl Progress {
@@ -30,13 +30,13 @@ impl Progress {
     }
 
     /// Records how many Btrfs subvolumes in one snapshot, or in the current content, were copied as plain directories.
-    pub fn record_flattened(&self, subvolumes: u64) {
-        self.flattened.fetch_max(subvolumes, Ordering::Relaxed);
+    pub fn record_flattened_subvolumes(&self, subvolumes: u64) {
+        self.flattened_subvolume_count.fetch_max(subvolumes, Ordering::Relaxed);
     }
 
-    /// Returns the largest count that was passed to `record_flattened`.
+    /// Returns the largest count that was passed to `record_flattened_subvolumes`.
     pub fn flattened_subvolumes(&self) -> u64 {
-        self.flattened.load(Ordering::Relaxed)
+        self.flattened_subvolume_count.load(Ordering::Relaxed)
     }
 
     /// Sets the total number of bytes.

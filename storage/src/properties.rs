@@ -100,7 +100,7 @@ pub async fn has_protected_files(view: TreeView) -> bool {
     let search = move || {
         let mut is_found = false;
         // Ignore errors, and report what was found until then.
-        let _ = Tree::open(view.volume()).and_then(|tree| {
+        let _ = Tree::open(view.volume_directory()).and_then(|tree| {
             tree.walk(&mut |_, node, visit| {
                 is_found = is_found || visit == Visit::Enter && node.flags()?.intersects(PROTECTION);
                 Ok(())
@@ -114,11 +114,11 @@ pub async fn has_protected_files(view: TreeView) -> bool {
 /// Opens an entry if it is the top directory of a subvolume.
 fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
     let attributes = node.attributes();
-    // `identity` is the device and the inode number.
-    if attributes.kind != NodeKind::Dir || attributes.identity.1 != call::ROOT_INODE {
+    // `device_and_inode` is the device and the inode number.
+    if attributes.kind != NodeKind::Dir || attributes.device_and_inode.1 != call::ROOT_INODE {
         return Ok(None);
     }
-    let Some(directory) = node.descriptor()? else { return Ok(None) };
+    let Some(directory) = node.open_for_ioctl()? else { return Ok(None) };
     Ok(filesystem::is_on_btrfs(&directory)?.then_some(directory))
 }
 
@@ -149,22 +149,22 @@ pub(crate) struct SubvolumeBudget {
     /// How many more subvolumes may be created: none, unless the volume is in a Btrfs pool.
     remaining: usize,
     /// How many subvolumes have become plain directories.
-    pub(crate) flattened: u64,
+    pub(crate) flattened_count: u64,
 }
 
 impl SubvolumeBudget {
-    pub(crate) fn of(volume: &Tree) -> Self {
+    pub(crate) fn for_volume(volume: &Tree) -> Self {
         let is_subvolume = matches!(volume.node("").and_then(|node| open_subvolume(&node)), Ok(Some(_)));
-        SubvolumeBudget { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened: 0 }
+        SubvolumeBudget { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened_count: 0 }
     }
 
     /// Whether a directory with these properties becomes a subvolume. Counts it against the budget.
-    pub(crate) fn admit(&mut self, properties: Properties) -> bool {
+    pub(crate) fn allow_subvolume(&mut self, properties: Properties) -> bool {
         if properties.subvolume.is_none() {
             return false;
         }
         if self.remaining == 0 {
-            self.flattened += 1;
+            self.flattened_count += 1;
             return false;
         }
         self.remaining -= 1;
@@ -197,7 +197,7 @@ fn recreate(tree: &Tree, path: &Path, create: impl FnOnce(&Tree, &OsStr) -> io::
     let temporary_name = format!(".basalt-{}", uuid::Uuid::new_v4().simple());
     parent.rename(name, &temporary_name)?;
     create(&parent, name)?;
-    copy::tree(&parent.subtree(&temporary_name)?, &parent.subtree(name)?, &[], &mut |_| {})?;
+    copy::copy_tree(&parent.subtree(&temporary_name)?, &parent.subtree(name)?, &[], &mut |_| {})?;
     remove_all(&parent.clearing_protection(), temporary_name)
 }
 

@@ -41,39 +41,41 @@ pub(crate) const ID_MAP_FILES: [&str; 2] = [STATE_FILE, journal::FILE];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdMap {
     /// Host id of the guest's root.
-    pub base: u32,
+    #[serde(rename = "base")]
+    pub first_host_id: u32,
     /// Number of ids.
-    pub size: u32,
+    #[serde(rename = "size")]
+    pub id_count: u32,
 }
 
 impl IdMap {
     /// The identity map, under which ids on disk equal the guest's ids.
     fn guest(size: u32) -> Self {
-        IdMap { base: 0, size }
+        IdMap { first_host_id: 0, id_count: size }
     }
 
     fn contains(self, id: u32) -> bool {
-        id >= self.base && id - self.base < self.size
+        id >= self.first_host_id && id - self.first_host_id < self.id_count
     }
 
     /// Translates an id on disk to the guest's id. `None` if the id does not belong to the guest.
     fn guest_id(self, id: u32) -> Option<u32> {
-        if self.contains(id) { Some(id - self.base) } else { (id >= self.size).then_some(id) }
+        if self.contains(id) { Some(id - self.first_host_id) } else { (id >= self.id_count).then_some(id) }
     }
 
     /// Translates a guest's id to the id on disk.
     fn disk_id(self, id: u32) -> u32 {
-        if id < self.size { self.base + id } else { id }
+        if id < self.id_count { self.first_host_id + id } else { id }
     }
 
     /// Whether two maps give the same ids on disk. All maps with base 0 do, whatever their size.
     fn is_same(self, other: IdMap) -> bool {
-        self == other || (self.base == 0 && other.base == 0)
+        self == other || (self.first_host_id == 0 && other.first_host_id == 0)
     }
 
     fn overlaps(self, other: IdMap) -> bool {
-        let range_end = |map: IdMap| u64::from(map.base) + u64::from(map.size);
-        u64::from(self.base) < range_end(other) && u64::from(other.base) < range_end(self)
+        let range_end = |map: IdMap| u64::from(map.first_host_id) + u64::from(map.id_count);
+        u64::from(self.first_host_id) < range_end(other) && u64::from(other.first_host_id) < range_end(self)
     }
 }
 
@@ -106,7 +108,8 @@ impl IdShift {
 /// root with the guest's ids.
 pub async fn shift(root: &Path, base: u32, size: u32) -> Result<(), Error> {
     let root = root.to_owned();
-    spawn_blocking("shift ids", move || shift_to(&root, IdMap { base, size }, &mut || Ok(()))).await?
+    spawn_blocking("shift ids", move || shift_to(&root, IdMap { first_host_id: base, id_count: size }, &mut || Ok(())))
+        .await?
 }
 
 /// Gives the files of the tree at `root` the guest's own ids, as [`shift`] does.
@@ -134,7 +137,7 @@ pub fn finish_interrupted(root: &Path) -> Result<Option<IdMap>, Error> {
         shift_to(root, to, &mut || Ok(()))?;
     }
     match load_state()? {
-        Some(State::Done(map)) if map.base != 0 => Ok(Some(map)),
+        Some(State::Done(map)) if map.first_host_id != 0 => Ok(Some(map)),
         Some(State::Done(_)) | None => Ok(None),
         Some(State::Moving { .. }) => {
             Err(io_error(root, "finish id map", io::Error::other("another ID shift has started")))
@@ -149,7 +152,7 @@ pub struct Unshift(Option<IdShift>);
 impl Unshift {
     /// For a tree with this id map; `None` changes nothing.
     pub fn of(map: Option<IdMap>) -> Self {
-        Unshift(map.map(|from| IdShift { from, to: IdMap::guest(from.size) }))
+        Unshift(map.map(|from| IdShift { from, to: IdMap::guest(from.id_count) }))
     }
 
     pub(crate) fn guest_id(self, id: u32) -> u32 {
@@ -178,17 +181,23 @@ fn open_volume(root: &Path) -> Result<Tree, Error> {
 /// Shifts the tree to `target`. `before_change` is called before each change, so that tests can interrupt the shift
 /// there.
 fn shift_to(root: &Path, target: IdMap, before_change: &mut dyn FnMut() -> io::Result<()>) -> Result<(), Error> {
-    if target.size == 0 || target.base.checked_add(target.size).is_none() {
-        return Err(Error::invalid("id map", format!("{}+{} is not an ID range", target.base, target.size)));
+    if target.id_count == 0 || target.first_host_id.checked_add(target.id_count).is_none() {
+        return Err(Error::invalid(
+            "id map",
+            format!("{}+{} is not an ID range", target.first_host_id, target.id_count),
+        ));
     }
-    if target.base != 0 && target.base < target.size {
-        return Err(Error::invalid("id map", format!("{}+{} overlaps the guest's ids", target.base, target.size)));
+    if target.first_host_id != 0 && target.first_host_id < target.id_count {
+        return Err(Error::invalid(
+            "id map",
+            format!("{}+{} overlaps the guest's ids", target.first_host_id, target.id_count),
+        ));
     }
     let volume = open_volume(root)?;
     let name = root.file_name().ok_or_else(|| Error::invalid(root.display().to_string(), "names no directory"))?;
     let tree = volume.subtree(name).map_err(|error| io_error(root, "open root", error))?;
     let mut advance = || -> io::Result<bool> {
-        match read_state(&volume)?.unwrap_or(State::Done(IdMap::guest(target.size))) {
+        match read_state(&volume)?.unwrap_or(State::Done(IdMap::guest(target.id_count))) {
             State::Done(map) if map.is_same(target) => return Ok(false),
             State::Done(map) => {
                 let id_shift = next_shift(map, target);
@@ -207,9 +216,13 @@ fn shift_to(root: &Path, target: IdMap, before_change: &mut dyn FnMut() -> io::R
 /// Returns the next shift on the way to `target`. A shift to guest ids keeps the size of the old map, because members
 /// of earlier releases, which may receive the tree, accept no other size for guest ids.
 fn next_shift(from: IdMap, target: IdMap) -> IdShift {
-    let is_guest = |map: IdMap| map.base == 0;
-    let needs_intermediate_shift = from.base != target.base && !is_guest(from) && from.overlaps(target);
-    IdShift { from, to: if is_guest(target) || needs_intermediate_shift { IdMap::guest(from.size) } else { target } }
+    let is_guest = |map: IdMap| map.first_host_id == 0;
+    let needs_intermediate_shift =
+        from.first_host_id != target.first_host_id && !is_guest(from) && from.overlaps(target);
+    IdShift {
+        from,
+        to: if is_guest(target) || needs_intermediate_shift { IdMap::guest(from.id_count) } else { target },
+    }
 }
 
 fn apply_shift(
@@ -228,8 +241,8 @@ fn apply_shift(
     before_change()?;
     journal::apply(volume, tree, id_shift)?;
     let directory = volume.node("")?;
-    directory.chown(id_shift.to.base, 0)?;
-    directory.chmod(if id_shift.to.base == 0 { 0o700 } else { 0o100 })?;
+    directory.chown(id_shift.to.first_host_id, 0)?;
+    directory.chmod(if id_shift.to.first_host_id == 0 { 0o700 } else { 0o100 })?;
     // Everything must be on disk before the state says so.
     rustix::fs::syncfs(volume.reopen()?)?;
     before_change()?;

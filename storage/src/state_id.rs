@@ -22,16 +22,16 @@ use crate::{dir, zpool};
 const NAME_FILE: &str = "storage-id";
 
 /// Returns the directory's name, after assigning one if it has none.
-pub(crate) fn ensure_name(state_dir: &Path) -> io::Result<MemberName> {
+pub(crate) fn ensure_member_name(state_dir: &Path) -> io::Result<MemberName> {
     if let Some(KnownName { name, is_certain }) = known_name(state_dir)? {
         // A name that was guessed because a disk could not be read must not become permanent.
         if is_certain && !fs::try_exists(state_dir.join(NAME_FILE))? {
-            store_name(state_dir, &name)?;
+            store_member_name(state_dir, &name)?;
         }
         return Ok(name);
     }
     let name = new_name(state_dir, &uuid::Uuid::new_v4().simple().to_string())?;
-    store_name(state_dir, &name)?;
+    store_member_name(state_dir, &name)?;
     Ok(name)
 }
 
@@ -87,7 +87,7 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    let (zpool_owners, is_certain) = zpool::owners(state_dir)?;
+    let (zpool_owners, is_certain) = zpool::creator_names(state_dir)?;
     let dir_pool_owners = dir::pools_in_state_dir(state_dir)?.into_iter().map(|(_, member)| member);
     let pool_owners: Vec<MemberName> = dir_pool_owners.chain(zpool_owners).collect();
     // Pools may have been created under two spellings of the path: prefer the current one. A directory with a Raft log
@@ -103,7 +103,7 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     Ok(name.map(|name| KnownName { name, is_certain }))
 }
 
-pub(crate) fn store_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
+pub(crate) fn store_member_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
     block_in_place(|| {
         let tree = Tree::open(state_dir)?;
         tree.replace(NAME_FILE, format!("{name}\n").as_bytes(), 0o600)?;
@@ -156,21 +156,21 @@ mod tests {
         let here = dir.path().join("here");
         let there = dir.path().join("there");
         std::fs::create_dir(&here).unwrap();
-        let name = ensure_name(&here).unwrap();
-        assert_eq!(ensure_name(&here.join("")).unwrap(), name, "with a slash at the end");
+        let name = ensure_member_name(&here).unwrap();
+        assert_eq!(ensure_member_name(&here.join("")).unwrap(), name, "with a slash at the end");
         std::fs::rename(&here, &there).unwrap();
-        assert_eq!(ensure_name(&there).unwrap(), name);
+        assert_eq!(ensure_member_name(&there).unwrap(), name);
         std::fs::create_dir(&here).unwrap();
-        assert_ne!(ensure_name(&here).unwrap(), name, "a new directory in its place gets a new name");
+        assert_ne!(ensure_member_name(&here).unwrap(), name, "a new directory in its place gets a new name");
     }
 
     #[test]
     fn a_directory_of_an_older_release_is_adopted() {
         let dir = tempfile::tempdir().unwrap();
         released(dir.path());
-        assert_eq!(ensure_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
         std::fs::remove_dir_all(dir.path().join("storage-pools")).unwrap();
-        assert_eq!(ensure_name(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
+        assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
     }
 
     #[test]
@@ -178,14 +178,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         released(dir.path());
         std::fs::create_dir_all(dir.path().join("disks/old.bak")).unwrap();
-        assert_eq!(ensure_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
     }
 
     #[test]
     fn a_directory_whose_pools_are_elsewhere_has_the_name_of_its_path() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("raft")).unwrap();
-        let name = ensure_name(dir.path()).unwrap();
+        let name = ensure_member_name(dir.path()).unwrap();
         assert!(name.as_str().ends_with(&path_digest(dir.path())[..8]), "{name}");
     }
 
@@ -199,8 +199,8 @@ mod tests {
         }
         std::fs::create_dir(&other).unwrap();
         std::os::unix::fs::symlink(&here, &link).unwrap();
-        let name = ensure_name(&here).unwrap();
-        ensure_name(&other).unwrap();
+        let name = ensure_member_name(&here).unwrap();
+        ensure_member_name(&other).unwrap();
         let copies = [&here, &copy, &other, &link, &dir.path().join("gone")];
         assert_eq!(copies.map(|other| is_copy(&here, other, &name).unwrap()), [false, true, false, false, false]);
     }

@@ -36,9 +36,9 @@ pub struct Subject {
     /// An image made by [`image`].
     pub image: (Fingerprint, ImageFiles),
     /// Whether volumes get the content of their image. The fake pool's volumes do not.
-    pub contents: bool,
+    pub unpacks_image_content: bool,
     /// Whether size limits are supported.
-    pub quotas: bool,
+    pub supports_quotas: bool,
 }
 
 /// Runs the whole suite. The store is empty again afterwards.
@@ -74,7 +74,7 @@ pub fn ok<T>(result: Result<T, Error>) -> T {
 }
 
 /// Returns the kind of the error, and panics if the result is a success.
-pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
+pub fn error_kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     match result {
         Ok(value) => panic!("{value:?} instead of an error"),
         Err(error) => error.kind(),
@@ -99,8 +99,8 @@ async fn empty_volumes(subject: &Subject) {
     let store = &subject.store;
     let id = id();
     assert_eq!(ok(open_root(store, id).await), None);
-    assert_eq!(kind(store.volumes.usage(id).await), ErrorKind::NotFound);
-    assert_eq!(kind(store.volumes.resize(id, None, Accounting::default()).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(store.volumes.usage(id).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(store.volumes.resize(id, None, Accounting::default()).await), ErrorKind::NotFound);
     ok(store.volumes.destroy(id).await);
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
     assert!(root.path.is_dir(), "the root exists");
@@ -116,7 +116,7 @@ async fn empty_volumes(subject: &Subject) {
     assert_eq!(ok(open_root(store, id).await), Some(root.clone()));
     let volumes = ok(store.volumes.list().await);
     assert_eq!(volumes.len(), 1);
-    assert_eq!((volumes[0].id, volumes[0].epoch, volumes[0].complete), (id, Epoch(1), true));
+    assert_eq!((volumes[0].id, volumes[0].epoch, volumes[0].is_complete), (id, Epoch(1), true));
     used(store, id).await;
     let space = ok(store.volumes.space().await);
     assert!(space.total > 0 && space.used <= space.total, "{space:?}");
@@ -133,7 +133,9 @@ async fn epochs(subject: &Subject) {
     std::fs::write(root.path.join("kept"), b"x").expect("a root can be written");
     for wrong_epoch in [4, 6] {
         match make_container_volume(store, id, Epoch(wrong_epoch), Origin::Empty, None).await {
-            Err(Error::Epoch { found, wanted, .. }) => assert_eq!((found, wanted), (Epoch(5), Epoch(wrong_epoch))),
+            Err(Error::EpochMismatch { found, wanted, .. }) => {
+                assert_eq!((found, wanted), (Epoch(5), Epoch(wrong_epoch)))
+            }
             other => panic!("epoch {wrong_epoch} was not refused: {other:?}"),
         }
     }
@@ -148,11 +150,11 @@ async fn images(subject: &Subject) {
     let second_id = id();
     assert!(!ok(store.images.has(fingerprint).await));
     assert_eq!(
-        kind(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await),
+        error_kind(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await),
         ErrorKind::NotFound
     );
     assert!(
-        ok(store.volumes.list().await).iter().all(|volume| !volume.complete),
+        ok(store.volumes.list().await).iter().all(|volume| !volume.is_complete),
         "a failed ensure leaves no complete volume"
     );
     ok(store.volumes.destroy(first_id).await);
@@ -163,7 +165,7 @@ async fn images(subject: &Subject) {
     assert_eq!(ok(store.images.list().await), vec![fingerprint.clone()]);
     let first_root = ok(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await);
     let second_root = ok(make_container_volume(store, second_id, Epoch(1), Origin::Image(fingerprint), None).await);
-    if subject.contents {
+    if subject.unpacks_image_content {
         // `SAMPLE_FILE` consists of a path and the content.
         let read_sample = |root: &Path| std::fs::read(root.join(SAMPLE_FILE.0)).expect("the image's file exists");
         assert_eq!(read_sample(&first_root.path), SAMPLE_FILE.1);
@@ -177,7 +179,7 @@ async fn images(subject: &Subject) {
     assert!(!ok(store.images.has(fingerprint).await));
     assert!(ok(store.images.list().await).is_empty());
     assert_eq!(ok(open_root(store, second_id).await), Some(second_root.clone()));
-    if subject.contents {
+    if subject.unpacks_image_content {
         assert!(second_root.path.join(SAMPLE_FILE.0).exists());
     }
     ok(store.images.ensure(fingerprint, files, &Progress::new()).await);
@@ -191,15 +193,18 @@ async fn images(subject: &Subject) {
 async fn sizes(subject: &Subject) {
     let store = &subject.store;
     let id = id();
-    assert_eq!(store.volumes.can_limit_files(), subject.quotas);
-    if !subject.quotas {
+    assert_eq!(store.volumes.can_limit_files(), subject.supports_quotas);
+    if !subject.supports_quotas {
         assert_eq!(
-            kind(make_container_volume(store, id, Epoch(1), Origin::Empty, Some(1 << 20)).await),
+            error_kind(make_container_volume(store, id, Epoch(1), Origin::Empty, Some(1 << 20)).await),
             ErrorKind::Unsupported
         );
         ok(store.volumes.destroy(id).await);
         ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
-        assert_eq!(kind(store.volumes.resize(id, Some(1 << 20), Accounting::default()).await), ErrorKind::Unsupported);
+        assert_eq!(
+            error_kind(store.volumes.resize(id, Some(1 << 20), Accounting::default()).await),
+            ErrorKind::Unsupported
+        );
         ok(store.volumes.resize(id, None, Accounting::default()).await);
         return ok(store.volumes.destroy(id).await);
     }
@@ -207,7 +212,7 @@ async fn sizes(subject: &Subject) {
     ok(store.volumes.resize(id, Some(32 << 20), Accounting::default()).await);
     ok(store.volumes.resize(id, None, Accounting::default()).await);
     ok(store.volumes.resize(id, Some(8 << 20), Accounting::default()).await);
-    if subject.contents {
+    if subject.unpacks_image_content {
         let write_result = std::fs::write(root.path.join("big"), snapshots::random_bytes(24 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
         assert!(write_result.is_err(), "the limit holds");
@@ -217,7 +222,10 @@ async fn sizes(subject: &Subject) {
         let refused_id = self::id();
         let create_result =
             make_container_volume(store, refused_id, Epoch(1), Origin::Image(fingerprint), Some(4 << 10)).await;
-        assert!(matches!(&create_result, Err(Error::Invalid { what, .. }) if what == "size"), "{create_result:?}");
+        assert!(
+            matches!(&create_result, Err(Error::Invalid { object: what, .. }) if what == "size"),
+            "{create_result:?}"
+        );
         ok(store.volumes.destroy(refused_id).await);
         ok(store.images.destroy(fingerprint).await);
     }

@@ -18,7 +18,7 @@ pub const ROOTFS: &str = "rootfs";
 
 /// Returns a larger size limit in bytes for files that exceed their limit. The result leaves some free space, without
 /// which a guest cannot start, or on Btrfs delete anything.
-pub fn raised_size(used_bytes: u64) -> u64 {
+pub fn raised_size_limit(used_bytes: u64) -> u64 {
     used_bytes.saturating_add((used_bytes / 10).max(16 << 20)).next_multiple_of(1 << 20)
 }
 
@@ -89,7 +89,7 @@ impl FromStr for Guid {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewVolume {
     pub id: VolumeId,
-    pub owner: Owner,
+    pub belongs_to: Owner,
     /// The epoch to be stamped on the volume.
     pub epoch: Epoch,
     pub content: Content,
@@ -98,9 +98,9 @@ pub struct NewVolume {
     /// and to at least 10 GiB unless the origin is a volume. For an ISO image it is the exact length, by default that
     /// of its origin.
     pub size: Option<u64>,
-    pub accounting: Accounting,
+    pub size_accounting: Accounting,
     /// Owner and mode of the top directory, for a volume of files that begins empty.
-    pub initial: InitialPermissions,
+    pub initial_permissions: InitialPermissions,
     /// Size of the blocks in which the pool stores the volume, where that can be chosen. By default the pool's.
     pub block_size: Option<u64>,
     /// Whether the volume may replace a complete volume with a lower epoch. The old volume is unchanged until the new
@@ -108,37 +108,41 @@ pub struct NewVolume {
     pub may_replace: bool,
     /// Whether the volume is not in use yet, so that a refresh (an update from its source) may change it in place if a
     /// copy is expensive. An interrupted refresh then loses the volume.
-    pub is_idle: bool,
+    pub may_refresh_in_place: bool,
     /// Whether the volume is only a replica that receives the later states of another volume. If each refresh would
     /// leave old data behind, states are received in place, and only the last snapshot is certain to be complete.
     pub is_replica: bool,
     /// Whether its disk is attached in a form that only QEMU can open: [qcow2 layers](basalt_layers) in a `dir` pool,
     /// or the description of an image on Ceph. A volume keeps its form when it is refreshed or restored.
-    pub layered: bool,
+    pub is_layered: bool,
 }
 
 impl NewVolume {
     /// The root volume of an instance.
     pub fn root(instance: InstanceId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
         let initial = InitialPermissions { mode: 0o755, ..InitialPermissions::default() };
-        NewVolume { owner: Owner::Instance(instance), initial, ..Self::custom(instance.into(), epoch, content, size) }
+        NewVolume {
+            belongs_to: Owner::Instance(instance),
+            initial_permissions: initial,
+            ..Self::custom(instance.into(), epoch, content, size)
+        }
     }
 
     /// A storage volume.
     pub fn custom(id: VolumeId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
         NewVolume {
             id,
-            owner: Owner::Custom,
+            belongs_to: Owner::Custom,
             epoch,
             content,
             size,
-            accounting: Accounting::default(),
-            initial: InitialPermissions::default(),
+            size_accounting: Accounting::default(),
+            initial_permissions: InitialPermissions::default(),
             block_size: None,
             may_replace: false,
-            is_idle: false,
+            may_refresh_in_place: false,
             is_replica: false,
-            layered: false,
+            is_layered: false,
         }
     }
 }
@@ -156,13 +160,13 @@ pub enum Origin<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundVolume {
     pub id: VolumeId,
-    pub owner: Owner,
+    pub belongs_to: Owner,
     /// The epoch stamped on it; `Epoch(0)` for an incomplete volume without a stamp.
     pub epoch: Epoch,
     /// Number of bytes in use, if the driver knows it without extra I/O.
     pub bytes_used: Option<u64>,
     /// False for a volume that a crashed run left incomplete: `ensure` makes it again, `destroy` removes it.
-    pub complete: bool,
+    pub is_complete: bool,
 }
 
 /// A volume that is ready for use.
@@ -177,7 +181,7 @@ pub enum Attached {
         disk: PathBuf,
         /// A directory for the VM driver's small files, such as NVRAM. Snapshots, copies and streams include it with
         /// the disk.
-        state: PathBuf,
+        state_directory: PathBuf,
         /// Bytes that the guest sees.
         size: u64,
     },
@@ -193,10 +197,10 @@ impl Attached {
     }
 
     /// The volume's own directory. The agent may keep small files in it.
-    pub fn volume(&self) -> &Path {
+    pub fn volume_directory(&self) -> &Path {
         match self {
-            Attached::Directory(root) => root.volume(),
-            Attached::Device { state, .. } => state.parent().unwrap_or(state),
+            Attached::Directory(root) => root.volume_directory(),
+            Attached::Device { state_directory: state, .. } => state.parent().unwrap_or(state),
         }
     }
 }
@@ -208,13 +212,13 @@ pub struct Root {
     /// in.
     pub path: PathBuf,
     /// Whether the file system can be mounted with an id map. If not, the tree must be [shifted](crate::shift::shift).
-    pub idmap_mounts: bool,
+    pub supports_idmap_mounts: bool,
 }
 
 impl Root {
     /// The volume's own directory. Only its owner can access it (mode 0700), so that users of the host cannot reach the
     /// set-uid programs of a guest.
-    pub fn volume(&self) -> &Path {
+    pub fn volume_directory(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 }
@@ -271,7 +275,7 @@ impl TreeView {
 
     /// A view of an attached volume that has the guest's own ids. The caller must keep the volume attached.
     pub fn of(attached: &Attached) -> Self {
-        let view = TreeView::new(attached.volume().to_owned(), None, None);
+        let view = TreeView::new(attached.volume_directory().to_owned(), None, None);
         match attached {
             Attached::Device { disk, .. } if !disk.starts_with(&view.volume) => view.with_device(disk.clone()),
             Attached::Directory(_) | Attached::Device { .. } => view,
@@ -280,7 +284,7 @@ impl TreeView {
 
     /// The volume's own directory. It contains the root, files from the image (`metadata.yaml`, `templates`) and small
     /// files of the agent. The disk may be there or [elsewhere](crate::disk_of).
-    pub fn volume(&self) -> &Path {
+    pub fn volume_directory(&self) -> &Path {
         &self.volume
     }
 
@@ -311,14 +315,14 @@ impl TreeView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
     /// Content of the new volume.
-    pub point: Point,
+    pub content_point: Point,
     /// Old and new id of each snapshot.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
 }
 
 impl Selection {
     /// The volume without snapshots.
-    pub fn of(point: Point) -> Self {
-        Selection { point, snapshots: Vec::new() }
+    pub fn without_snapshots(point: Point) -> Self {
+        Selection { content_point: point, snapshots: Vec::new() }
     }
 }

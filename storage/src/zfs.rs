@@ -73,7 +73,7 @@ use self::names::{Dataset, Names};
 use self::run::Zfs;
 use crate::{Error, Native, StorageHost, Store};
 pub(crate) use daemon::probe;
-pub(crate) use open::{grow, remove, take};
+pub(crate) use open::{grow, remove, take_over};
 
 /// Opens the pool; imports or creates it if necessary.
 pub(crate) async fn open(
@@ -86,14 +86,14 @@ pub(crate) async fn open(
         Flavour::Kernel => Some(driver.clone()),
         Flavour::Fuse => None,
     };
-    Ok(Store { native, ..Store::new(driver) })
+    Ok(Store { native_streams: native, ..Store::new(driver) })
 }
 
 /// A pool on ZFS. The module documentation describes the layout. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct ZfsStore {
     zfs: Zfs,
-    names: Names,
+    dataset_names: Names,
     /// Locked for reading to create a clone. Locked for writing to move or remove datasets that must have no clones.
     origins_lock: Arc<RwLock<()>>,
     /// Volumes on which an earlier call has left a multi-step change unfinished.
@@ -106,7 +106,7 @@ pub(crate) struct ZfsStore {
     unpack_lock: Arc<Mutex<()>>,
     /// True while the pool is known to have no backup bases (snapshots kept for incremental backups), which saves
     /// listing its snapshots.
-    lacks_bases: Arc<Mutex<bool>>,
+    has_no_backup_bases: Arc<Mutex<bool>>,
     /// Block size in bytes of new volumes and images, unless they specify their own.
     block_size: Option<u64>,
 }

@@ -29,7 +29,7 @@ pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolNam
 /// Returns the names of the members that created the zpools in, or linked from, a state directory. Also returns whether
 /// all labels could be read. An unreadable label is not an error, because a broken disk must not prevent the use of the
 /// other pools.
-pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
+pub(crate) fn creator_names(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
     let disks = match fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), true)),
         other => other?,

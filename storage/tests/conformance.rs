@@ -33,7 +33,7 @@ use shifting::shifted_volumes;
 
 fn host(state_dir: &Path) -> StorageHost {
     let member = MemberName::new(format!("t{}", std::process::id())).unwrap();
-    StorageHost { state_dir: state_dir.to_owned(), runner: Arc::new(HostRunner), member, engine: None }
+    StorageHost { state_dir: state_dir.to_owned(), runner: Arc::new(HostRunner), member_name: member, engine: None }
 }
 
 fn pool(name: &str) -> PoolName {
@@ -56,7 +56,13 @@ async fn fake() {
         let store = Store::new(fake.clone());
         let image = testing::image(&dir.path().join("images")).await.unwrap();
         let quotas = kind == PoolKind::Zfs;
-        testing::conformance(&Subject { store: store.clone(), image, contents: false, quotas }).await;
+        testing::conformance(&Subject {
+            store: store.clone(),
+            image,
+            unpacks_image_content: false,
+            supports_quotas: quotas,
+        })
+        .await;
         fake.fail_next("ensure", ErrorKind::NoSpace);
         let failed = make_container_volume(&store, id(), Epoch(1), Origin::Empty, None).await.unwrap_err();
         assert_eq!(failed.kind(), ErrorKind::NoSpace);
@@ -75,7 +81,8 @@ async fn dir() {
     let config = BTreeMap::new();
     let store = open_pool(&host, &name, PoolKind::Dir, &config).await.unwrap();
     let image = testing::image(&dir.path().join("images")).await.unwrap();
-    testing::conformance(&Subject { store: store.clone(), image, contents: true, quotas: false }).await;
+    testing::conformance(&Subject { store: store.clone(), image, unpacks_image_content: true, supports_quotas: false })
+        .await;
 
     shifted_volumes(&store).await;
     testing::interrupted_builds(async || open_pool(&host, &name, PoolKind::Dir, &config).await).await;
@@ -95,10 +102,10 @@ async fn dir() {
     for swept in ["tmp", "snapshots"] {
         assert_eq!(std::fs::read_dir(base.join(swept)).unwrap().count(), 0, "{swept}");
     }
-    assert!(store.volumes.list().await.unwrap().iter().all(|volume| !volume.complete && volume.id == half));
+    assert!(store.volumes.list().await.unwrap().iter().all(|volume| !volume.is_complete && volume.id == half));
     let root = make_container_volume(&store, half, Epoch(1), Origin::Empty, None).await.unwrap();
     assert!(!root.path.join("x").exists(), "an incomplete volume is made again");
-    assert!(store.volumes.list().await.unwrap()[0].complete);
+    assert!(store.volumes.list().await.unwrap()[0].is_complete);
 
     // A volume was moved aside for another one, whose snapshots have come, but not the volume itself.
     let place = base.join(format!("instances/{half}"));
@@ -161,7 +168,7 @@ async fn a_pool_has_one_owner_and_gets_another_when_that_has_gone() {
     let config = BTreeMap::from([("source".to_owned(), source)]);
     let first = host(&dir.path().join("first"));
     let member = MemberName::new("other").unwrap();
-    let other = StorageHost { state_dir: dir.path().join("other"), member, ..first.clone() };
+    let other = StorageHost { state_dir: dir.path().join("other"), member_name: member, ..first.clone() };
     let missing = take_over_pool(&other, &name, kind, &config).await.unwrap_err();
     assert_eq!(missing.kind(), ErrorKind::NotFound, "{missing}");
 

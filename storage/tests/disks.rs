@@ -39,7 +39,12 @@ impl Setup {
         }
         let dir = tempfile::tempdir().unwrap();
         let member = MemberName::new("n1").unwrap();
-        let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member, engine: None };
+        let host = StorageHost {
+            state_dir: dir.path().to_owned(),
+            runner: Arc::new(HostRunner),
+            member_name: member,
+            engine: None,
+        };
         let pool = open_pool(&host, &PoolName::new("p").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
         Some(Setup { images: ImageStore::new(dir.path().join("images")), pool, dir })
     }
@@ -106,7 +111,7 @@ async fn a_disk_with_layers_shares_its_image_and_outlives_it() {
     let Some(setup) = Setup::make().await else { return };
     let fp = setup.import(std::env::consts::ARCH, &setup.qcow2("disk").await).await.unwrap().fingerprint;
     let volume = NewVolume::root(InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Block, Some(64 * MIB));
-    let volume = NewVolume { layered: true, ..volume };
+    let volume = NewVolume { is_layered: true, ..volume };
     let pool = &setup.pool;
     assert_eq!(pool.volumes.ensure(&volume, Origin::Image(&fp)).await.unwrap_err().kind(), ErrorKind::NotFound);
     setup.unpack(&fp).await.unwrap();

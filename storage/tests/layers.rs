@@ -30,7 +30,7 @@ struct Pool {
 
 fn volume(layered: bool, size: Option<usize>) -> NewVolume {
     let size = size.map(|size| size as u64);
-    NewVolume { layered, ..NewVolume::root(InstanceId(Uuid::new_v4()), Epoch(1), Content::Block, size) }
+    NewVolume { is_layered: layered, ..NewVolume::root(InstanceId(Uuid::new_v4()), Epoch(1), Content::Block, size) }
 }
 
 /// The name under which a program of QEMU opens a chain for writing.
@@ -123,8 +123,10 @@ impl Model {
         let to = volume(layered, None);
         let progress = Progress::new();
         let streams = &pool.store.streams;
-        let selection =
-            Selection { point: Point::Now, snapshots: self.snapshots.iter().map(|(id, _)| (*id, *id)).collect() };
+        let selection = Selection {
+            content_point: Point::Now,
+            snapshots: self.snapshots.iter().map(|(id, _)| (*id, *id)).collect(),
+        };
         if streamed {
             let states = testing::send(&pool.store, self.id, &selection).await.unwrap();
             testing::receive(&pool.store, &to, &states).await.unwrap();
@@ -137,7 +139,7 @@ impl Model {
 
     /// Changes one byte, as a transfer does.
     async fn refresh(&mut self, pool: &Pool, idle: bool) {
-        let to = NewVolume { id: self.id, is_idle: idle, ..volume(false, None) };
+        let to = NewVolume { id: self.id, may_refresh_in_place: idle, ..volume(false, None) };
         let mut build = pool.store.streams.begin_refresh(&to).await.unwrap().unwrap();
         let Attached::Device { disk, .. } = build.begin_state(true, None).await.unwrap() else { panic!("no disk") };
         self.now[MIB] ^= 1;
@@ -229,7 +231,7 @@ async fn copies_share_data_and_deleted_snapshots_release_it() {
         pool.store.snapshots.remove(id, model.snapshots.remove(0).0).await.unwrap();
     }
     assert!(pool.used() <= 22, "{} MiB", pool.used());
-    assert_eq!(pool.chain(id).await.lower.len(), 2);
+    assert_eq!(pool.chain(id).await.lower_layers.len(), 2);
     copy.check(&pool).await;
     model.check(&pool).await;
 }
@@ -245,7 +247,7 @@ async fn chains_stay_short_although_snapshots_are_kept() {
         let snapshot = pool.take(model.id).await;
         model.snapshots.extend((number % 10 == 0).then(|| (snapshot, model.now.clone())));
     }
-    assert!(pool.chain(model.id).await.lower.len() < 24);
+    assert!(pool.chain(model.id).await.lower_layers.len() < 24);
     model.check(&pool).await;
 }
 
@@ -283,7 +285,7 @@ async fn neither_content_nor_headers_lead_to_files_of_the_host() {
     let state = build.begin_state(false, None).await.unwrap();
     let Attached::Device { disk, .. } = &state else { panic!("no disk") };
     create(disk, &["-b", secret, "-F", "raw"]).await;
-    std::os::unix::fs::symlink(pool.dir.path(), state.volume().join("layers")).unwrap();
+    std::os::unix::fs::symlink(pool.dir.path(), state.volume_directory().join("layers")).unwrap();
     build.finish().await.unwrap();
     pool.take(to.id).await;
     assert!(pool.read(to.id, Point::Now).await.starts_with(b"QFI"), "it is the guest's data");
@@ -295,6 +297,6 @@ async fn neither_content_nor_headers_lead_to_files_of_the_host() {
     create(&chain.path(&chain.top), &["-b", secret, "-F", "raw"]).await;
     assert!(pool.read(id, Point::Now).await == [0; MIB]);
     create(&chain.path(&chain.top), &["-o", &format!("data_file={secret}")]).await;
-    let refused = basalt_runtime::chain(&pool.store.snapshots.view(id, Point::Now).await.unwrap_err());
+    let refused = basalt_runtime::error_chain(&pool.store.snapshots.view(id, Point::Now).await.unwrap_err());
     assert!(refused.contains("external data file"), "{refused}");
 }

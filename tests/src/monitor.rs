@@ -64,17 +64,17 @@ impl Monitor {
         write_kernel(&file("kernel"), code)?;
         std::fs::create_dir(file("share"))?;
         let config = Config {
-            directory: directory.path().to_owned(),
-            user: NOBODY,
-            processors: 1,
-            memory: MEMORY,
+            runtime_directory: directory.path().to_owned(),
+            monitor_uid: NOBODY,
+            vcpu_count: 1,
+            memory_bytes: MEMORY,
             generation: [0; 16],
             kernel: Some(file("kernel")),
             initrd: None,
-            arguments: String::new(),
+            kernel_arguments: String::new(),
             disks: Vec::new(),
             interfaces: Vec::new(),
-            share: file("share"),
+            shared_directory: file("share"),
         };
         std::fs::write(file("config"), serde_json::to_vec(&config)?)?;
         let mut command = Command::new("/bin/sh");

@@ -62,10 +62,10 @@ pub struct Log {
     pub(crate) directory: PathBuf,
     pub(crate) scan_permits: Arc<Semaphore>,
     /// Requests and ends of operations that wait for their counterpart.
-    operations: Mutex<Operations>,
+    unpaired_operations: Mutex<Operations>,
     /// Counts repeated refusals, for summary records.
     refusals: Mutex<Refusals>,
-    rate: Mutex<RateLimiter>,
+    rate_limiter: Mutex<RateLimiter>,
     queue: Mutex<Queue>,
     batch_ready: Notify,
     /// Locked only on blocking threads.
@@ -80,9 +80,9 @@ impl Log {
             writer: Mutex::new(Writer::new(directory.clone())),
             directory,
             scan_permits: Arc::new(Semaphore::new(MAX_READERS)),
-            operations: Mutex::default(),
+            unpaired_operations: Mutex::default(),
             refusals: Mutex::default(),
-            rate: Mutex::default(),
+            rate_limiter: Mutex::default(),
             queue: Mutex::default(),
             batch_ready: Notify::new(),
         });
@@ -90,7 +90,7 @@ impl Log {
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
         // `false` subscribes only to the events of this member.
         tasks.spawner.spawn("audit events", record_events(log.clone(), tasks.events.subscribe(false)));
-        tasks.spawner.spawn("audit traces", record_traces(log.clone(), tasks.events.subscribe_to_traces()));
+        tasks.spawner.spawn("audit traces", record_traces(log.clone(), tasks.events.subscribe_to_audit_traces()));
         tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), health_receiver));
         log
     }
@@ -104,7 +104,7 @@ impl Log {
     /// Attributes an operation to the request that started it, if it runs on this member.
     pub fn track_operation(&self, request: &Record) {
         if request.operation.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some()) {
-            let end_record = self.operations.lock().add_request(request.clone());
+            let end_record = self.unpaired_operations.lock().add_request(request.clone());
             end_record.into_iter().for_each(|end_record| self.append(end_record));
         }
     }
@@ -112,13 +112,13 @@ impl Log {
     /// Counts a request against the rate limit of `tenant`, which is a project or an identity, and returns when the
     /// request may run.
     pub fn admit(&self, tenant: &str) -> Admission {
-        self.rate.lock().admit(tenant, std::time::Instant::now())
+        self.rate_limiter.lock().admit(tenant, std::time::Instant::now())
     }
 
     /// Queues a record.
     fn append(&self, record: Record) {
         let view = self.tasks.view();
-        let this_member = self.tasks.cluster.raft_status().me;
+        let this_member = self.tasks.cluster.raft_status().local_id;
         // A request that failed at a project limit gets a second record.
         let quota_record = quota::record_for_refusal(&record);
         for record in std::iter::once(record).chain(quota_record) {
@@ -143,16 +143,16 @@ impl Log {
                 () = self.batch_ready.notified() => {}
             }
             let is_known = |id: &str| id.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some());
-            let mut due_records = self.operations.lock().take_expired(std::time::Instant::now(), is_known);
+            let mut due_records = self.unpaired_operations.lock().take_expired(std::time::Instant::now(), is_known);
             if last_summary_at.elapsed() >= SUMMARY_INTERVAL {
                 last_summary_at = Instant::now();
                 due_records.extend(self.refusals.lock().take_summaries());
             }
             let raft_status = self.tasks.cluster.raft_status();
-            if !raft_status.stale {
+            if !raft_status.is_view_stale {
                 // Every member tracks the traffic limits, so that a new leader does not record them again.
                 let quota_records = traffic.newly_exceeded(&self.tasks.view());
-                if raft_status.leader == Some(raft_status.me) {
+                if raft_status.leader == Some(raft_status.local_id) {
                     due_records.extend(quota_records);
                 }
             }
@@ -169,7 +169,7 @@ impl Log {
 
     /// Writes all records that are still in memory. Call it again after requests that outlast the shutdown signal.
     pub async fn close(self: &Arc<Self>) {
-        let mut due_records = self.operations.lock().take_all();
+        let mut due_records = self.unpaired_operations.lock().take_all();
         due_records.extend(self.refusals.lock().take_summaries());
         if let Some(error) = self.write_and_sync(due_records).await.failure {
             tracing::error!(error, "cannot write the last records of the audit log");
@@ -195,16 +195,19 @@ impl Log {
         let mut writer = self.writer.lock();
         let raft_status = self.tasks.cluster.raft_status();
         let view = self.tasks.view();
-        let is_state_current =
-            view.is_initialised() && !raft_status.stale && raft_status.applied.0 >= raft_status.last_log;
+        let is_state_current = view.is_initialised()
+            && !raft_status.is_view_stale
+            && raft_status.applied_index.0 >= raft_status.last_log_index;
         writer.set_size_limit(keys::cluster::AUDIT_SIZE.of(&view.config), is_state_current)?;
         writer.write()?;
         let Queue { records, lost_count } = std::mem::take(&mut *self.queue.lock());
-        writer.unwritten = records;
+        writer.unwritten_records = records;
         if lost_count > 0 {
             let loss_record =
                 Record { kind: Kind::Cluster, action: "records-lost".into(), count: lost_count, ..Record::default() };
-            writer.unwritten.push_back((raft_status.me, with_common_fields(loss_record, &view, raft_status.me)));
+            writer
+                .unwritten_records
+                .push_back((raft_status.local_id, with_common_fields(loss_record, &view, raft_status.local_id)));
         }
         writer.write()
     }
@@ -223,7 +226,7 @@ async fn record_events(log: Arc<Log>, mut receiver: Receiver<Arc<SerializedEvent
         };
         let record = match event.kind {
             event::Kind::Operation => events::operation_end_record(&event)
-                .and_then(|end_record| log.operations.lock().add_end(end_record, std::time::Instant::now())),
+                .and_then(|end_record| log.unpaired_operations.lock().add_end(end_record, std::time::Instant::now())),
             event::Kind::Lifecycle => events::automatic_action_record(&event),
             event::Kind::Logging | event::Kind::NetworkAcl => None,
         };
@@ -246,7 +249,7 @@ async fn record_traces(log: Arc<Log>, mut receiver: Receiver<Arc<AuditTrace>>) {
 fn with_common_fields(mut record: Record, state: &ClusterState, this_member: NodeId) -> Record {
     let project = ProjectName::new(record.project.as_str()).ok().and_then(|name| state.projects.get(&name));
     if record.project_created_at.is_empty() {
-        record.project_created_at = project.map(|project| clock::text(project.created_at)).unwrap_or_default();
+        record.project_created_at = project.map(|project| clock::to_rfc3339(project.created_at)).unwrap_or_default();
     }
     record.member = state.members.get(&this_member).map(|member| member.name.to_string()).unwrap_or_default();
     record.count = record.count.max(1);

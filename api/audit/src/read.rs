@@ -28,9 +28,11 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct LogPosition {
     /// A sequence number. A scan from this position finds the records with lower numbers.
-    before: u64,
+    #[serde(rename = "before")]
+    before_sequence: u64,
     /// Time of the record at this position, in microseconds since 1970.
-    time: u64,
+    #[serde(rename = "time")]
+    time_micros: u64,
 }
 
 /// One member's share of a page, as members exchange it.
@@ -39,7 +41,8 @@ pub struct MemberPage {
     /// Newest first, each with the position from which a scan would find it again.
     records: Vec<(LogPosition, Record)>,
     /// The position at which the scan stopped; `None` if it reached the beginning of the log.
-    rest: Option<LogPosition>,
+    #[serde(rename = "rest")]
+    resume_position: Option<LogPosition>,
 }
 
 impl Log {
@@ -47,7 +50,7 @@ impl Log {
     pub async fn read(self: &Arc<Self>, query: Query, cursor: &Cursor) -> Result<MemberPage, Error> {
         let log = self.clone();
         let deadline = Instant::now() + SCAN_BUDGET;
-        let before_sequence = cursor.position_of(self.tasks.cluster.raft_status().me);
+        let before_sequence = cursor.position_of(self.tasks.cluster.raft_status().local_id);
         let scan_future = async {
             let permit = self.scan_permits.clone().acquire_owned().await;
             let scan = tokio::task::spawn_blocking(move || {

@@ -84,7 +84,7 @@ pub(crate) struct Writer {
     is_pruned: bool,
     /// Time of the oldest record, if the log is full.
     pub(crate) oldest_record_if_full: Option<Timestamp>,
-    pub(crate) unwritten: Records,
+    pub(crate) unwritten_records: Records,
 }
 
 impl Writer {
@@ -97,7 +97,7 @@ impl Writer {
             size_limit: 0,
             is_pruned: false,
             oldest_record_if_full: None,
-            unwritten,
+            unwritten_records: unwritten,
         }
     }
 
@@ -119,12 +119,12 @@ impl Writer {
         (self.size_limit / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES)
     }
 
-    /// Writes the records in `unwritten`. After an error, the remaining records stay there.
+    /// Writes the records in `unwritten_records`. After an error, the remaining records stay there.
     pub(crate) fn write(&mut self) -> io::Result<()> {
         loop {
             // Prune first, as that may free the disk space for the records.
             self.prune()?;
-            if self.unwritten.is_empty() {
+            if self.unwritten_records.is_empty() {
                 return Ok(());
             }
             if !self.append()? {
@@ -144,7 +144,7 @@ impl Writer {
         }
         let mut lines = Vec::new();
         let mut count = 0;
-        for (member, record) in &mut self.unwritten {
+        for (member, record) in &mut self.unwritten_records {
             let previous_len = lines.len();
             let offset = segment.len + lines.len() as u64;
             record.id = format!("{}-{}", member.0, segment.first_sequence + offset);
@@ -158,7 +158,7 @@ impl Writer {
         }
         segment.file.write_all_at(&lines, segment.len)?;
         segment.len += lines.len() as u64;
-        self.unwritten.drain(..count);
+        self.unwritten_records.drain(..count);
         Ok(count > 0)
     }
 

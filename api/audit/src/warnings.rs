@@ -25,7 +25,7 @@ pub(crate) struct LogHealth {
 pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<LogHealth>) {
     while health.changed().await.is_ok() {
         let view = tasks.view();
-        let local_member = tasks.cluster.raft_status().me;
+        let local_member = tasks.cluster.raft_status().local_id;
         let now = clock::now();
         let Some(member) = view.members.get(&local_member) else { continue };
         let entity = format!("/1.0/cluster/members/{}", member.name);

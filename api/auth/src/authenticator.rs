@@ -20,10 +20,10 @@ use password::Hasher;
 #[derive(Debug, Default)]
 pub struct Authenticator {
     pub(crate) hasher: Hasher,
-    pub(crate) delays: LoginDelays,
+    pub(crate) login_delays: LoginDelays,
     /// One-time login links that were created on the unix socket while the cluster had no quorum, and the logins
     /// started with them.
-    memory: Mutex<MemoryStore>,
+    memory_store: Mutex<MemoryStore>,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Authenticator {
     pub(crate) fn logins_by_store(&self, view: &StateView) -> [(LoginStore, Logins); 2] {
         [
             (LoginStore::Cluster, view.access.logins.clone()),
-            (LoginStore::Memory, self.memory.lock().access.logins.clone()),
+            (LoginStore::Memory, self.memory_store.lock().access.logins.clone()),
         ]
     }
 
@@ -60,19 +60,19 @@ impl Authenticator {
             return propose_login_command(service, command).await;
         }
         let view = service.latest_view();
-        let mut memory = self.memory.lock();
+        let mut memory = self.memory_store.lock();
         for command in [LoginCommand::DropExpired { at: clock::now() }, command] {
             AccessCommand::Login(command).apply(&mut memory.access, &*view)?;
         }
         let MemoryStore { access, login_watchers } = &mut *memory;
-        login_watchers.retain(|id, _| access.logins.open.get(id).is_some());
+        login_watchers.retain(|id, _| access.logins.active.get(id).is_some());
         Ok(())
     }
 
     /// Returns a channel that is closed when a login in memory is ended; `None` if that has happened already.
     pub(crate) fn watch_memory_login(&self, id: LoginId) -> Option<watch::Receiver<()>> {
-        let mut memory = self.memory.lock();
-        memory.access.logins.open.get(&id)?;
+        let mut memory = self.memory_store.lock();
+        memory.access.logins.active.get(&id)?;
         Some(memory.login_watchers.entry(id).or_insert_with(|| watch::Sender::new(())).subscribe())
     }
 }

@@ -8,7 +8,7 @@ use basalt_model::access::{AccessCommand, Credential, Identity, IdentityId, Meth
 use basalt_model::identity::{Certificate, CertificateKind};
 use basalt_model::{Command, StateView};
 use basalt_port::clock;
-use basalt_service::identity::{all_identity_ids, certificate, display_name};
+use basalt_service::identity::{all_identity_ids, display_name, trusted_certificate};
 use basalt_service::outcome::{self, ListResult, ObjectResult, Outcome};
 use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
@@ -43,7 +43,7 @@ fn lxd_type_name(method: Method, certificate: Option<&Certificate>, record: Opti
 /// Converts an identity, without any secret.
 pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
     let record = view.access.identities.get(id);
-    let certificate = certificate(view, id);
+    let certificate = trusted_certificate(view, id);
     let mut wire_identity = wire::Identity {
         authentication_method: id.method.as_str().into(),
         kind: lxd_type_name(id.method, certificate, record).into(),
@@ -57,7 +57,7 @@ pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
     wire_identity.disabled = record.disabled;
     // The identity record of a certificate may have been created later than the certificate was trusted, so its time is
     // not shown.
-    wire_identity.created_at = (id.method != Method::Tls).then(|| clock::text(record.created_at));
+    wire_identity.created_at = (id.method != Method::Tls).then(|| clock::to_rfc3339(record.created_at));
     match &record.credential {
         Credential::Tls => {}
         Credential::Oidc(user) => wire_identity.provider_groups = Some(user.provider_groups.iter().cloned().collect()),
@@ -66,15 +66,15 @@ pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
             wire_identity.has_totp = Some(user.totp_secret.is_some());
         }
         Credential::Bearer(token) => {
-            wire_identity.expires_at = Some(clock::text(token.expires_at));
+            wire_identity.expires_at = Some(clock::to_rfc3339(token.expires_at));
             wire_identity.subnets = Some(token.subnets.iter().map(ToString::to_string).collect());
             // The maker is the identity that created the token, and whose current rights limit it.
-            wire_identity.maker = token.maker.as_ref().map(ToString::to_string);
+            wire_identity.maker = token.creator.as_ref().map(ToString::to_string);
             let is_refused = |creator: &IdentityId| view.access.rights(creator, &**view, clock::now()).is_none();
             // The token descends from an OpenID Connect user who is not logged in.
             if view.access.awaits_login(id, &**view, clock::now()) {
                 wire_identity.maker_logged_out = Some(true);
-            } else if token.maker.as_ref().is_some_and(is_refused) {
+            } else if token.creator.as_ref().is_some_and(is_refused) {
                 wire_identity.maker_disabled = Some(true);
             }
         }
@@ -120,7 +120,7 @@ pub async fn update(
         groups.extend(record.into_iter().flat_map(|record| record.groups.iter().cloned()));
     }
     if !groups.is_empty()
-        && certificate(&call.view, &id)
+        && trusted_certificate(&call.view, &id)
             .is_some_and(|certificate_record| certificate_record.kind == CertificateKind::Metrics)
     {
         return Err(Error::invalid(
@@ -132,9 +132,12 @@ pub async fn update(
     let is_disabled = body.disabled.unwrap_or(wire_identity.disabled);
     let command = match record {
         // The caller's right to change the identity was checked against this generation.
-        Some(record) => {
-            AccessCommand::UpdateIdentity { id, expect: Some(record.generation), groups, disabled: is_disabled }
-        }
+        Some(record) => AccessCommand::UpdateIdentity {
+            id,
+            expected_generation: Some(record.generation),
+            groups,
+            disabled: is_disabled,
+        },
         None => AccessCommand::AddIdentity(Box::new(Identity {
             disabled: is_disabled,
             ..tls::new_identity_record(id, wire_identity.name, groups)

@@ -37,7 +37,7 @@ impl UnsavedLink {
             Source::Oidc => PROVIDER_LINK_LIFETIME,
             Source::Password => INVITATION_LIFETIME,
         };
-        let link = Link { identity, source, expires_at: clock::now().plus_secs(lifetime_secs), login_until: None };
+        let link = Link { identity, source, expires_at: clock::now().plus_secs(lifetime_secs), max_login_expiry: None };
         UnsavedLink { secret: random_secret(), link }
     }
 
@@ -56,11 +56,11 @@ impl UnsavedLink {
         let public_url =
             if store == LoginStore::Cluster { keys::cluster::CORE_WEB_URL.of(&call.view.config) } else { None };
         let fingerprint = if public_url.is_none() { pem_fingerprint(&call.view.secrets.api_certificate) } else { None };
-        let origin = public_url.unwrap_or_else(|| format!("https://{}", address::api_address_of(call)));
+        let origin = public_url.unwrap_or_else(|| format!("https://{}", address::local_api_address(call)));
         wire::Link {
             url: format!("{origin}/ui/login#{}", self.secret),
             secret: self.secret,
-            expires_at: clock::text(self.link.expires_at),
+            expires_at: clock::to_rfc3339(self.link.expires_at),
             fingerprint: fingerprint.map(String::from).unwrap_or_default(),
         }
     }
@@ -72,7 +72,7 @@ pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Err
     let is_on_unix_socket = identity.method == Method::Unix && call.caller.principal.login.is_none();
     let mut new_link = UnsavedLink::new(identity, Source::Link);
     // The new login ends no later than the caller's credential, so that no login can extend itself.
-    new_link.link.login_until = call.caller.rights.until;
+    new_link.link.max_login_expiry = call.caller.rights.expires_at;
     if !is_on_unix_socket {
         call.caller.clone().revalidate(&call.confirmed_view().await?)?;
         propose_login_command(call, new_link.add_command()).await?;
@@ -105,7 +105,7 @@ pub async fn inspect(call: &Call, auth: &Authenticator, secret: &str) -> Result<
         purpose: if link.source == Source::Password { "password" } else { "login" }.into(),
         identity: link.identity.to_string(),
         name: identity::display_name(&call.latest_view(), &link.identity),
-        expires_at: clock::text(link.expires_at),
+        expires_at: clock::to_rfc3339(link.expires_at),
     })
 }
 

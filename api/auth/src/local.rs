@@ -70,7 +70,7 @@ async fn reset_and_invite(call: &Call, user: IdentityId, resets_totp: bool) -> O
     let new_link = link::UnsavedLink::new(user, Source::Password);
     propose_login_command(
         call,
-        LoginCommand::Reset { hash: new_link.hash(), link: new_link.link.clone(), totp: resets_totp },
+        LoginCommand::Reset { hash: new_link.hash(), link: new_link.link.clone(), removes_totp: resets_totp },
     )
     .await?;
     Ok((new_link.into_wire(call, LoginStore::Cluster), None))
@@ -118,8 +118,8 @@ pub(crate) fn begin_password_attempt<'a>(
     // Failures from other addresses must not lock a user out, so an address from which the user is logged in has a
     // separate count.
     let is_logged_in_from_address =
-        call.view.access.logins.open.values().any(|login| login.identity == *user && login.address == address_text);
-    auth.delays.begin(
+        call.view.access.logins.active.values().any(|login| login.identity == *user && login.address == address_text);
+    auth.login_delays.begin_attempt(
         &format!("{} {subject}", if is_logged_in_from_address { &address_text } else { "" }),
         address,
         Instant::now(),

@@ -57,18 +57,20 @@ pub async fn identify(
     client_address: SocketAddr,
 ) -> Result<Identity, Error> {
     let stored_login =
-        find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.open.get(&credentials.id).cloned())).await?;
+        find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.active.get(&credentials.id).cloned()))
+            .await?;
     let view = service.latest_view();
     let now = clock::now();
     let is_valid = |(_, login): &(LoginStore, Login)| {
         let has_second_secret = match credentials.second_secret {
-            SecondSecret::Proof(proof) => hash_secret(proof) == login.proof_hash,
+            SecondSecret::Proof(proof) => hash_secret(proof) == login.second_secret_hash,
             SecondSecret::Ticket { ticket, url } => ticket::is_valid(login, ticket, url, now),
         };
         has_second_secret && hash_secret(credentials.cookie) == login.cookie_hash && now < login.expires_at
     };
     let (store, login) = stored_login.filter(is_valid).ok_or_else(login_ended_error)?;
-    let certificate = identity::certificate(&view, &login.identity).and_then(|record| pem_to_der(&record.certificate));
+    let certificate =
+        identity::trusted_certificate(&view, &login.identity).and_then(|record| pem_to_der(&record.certificate));
     if certificate.is_some_and(|der| identity::check_certificate(&der).is_err()) {
         return Err(login_ended_error());
     }
@@ -102,8 +104,8 @@ fn to_wire(view: &StateView, id: LoginId, login: &Login, is_current: bool) -> wi
         name: identity::display_name(view, &login.identity),
         method: login.source.as_str().into(),
         address: login.address.clone(),
-        created_at: clock::text(login.created_at),
-        expires_at: clock::text(login.expires_at),
+        created_at: clock::to_rfc3339(login.created_at),
+        expires_at: clock::to_rfc3339(login.expires_at),
         current: is_current,
     }
 }
@@ -123,7 +125,7 @@ pub fn list(
     let now = clock::now();
     let is_listed =
         |login: &Login| is_caller_login(call, login) || includes_managed && reach::may_manage(call, &login.identity);
-    let open_logins = stores.iter().flat_map(|(_, logins)| logins.open.iter());
+    let open_logins = stores.iter().flat_map(|(_, logins)| logins.active.iter());
     let mut listed_logins: Vec<_> =
         open_logins.filter(|(_, login)| now < login.expires_at && is_listed(login)).collect();
     listed_logins.sort_by_key(|(_, login)| login.created_at);
@@ -135,7 +137,7 @@ pub fn list(
 
 /// Ends a login of the caller, or of an identity that it manages.
 pub async fn end(call: &mut Call, auth: &Authenticator, id: LoginId) -> Result<(), Error> {
-    let find_login = |view: &StateView| auth.find(view, |logins| logins.open.get(&id).cloned());
+    let find_login = |view: &StateView| auth.find(view, |logins| logins.active.get(&id).cloned());
     if !matches!(find_login(&call.view), Some((LoginStore::Memory, _))) {
         call.refresh_with_quorum().await?;
         call.caller.revalidate(&call.view)?;

@@ -78,7 +78,7 @@ impl Oidc {
         if let Some(id) = cached_id.filter(|id| service.latest_view().access.identities.contains_key(id)) {
             return Ok(id);
         }
-        let (account, recheck_at) = tokens.check(provider, token).await?;
+        let (account, recheck_at) = tokens.verify_token(provider, token).await?;
         let id = store_identity(service, &provider.settings.issuer, &account).await?;
         tokens.remember(token, account.subject, recheck_at);
         Ok(id)
@@ -142,7 +142,7 @@ async fn store_identity(service: &Service, issuer: &str, account: &Account) -> R
     if stored_identity.is_none_or(|stored_identity| {
         stored_identity.name != name || stored_identity.credential != Credential::Oidc(oidc.clone())
     }) {
-        let command = AccessCommand::SeenAtProvider { id: id.id.clone(), name, oidc, at: clock::now() };
+        let command = AccessCommand::RecordOidcUser { id: id.id.clone(), name, oidc, at: clock::now() };
         service.tasks.propose(Command::Access(command)).await?;
     }
     Ok(id)

@@ -51,14 +51,13 @@ pub async fn create(call: Call, body: ApiTokenPost) -> ObjectResult<ApiToken> {
     let [header, claims] = json_parts.map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()));
     let token = format!("{header}.{claims}.{}", BASE64URL_NOPAD.encode(&random::<32>()?));
     let creator = Some(caller.clone()).filter(|caller| caller.method != Method::Unix);
-    let bearer =
-        Bearer { hash: hash_secret(&token), expires_at, subnets: parse_subnets(&body.subnets)?, maker: creator };
+    let bearer = Bearer { hash: hash_secret(&token), expires_at, subnets: parse_subnets(&body.subnets)?, creator };
     let wire_token = ApiToken {
         id: id.id.clone(),
         name: body.name.clone(),
         token,
         groups: groups.iter().map(ToString::to_string).collect(),
-        expires_at: clock::text(expires_at),
+        expires_at: clock::to_rfc3339(expires_at),
     };
     let url = format!("/1.0/auth/identities/{id}");
     let created_at = clock::now();
@@ -168,7 +167,7 @@ fn bearer<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Bearer> {
 
 /// Returns an identity, followed by its creator, that identity's creator, and so on.
 fn creator_chain<'a>(view: &'a StateView, id: &'a IdentityId) -> impl Iterator<Item = &'a IdentityId> {
-    std::iter::successors(Some(id), |id| bearer(view, id)?.maker.as_ref())
+    std::iter::successors(Some(id), |id| bearer(view, id)?.creator.as_ref())
 }
 
 /// Checks that `address` is in the subnets to which a token is limited. The limit also applies to the tokens and logins

@@ -88,7 +88,7 @@ fn add_key_completion(command: Command, path: &str, parent_kinds: Option<&[Strin
         if KEY_ARGUMENTS.contains(&argument.get_id().as_str()) {
             let suffix = if takes_values(&argument) { "=" } else { "" };
             argument.add(ArgValueCompleter::new(KeyCompleter {
-                objects: object_kinds.clone(),
+                object_kinds: object_kinds.clone(),
                 command: name.clone(),
                 suffix,
             }))
@@ -109,7 +109,7 @@ fn takes_values(argument: &Arg) -> bool {
 /// Completes the configuration keys of some kinds of objects.
 struct KeyCompleter {
     /// The kinds of objects whose keys are offered, such as `server` or `device-disk`.
-    objects: Vec<String>,
+    object_kinds: Vec<String>,
     /// Name of the command that takes the keys.
     command: String,
     /// `=` where a value follows.
@@ -121,13 +121,13 @@ impl ValueCompleter for KeyCompleter {
         let words = typed_words();
         let earlier_words = &words[..words.len().saturating_sub(1)];
         let remote = match target::classify_last_word(&Cli::command(), &words) {
-            LastWord::Other(remote) => remote,
-            LastWord::Name => None,
+            LastWord::NotAName(remote) => remote,
+            LastWord::ObjectName => None,
         };
-        match (query_cluster(earlier_words, remote.as_deref(), reference::read), current_word.to_str()) {
+        match (query_cluster(earlier_words, remote.as_deref(), reference::read_key_tables), current_word.to_str()) {
             (Some(key_tables), Some(current_word)) => {
                 let mut candidates = self.candidates(&key_tables, earlier_words, current_word);
-                if self.objects == SERVER_KEYS && self.is_first_argument(earlier_words) {
+                if self.object_kinds == SERVER_KEYS && self.is_first_argument(earlier_words) {
                     candidates.extend(names::complete_instances(current_word.as_ref()));
                 }
                 candidates
@@ -163,14 +163,14 @@ impl KeyCompleter {
     ) -> Vec<CompletionCandidate> {
         // `config` takes keys of the server, or the name of an instance and its keys.
         let instance_kinds = to_strings(INSTANCE_KEYS);
-        let objects = if self.objects == SERVER_KEYS && !self.is_first_argument(earlier_words) {
+        let objects = if self.object_kinds == SERVER_KEYS && !self.is_first_argument(earlier_words) {
             &instance_kinds
         } else {
-            &self.objects
+            &self.object_kinds
         };
         // After a key, as in `KEY VALUE`, the current word is a value.
         if keys(key_tables, objects)
-            .chain(keys(key_tables, &self.objects))
+            .chain(keys(key_tables, &self.object_kinds))
             .any(|(name, _)| earlier_words.last() == Some(name))
         {
             return Vec::new();
@@ -239,7 +239,7 @@ mod tests {
             "instance": {"common": {"keys": [{"limits.cpu": {}}, {"limits.memory": {}}, {"user.*": {}}]}},
         }}))
         .unwrap();
-        let keys = KeyCompleter { objects: to_strings(SERVER_KEYS), command: "set".into(), suffix: "=" };
+        let keys = KeyCompleter { object_kinds: to_strings(SERVER_KEYS), command: "set".into(), suffix: "=" };
         let found = |before: &str, current: &str| {
             let before: Vec<String> = before.split(' ').map(str::to_owned).collect();
             let all = keys.candidates(&all, &before, current);

@@ -33,7 +33,7 @@ pub(crate) struct Environment {
     pub(crate) state_dir: Option<PathBuf>,
     pub(crate) conf_dir: Option<PathBuf>,
     pub(crate) home: Option<PathBuf>,
-    pub(crate) term: Option<String>,
+    pub(crate) terminal_type: Option<String>,
     pub(crate) editor: Option<String>,
     pub(crate) token: Option<Credential>,
 }
@@ -47,7 +47,7 @@ impl Environment {
             state_dir: path_variable("BASALT_DIR"),
             conf_dir: path_variable("BASALT_CONF"),
             home: path_variable("HOME"),
-            term: text_variable("TERM"),
+            terminal_type: text_variable("TERM"),
             editor: text_variable("VISUAL").or_else(|| text_variable("EDITOR")),
             token: text_variable("BASALT_TOKEN")
                 .map(|token| Credential::Token { token: trim_token(&token).to_owned() }),
@@ -84,7 +84,8 @@ pub(crate) struct Remote {
 pub(crate) struct Remotes {
     /// The remote to use when the user names none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) default: Option<String>,
+    #[serde(rename = "default")]
+    pub(crate) default_remote: Option<String>,
     /// The default project of the cluster on this host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) project: Option<String>,
@@ -213,7 +214,7 @@ impl Conf {
     /// A client of `remote`, or of the default one.
     pub(crate) fn connect(&self, remote: Option<&str>) -> Result<Client> {
         let remotes = self.remotes()?;
-        let name = remote.or(remotes.default.as_deref()).unwrap_or(LOCAL);
+        let name = remote.or(remotes.default_remote.as_deref()).unwrap_or(LOCAL);
         if name == LOCAL {
             return Ok(self.local_client().in_project(remotes.project.as_deref()));
         }
@@ -226,7 +227,7 @@ impl Conf {
         let Some(remote_config) = remote_config else {
             bail!("there is no remote {name:?}: see `basalt remote list`, or add it with `basalt remote add`");
         };
-        let is_chosen = self.chosen_remote.as_deref().or(remotes.default.as_deref()) == Some(name);
+        let is_chosen = self.chosen_remote.as_deref().or(remotes.default_remote.as_deref()) == Some(name);
         let credential = match &self.token {
             Some(token) if is_chosen => Some(token.clone()),
             Some(_) | None => self.credential(name)?,
@@ -260,7 +261,7 @@ mod tests {
         let remote =
             Remote { address: "https://a:8443".into(), fingerprint: "ab".repeat(32), protocol: None, project: None };
         let remotes = BTreeMap::from([("a".into(), remote)]);
-        let remotes = Remotes { default: Some("a".into()), project: Some("lab".into()), remotes };
+        let remotes = Remotes { default_remote: Some("a".into()), project: Some("lab".into()), remotes };
         conf.save_remotes(&remotes).unwrap();
         assert_eq!(conf.remotes().unwrap(), remotes);
         assert_eq!(conf.connect(None).unwrap().endpoint(), "https://a:8443");

@@ -37,7 +37,7 @@ pub(crate) struct Context {
     /// The configuration directory, and the socket of the local member.
     pub(crate) conf: Conf,
     /// The type of the terminal, from the environment.
-    pub(crate) term: Option<String>,
+    pub(crate) terminal_type: Option<String>,
     pub(crate) editor: Option<String>,
     options: GlobalOptions,
     notices: Arc<Notices>,
@@ -47,7 +47,7 @@ impl Context {
     pub(crate) fn new(environment: Environment, options: GlobalOptions) -> Self {
         let notices = Arc::new(Notices::new(options.debug));
         let conf = Conf::new(&environment).with_remote(options.remote.clone()).with_observer(notices.clone());
-        Self { conf, term: environment.term, editor: environment.editor, options, notices }
+        Self { conf, terminal_type: environment.terminal_type, editor: environment.editor, options, notices }
     }
 
     /// A client of the chosen remote and project.
@@ -76,7 +76,7 @@ impl Context {
 
     /// Name of the chosen or default remote.
     pub(crate) fn remote_name(&self, remotes: &Remotes) -> String {
-        self.options.remote.as_ref().or(remotes.default.as_ref()).map_or(LOCAL, String::as_str).to_owned()
+        self.options.remote.as_ref().or(remotes.default_remote.as_ref()).map_or(LOCAL, String::as_str).to_owned()
     }
 
     /// Waits for an operation and shows its progress. Its warnings are printed at the end of the command.
@@ -86,17 +86,17 @@ impl Context {
         }
         let final_operation = progress::wait_for(client, operation, activity).await?;
         let warnings = final_operation.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
-        warnings.into_iter().flatten().filter_map(|text| text.as_str()).for_each(|text| self.warn(text));
+        warnings.into_iter().flatten().filter_map(|text| text.as_str()).for_each(|text| self.queue_warning(text));
         Ok(final_operation)
     }
 
     /// Reports a completed change, unless `--quiet` is set.
-    pub(crate) fn report(&self, text: impl AsRef<str>) -> Result<()> {
+    pub(crate) fn report_success(&self, text: impl AsRef<str>) -> Result<()> {
         if self.options.quiet { Ok(()) } else { output::print_line(text) }
     }
 
     /// Warns about the result at the end of the command, unless `--quiet` is set.
-    pub(crate) fn warn(&self, text: &str) {
+    pub(crate) fn queue_warning(&self, text: &str) {
         self.notices.on_warning(text);
     }
 

@@ -26,7 +26,7 @@ impl Observer for Notices {
 
     fn on_request_end(&self, request: &RequestSummary<'_>) {
         if self.prints_requests {
-            let RequestSummary { method, path, status, time } = request;
+            let RequestSummary { method, path, status, time_to_headers: time } = request;
             let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
             output::eprint_line(format!("DEBUG {method} {path}: {status} after {} ms", time.as_millis()));
         }

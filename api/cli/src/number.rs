@@ -1,13 +1,13 @@
 //! Parsers for numbers and durations in command-line arguments.
 
 /// Parses a number, as a value parser of clap.
-pub(crate) fn number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+pub(crate) fn parse_number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let number: u64 = text.parse().map_err(|_| "must be a whole number".to_owned())?;
     T::try_from(number).map_err(|_| "the number is too large".to_owned())
 }
 
 /// Parses a time of seconds or milliseconds, such as `2s`, `0.5s` or `500ms`. Returns milliseconds.
-pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_milliseconds(text: &str) -> Result<u64, String> {
     let strip_unit = |unit: &str, factor: f64| Some((text.strip_suffix(unit)?, factor));
     let number_and_factor = strip_unit("ms", 1.0).or_else(|| strip_unit("s", 1000.0));
     let duration_ms =
@@ -26,17 +26,17 @@ mod tests {
     #[test]
     fn times_have_units() {
         for (text, time) in [("2s", 2000), ("0.5s", 500), ("500ms", 500), ("1 s", 1000)] {
-            assert_eq!(milliseconds(text), Ok(time), "{text}");
+            assert_eq!(parse_milliseconds(text), Ok(time), "{text}");
         }
         for text in ["", "0", "3", "-1s", "2m", "s", "inf", "nan", "1e9"] {
-            assert!(milliseconds(text).unwrap_err().contains("500ms"), "{text}");
+            assert!(parse_milliseconds(text).unwrap_err().contains("500ms"), "{text}");
         }
     }
 
     #[test]
     fn numbers_are_refused_in_plain_words() {
-        assert_eq!(number::<u16>("80"), Ok(80));
-        assert_eq!(number::<u16>("x").unwrap_err(), "must be a whole number");
-        assert_eq!(number::<u16>("70000").unwrap_err(), "the number is too large");
+        assert_eq!(parse_number::<u16>("80"), Ok(80));
+        assert_eq!(parse_number::<u16>("x").unwrap_err(), "must be a whole number");
+        assert_eq!(parse_number::<u16>("70000").unwrap_err(), "the number is too large");
     }
 }

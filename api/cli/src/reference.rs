@@ -8,8 +8,8 @@ pub(crate) type ObjectKinds = &'static [&'static str];
 pub(crate) const INSTANCE_KEYS: ObjectKinds = &["instance"];
 
 /// Reads the tables.
-pub(crate) async fn read(client: &Client) -> Result<Configuration> {
-    client.get(Path::of("metadata/configuration")).await
+pub(crate) async fn read_key_tables(client: &Client) -> Result<Configuration> {
+    client.get(Path::of_collection("metadata/configuration")).await
 }
 
 /// All keys of some kinds of objects, with their names.

@@ -67,9 +67,9 @@ const NAME_POSITIONS: &[(&str, NamePositions)] = &[
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LastWord {
     /// The name of an object, which may have a remote before it.
-    Name,
+    ObjectName,
     /// Any other word. Holds the remote of the preceding names, if they have one.
-    Other(Option<String>),
+    NotAName(Option<String>),
 }
 
 /// Splits `remote:rest`. Text with other characters before the colon is a URL, an address or a value.
@@ -102,7 +102,7 @@ pub(crate) fn take_remote(
         bail!("there is no remote {unknown_remote:?}: see `basalt remote list`");
     }
     // A name without a remote is in the default one.
-    let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
+    let default_remote = remotes.default_remote.as_deref().unwrap_or(LOCAL);
     let all_on_remote =
         names.iter().all(|index| split_name(&words[*index]).map_or(default_remote, |(remote, _)| remote) == remote);
     if !all_on_remote {
@@ -135,9 +135,9 @@ pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWor
     };
     let indexes = select_names(positions, &positionals, words);
     if indexes.last().is_some_and(|index| index + 1 == words.len()) {
-        return LastWord::Name;
+        return LastWord::ObjectName;
     }
-    LastWord::Other(indexes.iter().find_map(|index| Some(split_remote(&words[*index])?.0.to_owned())))
+    LastWord::NotAName(indexes.iter().find_map(|index| Some(split_remote(&words[*index])?.0.to_owned())))
 }
 
 /// Returns the canonical name of the command, and the indexes of the words that are object names.
@@ -316,12 +316,12 @@ mod tests {
         let names =
             ["basalt start ", "basalt -q stop prod:a w", "basalt launch images:debian pr", "basalt file pull c"];
         for line in names {
-            assert_eq!(last(line), LastWord::Name, "{line}");
+            assert_eq!(last(line), LastWord::ObjectName, "{line}");
         }
-        assert_eq!(last("basalt network attach prod:lan c"), LastWord::Other(Some("prod".into())));
-        assert_eq!(last("basalt config set prod: clu"), LastWord::Other(Some("prod".into())));
+        assert_eq!(last("basalt network attach prod:lan c"), LastWord::NotAName(Some("prod".into())));
+        assert_eq!(last("basalt config set prod: clu"), LastWord::NotAName(Some("prod".into())));
         for line in ["basalt launch ima", "basalt start --project l", "basalt network attach lan c"] {
-            assert_eq!(last(line), LastWord::Other(None), "{line}");
+            assert_eq!(last(line), LastWord::NotAName(None), "{line}");
         }
     }
 

@@ -30,7 +30,7 @@ impl Client {
     pub async fn stored_backups(&self, target: &str) -> Result<Vec<StoredBackup>> {
         let call = self
             .new_call(Method::GET, backups_path(target).with_query("recursion", "1"))
-            .deadline(TARGET_ACCESS_TIMEOUT);
+            .with_timeout(TARGET_ACCESS_TIMEOUT);
         self.send(call).await?.metadata()
     }
 
@@ -42,7 +42,7 @@ impl Client {
     /// Creates a new instance or volume from a backup.
     pub async fn restore_stored_backup(&self, target: &str, backup: &str, request: &RestorePost) -> Result<Operation> {
         let call = self.new_call(Method::POST, backups_path(target).segment(backup)).json(encode_json(request)?);
-        self.send_for_operation(call.deadline(TARGET_ACCESS_TIMEOUT)).await
+        self.send_for_operation(call.with_timeout(TARGET_ACCESS_TIMEOUT)).await
     }
 
     /// Restores a backup into a throw-away instance or volume.
@@ -52,8 +52,10 @@ impl Client {
 
     /// Removes a backup.
     pub async fn delete_stored_backup(&self, target: &str, backup: &str) -> Result<()> {
-        self.send(self.new_call(Method::DELETE, backups_path(target).segment(backup)).deadline(TARGET_ACCESS_TIMEOUT))
-            .await
-            .map(drop)
+        self.send(
+            self.new_call(Method::DELETE, backups_path(target).segment(backup)).with_timeout(TARGET_ACCESS_TIMEOUT),
+        )
+        .await
+        .map(drop)
     }
 }

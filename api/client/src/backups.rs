@@ -37,7 +37,7 @@ impl Client {
     /// Returns the name of the backup that an operation has created.
     pub fn backup_name(operation: &Operation) -> Result<String> {
         let urls = operation.resources.as_ref().and_then(|resources| resources.get("backups"));
-        let name = urls.and_then(|urls| urls.first()).map(|url| Path::last_name(url));
+        let name = urls.and_then(|urls| urls.first()).map(|url| Path::last_segment_of(url));
         name.ok_or_else(|| Error::protocol(operation.description.clone(), "the new backup has no name"))
     }
 
@@ -85,7 +85,7 @@ impl Client {
     async fn start_download(&self, source_path: Path, name: &str) -> Result<(StreamedResponse, String)> {
         let path = source_path.segment("backups").segment(name).segment("export");
         // The server may have to wait for the volume.
-        let call = self.new_call(Method::GET, path).deadline(TRANSFER_TIMEOUT);
+        let call = self.new_call(Method::GET, path).with_timeout(TRANSFER_TIMEOUT);
         let action = call.description();
         Ok((self.transport.send_streamed(call).await?, action))
     }
@@ -146,7 +146,7 @@ impl Client {
         name: Option<&str>,
         pool: Option<&str>,
     ) -> Result<Operation> {
-        let mut call = self.new_call(Method::POST, collection).deadline(TRANSFER_TIMEOUT);
+        let mut call = self.new_call(Method::POST, collection).with_timeout(TRANSFER_TIMEOUT);
         for (header, value) in
             [("x-incus-name", name), ("x-incus-pool", pool), ("x-lxd-name", name), ("x-lxd-pool", pool)]
         {

@@ -196,7 +196,12 @@ impl Client {
     }
 
     /// Requests a change and waits until it is complete.
-    pub async fn apply<B: Serialize + ?Sized>(&self, method: Method, path: Path, body: Option<&B>) -> Result<()> {
+    pub async fn submit_and_wait<B: Serialize + ?Sized>(
+        &self,
+        method: Method,
+        path: Path,
+        body: Option<&B>,
+    ) -> Result<()> {
         let submitted = self.submit(method, path, body, None).await?;
         self.wait_if_started(submitted).await
     }
@@ -216,7 +221,7 @@ impl Client {
     }
 
     /// Sends any request and returns any response, including errors of the API.
-    pub async fn query(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<RawResponse> {
+    pub async fn send_raw(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<RawResponse> {
         let mut call = self.new_call(method, Path::raw(path));
         if let Some(body) = body {
             call.payload = Payload::Bytes(body.into(), HeaderValue::from_static("application/json"));

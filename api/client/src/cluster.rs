@@ -15,11 +15,11 @@ use crate::path::Path;
 use crate::token::{self, Token};
 
 fn members_path() -> Path {
-    Path::of("cluster/members")
+    Path::of_collection("cluster/members")
 }
 
 fn groups_path() -> Path {
-    Path::of("cluster/groups")
+    Path::of_collection("cluster/groups")
 }
 
 impl Client {
@@ -35,19 +35,19 @@ impl Client {
 
     /// Hardware of the host.
     pub async fn resources(&self) -> Result<Resources> {
-        self.get(Path::of("resources")).await
+        self.get(Path::of_collection("resources")).await
     }
 
     /// Whether there is a cluster, and the name of this member.
     pub async fn cluster(&self) -> Result<Cluster> {
-        self.get(Path::of("cluster")).await
+        self.get(Path::of_collection("cluster")).await
     }
 
     /// Creates a cluster with this host as its only member. Only over its unix socket.
     pub async fn bootstrap(&self, name: &str, address: &str) -> Result<Operation> {
         let request =
             Put { server_name: name.to_owned(), server_address: address.to_owned(), enabled: true, ..Put::default() };
-        self.start_operation(Method::PUT, Path::of("cluster"), Some(&request)).await
+        self.start_operation(Method::PUT, Path::of_collection("cluster"), Some(&request)).await
     }
 
     /// Joins this host to the cluster of `token`. Only over its unix socket.
@@ -59,7 +59,7 @@ impl Client {
             enabled: true,
             ..Put::default()
         };
-        self.start_operation(Method::PUT, Path::of("cluster"), Some(&request)).await
+        self.start_operation(Method::PUT, Path::of_collection("cluster"), Some(&request)).await
     }
 
     /// Creates a token with which one host can join under this name.
@@ -91,7 +91,7 @@ impl Client {
     /// Renames a member.
     pub async fn rename_member(&self, name: &str, new_name: &str) -> Result<()> {
         let body = MemberName { server_name: new_name.to_owned() };
-        self.apply(Method::POST, members_path().segment(name), Some(&body)).await
+        self.submit_and_wait(Method::POST, members_path().segment(name), Some(&body)).await
     }
 
     /// Starts to move the instances of a member away (`evacuate`, with a mode) or back (`restore`), or to fail them
@@ -110,16 +110,16 @@ impl Client {
     /// Removes a member from the cluster. `force` removes a dead one together with its instances.
     pub async fn remove_member(&self, name: &str, force: bool) -> Result<()> {
         let path = members_path().segment(name).with_optional_query("force", force.then_some("1"));
-        self.apply(Method::DELETE, path, None::<&()>).await
+        self.submit_and_wait(Method::DELETE, path, None::<&()>).await
     }
 
     /// One group of members, with its `ETag`.
-    pub async fn group(&self, name: &str) -> Result<Tagged<Group>> {
+    pub async fn member_group(&self, name: &str) -> Result<Tagged<Group>> {
         self.get_tagged(groups_path().segment(name)).await
     }
 
     /// Creates a group of members.
-    pub async fn create_group(&self, request: &Group) -> Result<()> {
-        self.apply(Method::POST, groups_path(), Some(request)).await
+    pub async fn create_member_group(&self, request: &Group) -> Result<()> {
+        self.submit_and_wait(Method::POST, groups_path(), Some(request)).await
     }
 }

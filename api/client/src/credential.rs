@@ -58,7 +58,7 @@ impl Client {
 
     /// Logs in. There is no credential if the result names a next step.
     pub async fn log_in(&self, request: &LoginPost) -> Result<(LoginResult, Option<Credential>)> {
-        let call = self.new_call(Method::POST, Path::of("auth/logins")).json(encode_json(request)?);
+        let call = self.new_call(Method::POST, Path::of_collection("auth/logins")).json(encode_json(request)?);
         let action = call.description();
         let response = self.transport.send_buffered(call).await?;
         let result: LoginResult = Reply::decode(action, &response)?.metadata()?;

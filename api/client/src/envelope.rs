@@ -32,7 +32,7 @@ pub(crate) struct Reply {
     pub(crate) operation: String,
     pub(crate) etag: Option<String>,
     /// Description of the request, for error messages.
-    action: String,
+    request_description: String,
     metadata: String,
 }
 
@@ -51,7 +51,7 @@ impl Reply {
         }
         let etag = response.headers.get(http::header::ETAG).and_then(|v| v.to_str().ok()).map(str::to_owned);
         let metadata = envelope.metadata.map_or("null", RawValue::get).to_owned();
-        Ok(Self { operation: envelope.operation, etag, action, metadata })
+        Ok(Self { operation: envelope.operation, etag, request_description: action, metadata })
     }
 
     /// The metadata as `T`. LXD and Incus write an empty list or map as `null`: such a field counts as missing.
@@ -64,7 +64,7 @@ impl Reply {
             serde_json::from_value(value)
         };
         let result = serde_json::from_str(&self.metadata).or_else(parse_without_nulls);
-        result.map_err(|e| Error::protocol(self.action.clone(), format!("metadata: {e}")))
+        result.map_err(|e| Error::protocol(self.request_description.clone(), format!("metadata: {e}")))
     }
 }
 

@@ -31,7 +31,7 @@ impl<T> std::fmt::Debug for Events<T> {
 impl Client {
     /// Subscribes to events of these types, or of all types if there are none.
     pub async fn events(&self, types: &[&str], all_projects: bool) -> Result<Events> {
-        let mut path = Path::of("events");
+        let mut path = Path::of_collection("events");
         if !types.is_empty() {
             path = path.with_query("type", &types.join(","));
         }

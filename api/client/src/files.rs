@@ -76,7 +76,7 @@ pub struct Download {
     /// Size in bytes, as announced by the member.
     pub length: u64,
     /// Description of the request, for error messages.
-    action: String,
+    request_description: String,
     chunks: Pin<Box<dyn Stream<Item = Result<Bytes>> + Send>>,
     _connection: Connection,
 }
@@ -103,7 +103,7 @@ impl Download {
         }
         if received_bytes < self.length {
             return Err(Error::protocol(
-                self.action,
+                self.request_description,
                 format!("received only {received_bytes} of {} bytes", self.length),
             ));
         }
@@ -175,10 +175,12 @@ fn files_path(tree: &Tree, file: &str) -> Path {
 
 fn tree_path(tree: &Tree) -> Path {
     match tree {
-        Tree::Instance(name) => Path::of("instances").segment(name),
+        Tree::Instance(name) => Path::of_collection("instances").segment(name),
         Tree::Volume { pool, name } => Path::volumes(pool).segment(name),
         Tree::Snapshot { parent, name } => tree_path(parent).segment("snapshots").segment(name),
-        Tree::Backup { target, id } => Path::of("backup-targets").segment(target).segment("backups").segment(id),
+        Tree::Backup { target, id } => {
+            Path::of_collection("backup-targets").segment(target).segment("backups").segment(id)
+        }
     }
 }
 
@@ -192,7 +194,7 @@ impl Client {
         let mut call = self.new_call(Method::GET, files_path(tree, file).with_optional_query("follow", follow));
         if matches!(tree, Tree::Backup { .. }) {
             // The member may have to read the entire backup first.
-            call = call.deadline(TRANSFER_TIMEOUT);
+            call = call.with_timeout(TRANSFER_TIMEOUT);
         }
         let action = call.description();
         let response = self.transport.send_streamed(call).await?;
@@ -227,7 +229,7 @@ impl Client {
     /// When it cannot be written. An interrupted transfer leaves the file unchanged.
     pub async fn write_file(&self, tree: &Tree, file: &str, new_file: NewFile, progress: Progress) -> Result<()> {
         let NewFile { attributes, source } = new_file;
-        let mut call = self.new_call(Method::POST, files_path(tree, file)).deadline(TRANSFER_TIMEOUT);
+        let mut call = self.new_call(Method::POST, files_path(tree, file)).with_timeout(TRANSFER_TIMEOUT);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static(source.kind()));
         let mode = attributes.mode.map(|mode| format!("{mode:04o}"));
         let uid = attributes.uid.map(|v| v.to_string());
@@ -265,5 +267,5 @@ fn into_download(response: StreamedResponse, action: String) -> Download {
     let error_action = action.clone();
     let data = BodyStream::new(response.body.map_err(move |e| Error::transport(error_action.clone(), e)));
     let chunks = data.map(|frame| Ok(frame?.into_data().unwrap_or_default()));
-    Download { length, action, chunks: Box::pin(chunks), _connection: response.connection }
+    Download { length, request_description: action, chunks: Box::pin(chunks), _connection: response.connection }
 }

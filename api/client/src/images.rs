@@ -29,8 +29,8 @@ use crate::upload::{self, BodyBuilder, Progress, QUEUE_DEPTH, TRANSFER_TIMEOUT, 
 pub enum ImageSource {
     /// One archive with metadata and root file system.
     Unified(PathBuf),
-    /// Two files. `disk` is set if `rootfs` is the disk of a virtual machine.
-    Split { metadata: PathBuf, rootfs: PathBuf, disk: bool },
+    /// Two files. `is_vm_disk` is set if `rootfs` is the disk of a virtual machine.
+    Split { metadata: PathBuf, rootfs: PathBuf, is_vm_disk: bool },
 }
 
 /// An image to upload.
@@ -46,7 +46,7 @@ impl ImageSource {
     pub fn fingerprint(&self) -> Result<String> {
         let files = match self {
             Self::Unified(file) => vec![file],
-            Self::Split { metadata, rootfs, disk: _ } => vec![metadata, rootfs],
+            Self::Split { metadata, rootfs, is_vm_disk: _ } => vec![metadata, rootfs],
         };
         let mut hash = Sha256::new();
         for path in files {
@@ -65,27 +65,27 @@ impl ImageSource {
 }
 
 fn path(fingerprint: &str) -> Path {
-    Path::of("images").segment(fingerprint)
+    Path::of_collection("images").segment(fingerprint)
 }
 
 fn aliases_path() -> Path {
-    Path::of("images/aliases")
+    Path::of_collection("images/aliases")
 }
 
 impl Client {
     /// Images; with `filter`, those that match this expression of the API's filter language.
     pub async fn images(&self, filter: Option<&str>) -> Result<Vec<Image>> {
-        self.get(Path::of("images").with_query("recursion", "1").with_optional_query("filter", filter)).await
+        self.get(Path::of_collection("images").with_query("recursion", "1").with_optional_query("filter", filter)).await
     }
 
     /// Images of a simplestreams server, as the cluster sees them.
     pub async fn remote_images(&self, server: &str) -> Result<Vec<Image>> {
-        self.get(Path::of("remote-images").with_query("server", server)).await
+        self.get(Path::of_collection("remote-images").with_query("server", server)).await
     }
 
     /// Images of all projects.
     pub async fn images_of_all_projects(&self) -> Result<Vec<Image>> {
-        let list_path = Path::of("images").with_query("recursion", "1").with_query("all-projects", "true");
+        let list_path = Path::of_collection("images").with_query("recursion", "1").with_query("all-projects", "true");
         self.in_project(None).get(list_path).await
     }
 
@@ -109,7 +109,7 @@ impl Client {
             ImageSource::Unified(file) => {
                 (BodyBuilder::new().file(file)?, "application/octet-stream".to_owned(), file_name(file))
             }
-            ImageSource::Split { metadata, rootfs, disk } => {
+            ImageSource::Split { metadata, rootfs, is_vm_disk: disk } => {
                 let boundary = format!("basalt-{}", uuid::Uuid::new_v4().simple());
                 let root_part_name = if *disk { "rootfs.img" } else { "rootfs" };
                 let parts = [("metadata", metadata.clone()), (root_part_name, rootfs.clone())];
@@ -117,7 +117,7 @@ impl Client {
                 (body, format!("multipart/form-data; boundary={boundary}"), file_name(metadata))
             }
         };
-        let mut call = self.new_call(Method::POST, Path::of("images")).deadline(TRANSFER_TIMEOUT);
+        let mut call = self.new_call(Method::POST, Path::of_collection("images")).with_timeout(TRANSFER_TIMEOUT);
         call.payload = Payload::Stream(body.finish(progress), header_value(&content_type)?);
         call = call.header(HeaderName::from_static("x-incus-filename"), header_value(&filename)?);
         if request.public {
@@ -132,7 +132,7 @@ impl Client {
 
     /// Creates an image from an instance or a snapshot; the operation's metadata has its `fingerprint`.
     pub async fn publish_image(&self, request: &Post) -> Result<Operation> {
-        self.start_operation(Method::POST, Path::of("images"), Some(request)).await
+        self.start_operation(Method::POST, Path::of_collection("images"), Some(request)).await
     }
 
     /// Downloads the files of an image and returns their paths, the metadata or the unified archive first.
@@ -144,7 +144,7 @@ impl Client {
         choose_file: impl Fn(&str, Option<usize>) -> PathBuf,
         progress: Progress,
     ) -> Result<Vec<PathBuf>> {
-        let call = self.new_call(Method::GET, path(fingerprint).segment("export")).deadline(DEFAULT_DEADLINE);
+        let call = self.new_call(Method::GET, path(fingerprint).segment("export")).with_timeout(DEFAULT_DEADLINE);
         let action = call.description();
         let response = self.transport.send_streamed(call).await?;
         let header_text =
@@ -182,22 +182,28 @@ impl Client {
 
     /// Creates an alias.
     pub async fn create_image_alias(&self, alias: &Alias) -> Result<()> {
-        self.apply(Method::POST, aliases_path(), Some(alias)).await
+        self.submit_and_wait(Method::POST, aliases_path(), Some(alias)).await
     }
 
     /// Points an alias at another image. The alias exists at all times, also if the request fails.
     pub async fn reassign_image_alias(&self, name: &str, fingerprint: &str) -> Result<()> {
-        self.apply(Method::PATCH, aliases_path().segment(name), Some(&serde_json::json!({"target": fingerprint}))).await
+        self.submit_and_wait(
+            Method::PATCH,
+            aliases_path().segment(name),
+            Some(&serde_json::json!({"target": fingerprint})),
+        )
+        .await
     }
 
     /// Renames an alias.
     pub async fn rename_image_alias(&self, name: &str, new_name: &str) -> Result<()> {
-        self.apply(Method::POST, aliases_path().segment(name), Some(&serde_json::json!({"name": new_name}))).await
+        self.submit_and_wait(Method::POST, aliases_path().segment(name), Some(&serde_json::json!({"name": new_name})))
+            .await
     }
 
     /// Deletes an alias.
     pub async fn delete_image_alias(&self, name: &str) -> Result<()> {
-        self.apply(Method::DELETE, aliases_path().segment(name), None::<&()>).await
+        self.submit_and_wait(Method::DELETE, aliases_path().segment(name), None::<&()>).await
     }
 }
 

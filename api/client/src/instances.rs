@@ -17,19 +17,20 @@ use crate::session::Session;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Output {
     /// 0 to 255; 128 plus the number of the signal that ended it.
-    pub code: i32,
+    pub exit_code: i32,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,
 }
 
 fn path(name: &str) -> Path {
-    Path::of("instances").segment(name)
+    Path::of_collection("instances").segment(name)
 }
 
 impl Client {
     /// Instances with their state; with `filter`, those that match this expression of the API's filter language.
     pub async fn instances(&self, filter: Option<&str>, all_projects: bool) -> Result<Vec<Full>> {
-        let mut list_path = Path::of("instances").with_query("recursion", "2").with_optional_query("filter", filter);
+        let mut list_path =
+            Path::of_collection("instances").with_query("recursion", "2").with_optional_query("filter", filter);
         if all_projects {
             list_path = list_path.with_query("all-projects", "true");
         }
@@ -50,12 +51,12 @@ impl Client {
 
     /// Creates an instance, on the client's target if it has one.
     pub async fn create_instance(&self, request: &Post) -> Result<Operation> {
-        self.start_operation(Method::POST, Path::of("instances"), Some(request)).await
+        self.start_operation(Method::POST, Path::of_collection("instances"), Some(request)).await
     }
 
     /// Where [`Client::create_instance`] would place the instance.
     pub async fn plan_instance(&self, request: &Post) -> Result<basalt_types::placement::Plan> {
-        let call = self.new_call(Method::POST, Path::of("instance-plan"));
+        let call = self.new_call(Method::POST, Path::of_collection("instance-plan"));
         self.send(call.json(crate::client::encode_json(request)?)).await?.metadata()
     }
 
@@ -100,7 +101,7 @@ impl Client {
         let mut stderr = Vec::new();
         let (_control_sender, control) = mpsc::channel(1);
         let final_operation = session.run(input, &mut stdout, &mut stderr, control).await?;
-        Ok(Output { code: exit_code(&final_operation)?, stdout, stderr })
+        Ok(Output { exit_code: exit_code(&final_operation)?, stdout, stderr })
     }
 
     /// Attaches to the text console of an instance; `force` disconnects another user.

@@ -29,7 +29,7 @@ impl Client {
         if addresses.is_empty() {
             return Err(Error::Invalid("this cluster has no address for other clusters: use --mode=relay".to_owned()));
         }
-        let path = Path::of("operations").segment(&operation.id);
+        let path = Path::of_collection("operations").segment(&operation.id);
         let target_at = |address| Target {
             operation: format!("{address}{path}"),
             certificate: environment.certificate.clone(),
@@ -78,7 +78,7 @@ fn socket_secrets(operation: &Operation) -> Result<Map> {
 
 fn socket_path(operation: &Operation, name: &str) -> Result<String> {
     let secrets = socket_secrets(operation)?;
-    Ok(Path::of("operations")
+    Ok(Path::of_collection("operations")
         .segment(&operation.id)
         .segment("websocket")
         .with_query("secret", &secrets[name])

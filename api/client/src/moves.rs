@@ -11,11 +11,11 @@ use crate::error::Result;
 use crate::path::Path;
 
 fn migrations_path() -> Path {
-    Path::of("migrations")
+    Path::of_collection("migrations")
 }
 
 fn rebalance_path() -> Path {
-    Path::of("cluster/rebalance")
+    Path::of_collection("cluster/rebalance")
 }
 
 impl Client {
@@ -36,12 +36,12 @@ impl Client {
 
     /// Cancels the move of an instance, which stays on its source member.
     pub async fn cancel_migration(&self, instance: &str) -> Result<()> {
-        self.apply(Method::DELETE, migrations_path().segment(instance), None::<&()>).await
+        self.submit_and_wait(Method::DELETE, migrations_path().segment(instance), None::<&()>).await
     }
 
     /// What [`Client::move_instance`] would do.
     pub async fn plan_move(&self, name: &str, request: &Rename) -> Result<Plan> {
-        let call = self.new_call(Method::POST, Path::of("instances").segment(name).segment("plan"));
+        let call = self.new_call(Method::POST, Path::of_collection("instances").segment(name).segment("plan"));
         self.send(call.json(encode_json(request)?)).await?.metadata()
     }
 
@@ -61,7 +61,7 @@ impl Client {
     }
 
     async fn plan_action(&self, member: &str, action: &str, mode: &str) -> Result<Vec<Plan>> {
-        let call = self.new_call(Method::POST, Path::of("cluster/members").segment(member).segment("plan"));
+        let call = self.new_call(Method::POST, Path::of_collection("cluster/members").segment(member).segment("plan"));
         let request = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan: None };
         self.send(call.json(encode_json(&request)?)).await?.metadata()
     }

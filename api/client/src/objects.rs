@@ -23,7 +23,7 @@ pub trait Object: DeserializeOwned {
 
     /// Path of one object.
     fn path(name: &str) -> Path {
-        Path::of(Self::COLLECTION).segment(name)
+        Path::of_collection(Self::COLLECTION).segment(name)
     }
 }
 
@@ -54,7 +54,7 @@ impl Object for Pool {
 impl Client {
     /// All objects of a kind: `client.list::<Profile>()`.
     pub async fn list<T: Object>(&self) -> Result<Vec<T>> {
-        self.get(Path::of(T::COLLECTION).with_query("recursion", "1")).await
+        self.get(Path::of_collection(T::COLLECTION).with_query("recursion", "1")).await
     }
 
     /// One object, with its `ETag`.
@@ -64,7 +64,7 @@ impl Client {
 
     /// Creates an object.
     pub async fn create<T: Object>(&self, request: &T::Create) -> Result<()> {
-        self.apply(Method::POST, Path::of(T::COLLECTION), Some(request)).await
+        self.submit_and_wait(Method::POST, Path::of_collection(T::COLLECTION), Some(request)).await
     }
 
     /// Replaces the writable fields of an object. With `etag`, it fails if the object has changed since it was read.
@@ -74,7 +74,7 @@ impl Client {
 
     /// Deletes an object.
     pub async fn delete<T: Object>(&self, name: &str) -> Result<()> {
-        self.apply(Method::DELETE, T::path(name), None::<&()>).await
+        self.submit_and_wait(Method::DELETE, T::path(name), None::<&()>).await
     }
 
     /// Limits and use of a project.

@@ -28,7 +28,7 @@ pub struct RequestSummary<'a> {
     /// `None` if there was no response, also when the caller did not wait for it.
     pub status: Option<StatusCode>,
     /// Time until the headers of the response.
-    pub time: Duration,
+    pub time_to_headers: Duration,
 }
 
 /// A request in progress. Dropping it reports the request to the observer.
@@ -60,7 +60,12 @@ impl Drop for RequestTimer<'_> {
             Some((status, time)) => (Some(status), time),
             None => (None, self.started_at.elapsed()),
         };
-        self.observer.on_request_end(&RequestSummary { method: &self.method, path: &self.path, status, time });
+        self.observer.on_request_end(&RequestSummary {
+            method: &self.method,
+            path: &self.path,
+            status,
+            time_to_headers: time,
+        });
     }
 }
 

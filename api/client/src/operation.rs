@@ -32,12 +32,12 @@ impl Client {
 
     /// One operation.
     pub async fn operation(&self, id: &str) -> Result<Operation> {
-        self.without_target().get(Path::of("operations").segment(id)).await
+        self.without_target().get(Path::of_collection("operations").segment(id)).await
     }
 
     /// All operations of the project, or of all projects.
     pub async fn operations(&self, all_projects: bool) -> Result<Vec<Operation>> {
-        let list_path = Path::of("operations").with_query("recursion", "1");
+        let list_path = Path::of_collection("operations").with_query("recursion", "1");
         let by_status: BTreeMap<String, Vec<Operation>> = match all_projects {
             // A list of all projects must not have the parameter `project`.
             true => self.in_project(None).get(list_path.with_query("all-projects", "true")).await?,
@@ -48,7 +48,9 @@ impl Client {
 
     /// Cancels an operation, or revokes a token.
     pub async fn cancel_operation(&self, id: &str) -> Result<()> {
-        self.without_target().apply(Method::DELETE, Path::of("operations").segment(id), None::<&()>).await
+        self.without_target()
+            .submit_and_wait(Method::DELETE, Path::of_collection("operations").segment(id), None::<&()>)
+            .await
     }
 
     /// Waits until the operation has finished. If it failed or was cancelled, returns [`Error::Operation`], and if its
@@ -79,12 +81,12 @@ impl Client {
     }
 
     async fn poll_operation(&self, id: &str) -> Result<Operation> {
-        let path = Path::of("operations")
+        let path = Path::of_collection("operations")
             .segment(id)
             .segment("wait")
             .with_query("timeout", &POLL_TIMEOUT.as_secs().to_string());
         let client = self.without_target();
-        client.send(client.new_call(Method::GET, path).deadline(POLL_TIMEOUT + RESPONSE_GRACE)).await?.metadata()
+        client.send(client.new_call(Method::GET, path).with_timeout(POLL_TIMEOUT + RESPONSE_GRACE)).await?.metadata()
     }
 
     /// Waits like [`Self::wait`], and calls `progress` with each update of the operation.

@@ -22,7 +22,7 @@ impl Path {
     }
 
     /// Returns the path `/1.0/COLLECTION`. `collection`, such as `instances` or `images/aliases`, is not escaped.
-    pub fn of(collection: &str) -> Self {
+    pub fn of_collection(collection: &str) -> Self {
         Self { text: format!("/1.0/{collection}"), query: String::new() }
     }
 
@@ -51,7 +51,7 @@ impl Path {
     }
 
     /// The name at the end of an object's URL, as in the resources of an operation.
-    pub fn last_name(url: &str) -> String {
+    pub fn last_segment_of(url: &str) -> String {
         let path = url.split('?').next().unwrap_or_default();
         percent_decode(path.rsplit('/').next().unwrap_or_default())
     }
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn names_stay_one_segment() {
-        let path = Path::of("instances")
+        let path = Path::of_collection("instances")
             .segment("a/b c?é")
             .with_query("project", "p&q-._~*+")
             .with_optional_query("target", None);
@@ -98,7 +98,7 @@ mod tests {
             ("/a/%+1", "%+1"),
             ("", ""),
         ] {
-            assert_eq!(Path::last_name(url), name);
+            assert_eq!(Path::last_segment_of(url), name);
         }
     }
 

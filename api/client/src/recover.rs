@@ -25,7 +25,7 @@ impl Client {
     }
 
     async fn send_recovery_request(&self, path: &str, request: &Post, deadline: Duration) -> Result<Findings> {
-        let call = self.new_call(Method::POST, Path::raw(path)).json(encode_json(request)?).deadline(deadline);
+        let call = self.new_call(Method::POST, Path::raw(path)).json(encode_json(request)?).with_timeout(deadline);
         self.send(call).await?.metadata()
     }
 }

@@ -179,7 +179,11 @@ pub(crate) fn socket_path(operation: &Operation, name: &str) -> Result<String> {
     let fds = operation.metadata.as_ref().and_then(|metadata| metadata.get("fds"));
     let secret = fds.and_then(|fds| fds.get(name)).and_then(serde_json::Value::as_str);
     let secret = secret.ok_or_else(|| Error::protocol("attach", format!("the operation has no socket {name:?}")))?;
-    Ok(Path::of("operations").segment(&operation.id).segment("websocket").with_query("secret", secret).to_string())
+    Ok(Path::of_collection("operations")
+        .segment(&operation.id)
+        .segment("websocket")
+        .with_query("secret", secret)
+        .to_string())
 }
 
 #[cfg(test)]

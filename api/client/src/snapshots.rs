@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::path::Path;
 
 fn snapshots_path(instance: &str) -> Path {
-    Path::of("instances").segment(instance).segment("snapshots")
+    Path::of_collection("instances").segment(instance).segment("snapshots")
 }
 
 impl Client {
@@ -31,13 +31,13 @@ impl Client {
     /// Renames a snapshot.
     pub async fn rename_snapshot(&self, instance: &str, name: &str, new_name: &str) -> Result<()> {
         let request = Rename { name: new_name.to_owned(), ..Rename::default() };
-        self.apply(Method::POST, snapshots_path(instance).segment(name), Some(&request)).await
+        self.submit_and_wait(Method::POST, snapshots_path(instance).segment(name), Some(&request)).await
     }
 
     /// Restores the instance and its configuration. A running instance is stopped first and restarted afterwards. With
     /// `stateful`, a VM resumes from the memory in the snapshot.
     pub async fn restore_snapshot(&self, instance: &str, name: &str, stateful: bool) -> Result<Operation> {
         let request = Put { restore: Some(name.to_owned()), stateful: Some(stateful), ..Put::default() };
-        self.start_operation(Method::PUT, Path::of("instances").segment(instance), Some(&request)).await
+        self.start_operation(Method::PUT, Path::of_collection("instances").segment(instance), Some(&request)).await
     }
 }

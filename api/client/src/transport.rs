@@ -57,12 +57,12 @@ pub(crate) struct Call {
     pub(crate) path: String,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) payload: Payload,
-    pub(crate) deadline: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Call {
     pub(crate) fn new(method: Method, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), headers: Vec::new(), payload: Payload::Empty, deadline: DEFAULT_DEADLINE }
+        Self { method, path: path.into(), headers: Vec::new(), payload: Payload::Empty, timeout: DEFAULT_DEADLINE }
     }
 
     pub(crate) fn json(mut self, bytes: Vec<u8>) -> Self {
@@ -75,8 +75,8 @@ impl Call {
         self
     }
 
-    pub(crate) fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+    pub(crate) fn with_timeout(mut self, deadline: Duration) -> Self {
+        self.timeout = deadline;
         self
     }
 
@@ -154,19 +154,19 @@ struct SendFailure {
 pub(crate) struct Transport {
     endpoint: Endpoint,
     /// Authentication headers, sent with every request.
-    credential: HeaderMap,
+    auth_headers: HeaderMap,
     idle_connections: Mutex<Vec<Connection>>,
     observer: Option<Arc<dyn Observer>>,
 }
 
 impl Transport {
     pub(crate) fn new(endpoint: Endpoint, credential: HeaderMap) -> Self {
-        Self { endpoint, credential, idle_connections: Mutex::default(), observer: None }
+        Self { endpoint, auth_headers: credential, idle_connections: Mutex::default(), observer: None }
     }
 
     /// Returns the same transport with separate connections, which reports requests and warnings to `observer`.
     pub(crate) fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
-        Self { observer: Some(observer), ..Self::new(self.endpoint.clone(), self.credential.clone()) }
+        Self { observer: Some(observer), ..Self::new(self.endpoint.clone(), self.auth_headers.clone()) }
     }
 
     pub(crate) fn endpoint(&self) -> &Endpoint {
@@ -176,7 +176,7 @@ impl Transport {
     /// Sends `call` and reads the complete response of any status within the deadline.
     pub(crate) async fn send_buffered(&self, mut call: Call) -> Result<RawResponse> {
         let action = call.description();
-        let deadline = call.deadline;
+        let deadline = call.timeout;
         let exchange = async {
             let (response, connection) = self.send(&mut call).await?;
             let (head, body) = response.into_parts();
@@ -192,7 +192,7 @@ impl Transport {
     /// returned as an error, with the text of its body.
     pub(crate) async fn send_streamed(&self, mut call: Call) -> Result<StreamedResponse> {
         let action = call.description();
-        let deadline = call.deadline;
+        let deadline = call.timeout;
         let send_result = tokio::time::timeout(deadline, self.send(&mut call)).await;
         let (response, connection) =
             send_result.unwrap_or_else(|_| Err(Error::Deadline { action: action.clone(), timeout: deadline }))?;
@@ -236,14 +236,14 @@ impl Transport {
             if idle_connection.sender.ready().await.is_err() {
                 continue;
             }
-            match try_send(&mut idle_connection, call.build_request(&host, &self.credential)?).await {
+            match try_send(&mut idle_connection, call.build_request(&host, &self.auth_headers)?).await {
                 Ok(response) => return Ok((response, idle_connection)),
                 Err(failure) if failure.is_unsent || call.method == Method::GET => {}
                 Err(failure) => return Err(Error::transport(call.description(), failure.error)),
             }
         }
         let mut new_connection = Connection::open(&self.endpoint).await?;
-        let response = try_send(&mut new_connection, call.build_request(&host, &self.credential)?).await;
+        let response = try_send(&mut new_connection, call.build_request(&host, &self.auth_headers)?).await;
         Ok((response.map_err(|failure| Error::transport(call.description(), failure.error))?, new_connection))
     }
 
@@ -275,7 +275,7 @@ impl Transport {
             let stream = self.endpoint.open().await?;
             let host = self.endpoint.host();
             let mut request = websocket_request(&host, path).map_err(|e| Error::Invalid(format!("{action}: {e}")))?;
-            request.headers_mut().extend(self.credential.clone());
+            request.headers_mut().extend(self.auth_headers.clone());
             let config = WebSocketConfig::default()
                 .read_buffer_size(64 << 10)
                 .write_buffer_size(64 << 10)

@@ -11,7 +11,7 @@ use crate::path::Path;
 use crate::token::{self, Token};
 
 fn certificates_path() -> Path {
-    Path::of("certificates")
+    Path::of_collection("certificates")
 }
 
 impl Client {
@@ -36,7 +36,7 @@ impl Client {
     /// Creates an identity whose certificate a client adds later, with the returned token.
     pub async fn create_pending_identity(&self, request: &TlsPost) -> Result<AddToken> {
         let body = encode_json(&TlsPost { token: true, ..request.clone() })?;
-        self.send(self.new_call(Method::POST, Path::of("auth/identities/tls")).json(body)).await?.metadata()
+        self.send(self.new_call(Method::POST, Path::of_collection("auth/identities/tls")).json(body)).await?.metadata()
     }
 
     /// Adds the client certificate of this connection to the trusted ones.
@@ -46,17 +46,17 @@ impl Client {
         let trust_token = text.to_owned();
         let password = text.to_owned();
         let request = Post { kind: "client".to_owned(), trust_token, password, ..Post::default() };
-        self.apply(Method::POST, certificates_path(), Some(&request)).await
+        self.submit_and_wait(Method::POST, certificates_path(), Some(&request)).await
     }
 
     /// Adds a trusted certificate.
     pub async fn add_certificate(&self, request: &Post) -> Result<()> {
-        self.apply(Method::POST, certificates_path(), Some(request)).await
+        self.submit_and_wait(Method::POST, certificates_path(), Some(request)).await
     }
 
     /// Removes a trusted certificate.
     pub async fn remove_certificate(&self, fingerprint: &str) -> Result<()> {
-        self.apply(Method::DELETE, certificates_path().segment(fingerprint), None::<&()>).await
+        self.submit_and_wait(Method::DELETE, certificates_path().segment(fingerprint), None::<&()>).await
     }
 }
 

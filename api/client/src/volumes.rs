@@ -21,14 +21,15 @@ impl Path {
 
     /// Volumes of a kind: `custom`, `container`, `virtual-machine` or `image`.
     pub fn volumes_of_kind(pool: &str, kind: &str) -> Self {
-        Self::of("storage-pools").segment(pool).segment("volumes").segment(kind)
+        Self::of_collection("storage-pools").segment(pool).segment("volumes").segment(kind)
     }
 }
 
 impl Client {
     /// Returns all volumes of a pool, including those of instances and images. Each snapshot is a separate entry.
     pub async fn volumes(&self, pool: &str, all_projects: bool) -> Result<Vec<Volume>> {
-        let list_path = Path::of("storage-pools").segment(pool).segment("volumes").with_query("recursion", "1");
+        let list_path =
+            Path::of_collection("storage-pools").segment(pool).segment("volumes").with_query("recursion", "1");
         match all_projects {
             // A list of all projects must not have the parameter `project`.
             true => self.in_project(None).get(list_path.with_query("all-projects", "true")).await,
@@ -38,14 +39,14 @@ impl Client {
 
     /// Creates an empty volume, on the client's target if it has one. Copies are started with `start_operation`.
     pub async fn create_volume(&self, pool: &str, request: &Post) -> Result<()> {
-        self.apply(Method::POST, Path::volumes(pool), Some(request)).await
+        self.submit_and_wait(Method::POST, Path::volumes(pool), Some(request)).await
     }
 
     /// Restores a volume from one of its snapshots, and waits for completion.
     pub async fn restore_volume(&self, volume: Path, snapshot: &str) -> Result<()> {
         let request = Put { restore: Some(snapshot.to_owned()), ..Put::default() };
         let call = self.new_call(Method::PUT, volume).json(encode_json(&request)?);
-        self.send(call.deadline(TRANSFER_TIMEOUT)).await.map(drop)
+        self.send(call.with_timeout(TRANSFER_TIMEOUT)).await.map(drop)
     }
 
     /// Makes a volume of an ISO image. The operation ends when virtual machines can use it.
@@ -53,7 +54,7 @@ impl Client {
     /// # Errors
     /// When the file cannot be read or sent, or the name is taken.
     pub async fn upload_iso(&self, pool: &str, name: &str, file: &FilePath, progress: Progress) -> Result<Operation> {
-        let mut call = self.new_call(Method::POST, Path::volumes(pool)).deadline(TRANSFER_TIMEOUT);
+        let mut call = self.new_call(Method::POST, Path::volumes(pool)).with_timeout(TRANSFER_TIMEOUT);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static("iso"));
         call = call.header(HeaderName::from_static("x-incus-name"), upload::name_header(name)?);
         let body = BodyBuilder::new().file(file)?.finish(progress);

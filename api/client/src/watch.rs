@@ -11,11 +11,11 @@ use crate::path::Path;
 impl Client {
     /// Subscribes to the table of instances. The first message has all rows.
     pub async fn watch_instances(&self, all_projects: bool) -> Result<Events<Message>> {
-        self.subscribe(Path::of("instance-watch"), all_projects).await
+        self.subscribe(Path::of_collection("instance-watch"), all_projects).await
     }
 
     /// Past usage of an object of `instances`, `cluster/members` or `storage-pools`. `range` is hour, day, month or year.
     pub async fn history(&self, collection: &str, name: &str, range: &str) -> Result<History> {
-        self.get(Path::of(collection).segment(name).segment("history").with_query("range", range)).await
+        self.get(Path::of_collection(collection).segment(name).segment("history").with_query("range", range)).await
     }
 }

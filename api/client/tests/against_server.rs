@@ -306,7 +306,7 @@ async fn exec_transfers_all_input_and_output() {
     let done = client.run_program("c1", &["cat"], zeros).await.unwrap();
     assert_eq!(input.load(Ordering::SeqCst) as u64, LENGTH);
     // 99 would mean that the server's ping was not answered while input was flowing.
-    assert_eq!(done.code, 7);
+    assert_eq!(done.exit_code, 7);
     assert_eq!((done.stdout.as_slice(), done.stderr.as_slice()), (&b"to out"[..], &b"to err"[..]));
 }
 
@@ -460,7 +460,7 @@ async fn images_are_uploaded_and_downloaded_unchanged() {
     let root: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
     let metadata = write("meta.tar.xz", b"metadata");
     let rootfs = write("root.squashfs", &root);
-    let source = ImageSource::Split { metadata: metadata.clone(), rootfs: rootfs.clone(), disk: false };
+    let source = ImageSource::Split { metadata: metadata.clone(), rootfs: rootfs.clone(), is_vm_disk: false };
     let properties = BTreeMap::from([("os".to_owned(), "Debian & co".to_owned())]);
     let wanted = ImageUpload { source, public: true, properties };
     let sent = Arc::new(Mutex::new((0, 0)));

@@ -34,7 +34,7 @@ pub struct Export {
     /// The snapshots that the index names.
     pub snapshots: Vec<SnapshotId>,
     /// The backup files of an instance's storage volumes, which are nested in this file, in the order of its index.
-    pub enclosed: Vec<Export>,
+    pub volume_exports: Vec<Export>,
 }
 
 /// How far a restored volume may exceed its size. Restored data can be larger than the size that was saved with it:
@@ -44,7 +44,7 @@ pub struct GrowthAllowance {
     /// Bytes still available under the project's limits; `None` if the project has no limit.
     pub spare_bytes: Option<u64>,
     /// Receives the new size in bytes before the restore ends, if the volume had to be enlarged.
-    pub new_size: oneshot::Sender<u64>,
+    pub new_size_sender: oneshot::Sender<u64>,
 }
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.

@@ -19,7 +19,7 @@ pub fn ago(duration: Duration) -> Timestamp {
 }
 
 /// Formats a timestamp as RFC 3339; "never" becomes the zero time.
-pub fn text(timestamp: Timestamp) -> String {
+pub fn to_rfc3339(timestamp: Timestamp) -> String {
     if timestamp == Timestamp::NEVER {
         return ZERO_TIME.to_owned();
     }
@@ -29,7 +29,7 @@ pub fn text(timestamp: Timestamp) -> String {
 }
 
 /// Returns the calendar month in UTC, such as 203001 for January 2030.
-pub fn month(timestamp: Timestamp) -> u32 {
+pub fn year_and_month(timestamp: Timestamp) -> u32 {
     let time =
         OffsetDateTime::from_unix_timestamp(timestamp.secs().cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     time.year().cast_unsigned() * 100 + u32::from(u8::from(time.month()))
@@ -37,7 +37,7 @@ pub fn month(timestamp: Timestamp) -> u32 {
 
 /// Returns the current time as RFC 3339 text.
 pub fn now_text() -> String {
-    text(now())
+    to_rfc3339(now())
 }
 
 /// Parses RFC 3339. As in hand-written YAML, a time without a zone is in UTC, and a date without a time means midnight.
@@ -60,12 +60,12 @@ mod tests {
     #[test]
     fn times_round_trip() {
         let at = Timestamp(1_700_000_000_123_456);
-        assert_eq!(text(at), "2023-11-14T22:13:20.123456Z");
-        assert_eq!(parse(&text(at)), Ok(at));
-        assert_eq!(month(at), 202_311);
+        assert_eq!(to_rfc3339(at), "2023-11-14T22:13:20.123456Z");
+        assert_eq!(parse(&to_rfc3339(at)), Ok(at));
+        assert_eq!(year_and_month(at), 202_311);
         assert_eq!(parse(ZERO_TIME), Ok(Timestamp::NEVER));
         assert_eq!(parse(""), Ok(Timestamp::NEVER));
-        assert_eq!(text(Timestamp::NEVER), ZERO_TIME);
+        assert_eq!(to_rfc3339(Timestamp::NEVER), ZERO_TIME);
         assert!(parse("yesterday").is_err());
         for text in ["2030-01-31", "2030-01-31T00:00:00", "2030-01-31T02:00:00+02:00"] {
             assert_eq!(parse(text), parse("2030-01-31T00:00:00Z"), "{text}");

@@ -24,14 +24,14 @@ pub struct PortBinding {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrafficPath {
     /// Chassis that may handle traffic leaving through the uplink, in order of priority.
-    pub gateways: Vec<String>,
+    pub gateway_chassis: Vec<String>,
     /// Chassis that currently handles this traffic.
     pub active_gateway: Option<String>,
     /// Logical ports by name.
     pub ports: BTreeMap<String, PortBinding>,
     /// Host names by chassis.
-    pub hosts: BTreeMap<String, String>,
-    /// Reason why the southbound database gave no answer. If set, only `gateways` is filled.
+    pub host_names_by_chassis: BTreeMap<String, String>,
+    /// Reason why the southbound database gave no answer. If set, only `gateway_chassis` is filled.
     pub southbound_error: Option<String>,
 }
 
@@ -50,9 +50,9 @@ pub enum Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceRequest {
     /// Logical port that the packet comes from.
-    pub port: String,
+    pub source_logical_port: String,
     /// Number of the port's network.
-    pub network: u32,
+    pub network_number: u32,
     pub destination: IpAddr,
     pub payload: Payload,
     /// The name to show to the user for each logical port, by its name in OVN.

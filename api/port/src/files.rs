@@ -73,7 +73,7 @@ pub enum FileError {
     Other(String),
     /// The guest itself could not be reached.
     #[error(transparent)]
-    Guest(#[from] PortError),
+    GuestUnreachable(#[from] PortError),
 }
 
 fn in_pool(pool: Option<&PoolName>) -> String {
@@ -103,9 +103,9 @@ pub struct FileAttributes {
     pub gid: u32,
     pub size: u64,
     /// Number of hard links.
-    pub links: u64,
+    pub link_count: u64,
     /// Last modification, in seconds since 1970.
-    pub modified: i64,
+    pub modified_at_secs: i64,
 }
 
 /// Attributes to change; `None` leaves an attribute unchanged. The size is set first, the times last.
@@ -116,7 +116,7 @@ pub struct SetAttributes {
     pub gid: Option<u32>,
     pub mode: Option<u32>,
     /// Last access and last modification, in seconds since 1970.
-    pub times: Option<(i64, i64)>,
+    pub access_and_modify_times: Option<(i64, i64)>,
 }
 
 /// Options for opening a file.
@@ -128,8 +128,8 @@ pub struct OpenOptions {
     pub append: bool,
     pub truncate: bool,
     /// Mode for creating the file if it does not exist. A new file belongs to the guest's root user.
-    pub create: Option<u32>,
-    /// With `create`: fail if the path already exists.
+    pub create_mode: Option<u32>,
+    /// With `create_mode`: fail if the path already exists.
     pub exclusive: bool,
 }
 

@@ -74,7 +74,8 @@ pub trait Guests: Send + Sync {
 pub struct LiveInterface {
     pub name: String,
     /// Name of the interface's end on the host.
-    pub host_name: String,
+    #[serde(rename = "host_name")]
+    pub host_interface_name: String,
     pub mac: Option<Mac>,
     pub mtu: u32,
     pub up: bool,
@@ -95,9 +96,11 @@ pub struct LiveInterface {
 pub struct LiveDisk {
     /// Bytes transferred, and requests completed.
     pub read_bytes: u64,
-    pub reads: u64,
+    #[serde(rename = "reads")]
+    pub read_count: u64,
     pub written_bytes: u64,
-    pub writes: u64,
+    #[serde(rename = "writes")]
+    pub write_count: u64,
 }
 
 /// Measured components of a guest's downtime during a migration, in milliseconds.
@@ -107,7 +110,8 @@ pub struct Downtime {
     /// Duration of the guest's last shutdown.
     pub stop_ms: Option<u64>,
     /// Duration of the final transfer of the last migration, during which the guest was down.
-    pub changes_ms: Option<u64>,
+    #[serde(rename = "changes_ms")]
+    pub final_transfer_ms: Option<u64>,
     /// Duration of the guest's last start.
     pub start_ms: Option<u64>,
 }
@@ -121,7 +125,7 @@ impl Downtime {
     /// Estimates the downtime of the next migration. The final transfer is included if an earlier migration has
     /// measured it.
     pub fn expected_ms(self) -> Option<u64> {
-        Some(self.restart_ms()?.saturating_add(self.changes_ms.unwrap_or_default()))
+        Some(self.restart_ms()?.saturating_add(self.final_transfer_ms.unwrap_or_default()))
     }
 }
 
@@ -141,10 +145,13 @@ pub struct LiveFileSystem {
     /// The file system's type, such as `ext4`.
     pub kind: String,
     pub path: String,
-    pub size: u64,
-    pub free: u64,
+    #[serde(rename = "size")]
+    pub size_bytes: u64,
+    #[serde(rename = "free")]
+    pub free_bytes: u64,
     /// Free space, excluding the blocks reserved for root.
-    pub available: u64,
+    #[serde(rename = "available")]
+    pub available_bytes: u64,
 }
 
 /// The latest measurements of a running guest. They are kept in memory and are not replicated. Sizes are in bytes.
@@ -159,19 +166,25 @@ pub struct LiveState {
     pub steal_ns: u64,
     /// CPU times as reported by the guest; empty if it reports none.
     pub cpu_times: Vec<LiveCpuTime>,
-    pub memory: u64,
+    #[serde(rename = "memory")]
+    pub memory_used_bytes: u64,
     pub memory_peak: u64,
     pub memory_total: u64,
-    pub swap: u64,
+    #[serde(rename = "swap")]
+    pub swap_used_bytes: u64,
     /// Bytes of memory by use, under the kernel's names.
-    pub memory_parts: BTreeMap<String, u64>,
+    #[serde(rename = "memory_parts")]
+    pub memory_bytes_by_use: BTreeMap<String, u64>,
     /// Free and available memory in bytes, if the guest reports them.
-    pub memory_free: Option<(u64, u64)>,
+    #[serde(rename = "memory_free")]
+    pub memory_free_and_available: Option<(u64, u64)>,
     /// Number of processes; 0 if unknown.
-    pub processes: u64,
+    #[serde(rename = "processes")]
+    pub process_count: u64,
     pub oom_kills: u64,
     /// CPUs that the guest may use; 0 if unknown.
-    pub cpus: u32,
+    #[serde(rename = "cpus")]
+    pub cpu_count: u32,
     /// Nanoseconds of CPU time per second that a quota allows, if there is one.
     pub cpu_quota_ns: Option<u64>,
     /// Bytes used on the root volume, and its limit (0 for none).
@@ -273,14 +286,14 @@ pub struct HostFacts {
     pub os_version: String,
     pub hostname: String,
     /// Engine versions by name (`lxc`, `qemu`).
-    pub drivers: BTreeMap<String, String>,
+    pub engine_versions: BTreeMap<String, String>,
     /// Storage driver versions by name (`zfs`).
-    pub storage_drivers: BTreeMap<String, String>,
+    pub storage_driver_versions: BTreeMap<String, String>,
     /// Whether each feature of the kernel and the engines is available, by name.
     pub features: BTreeMap<String, bool>,
     /// Missing features of the host, each with a remedy.
     pub missing_facilities: Vec<String>,
-    pub cpus: u32,
+    pub cpu_count: u32,
     pub memory_total: u64,
 }
 

@@ -49,9 +49,9 @@ pub struct RemoteOperation {
 #[derive(Debug)]
 pub enum Transport {
     /// The other server, or its client, connects to an operation of this member.
-    Awaited { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
+    Incoming { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
     /// This member connects to an operation of the other server.
-    Dialled(RemoteOperation),
+    Outgoing(RemoteOperation),
 }
 
 /// The volume and snapshots to send.

@@ -7,22 +7,27 @@ use std::time::Duration;
 pub struct Counters {
     pub cpu_ns: u64,
     /// Bytes from and to disks.
-    pub read: u64,
-    pub written: u64,
+    pub disk_read_bytes: u64,
+    pub disk_written_bytes: u64,
     /// Bytes from and to networks.
-    pub received: u64,
-    pub sent: u64,
+    pub network_received_bytes: u64,
+    pub network_sent_bytes: u64,
 }
 
-/// The rates at which `Counters` grow: `cpu` is the number of CPUs kept busy, and the other fields are in bytes per
+/// The rates at which `Counters` grow: `busy_cpus` is the number of CPUs kept busy, and the other fields are in bytes per
 /// second.
 #[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Rates {
-    pub cpu: f32,
-    pub read: f32,
-    pub written: f32,
-    pub received: f32,
-    pub sent: f32,
+    #[serde(rename = "cpu")]
+    pub busy_cpus: f32,
+    #[serde(rename = "read")]
+    pub disk_read_rate: f32,
+    #[serde(rename = "written")]
+    pub disk_write_rate: f32,
+    #[serde(rename = "received")]
+    pub network_receive_rate: f32,
+    #[serde(rename = "sent")]
+    pub network_send_rate: f32,
 }
 
 impl Counters {
@@ -32,11 +37,11 @@ impl Counters {
             current_value.saturating_sub(earlier_value) as f32 / elapsed.as_secs_f32()
         };
         (!elapsed.is_zero()).then(|| Rates {
-            cpu: rate(self.cpu_ns, earlier.cpu_ns) / 1e9,
-            read: rate(self.read, earlier.read),
-            written: rate(self.written, earlier.written),
-            received: rate(self.received, earlier.received),
-            sent: rate(self.sent, earlier.sent),
+            busy_cpus: rate(self.cpu_ns, earlier.cpu_ns) / 1e9,
+            disk_read_rate: rate(self.disk_read_bytes, earlier.disk_read_bytes),
+            disk_write_rate: rate(self.disk_written_bytes, earlier.disk_written_bytes),
+            network_receive_rate: rate(self.network_received_bytes, earlier.network_received_bytes),
+            network_send_rate: rate(self.network_sent_bytes, earlier.network_sent_bytes),
         })
     }
 }

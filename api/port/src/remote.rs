@@ -28,7 +28,7 @@ pub struct ServerPolicy {
     /// The only servers that a download may name, as `HOST` or `HOST:PORT`; `None` for all. They may redirect to others.
     pub allowed_servers: Option<BTreeSet<String>>,
     /// Whether servers that are not listed must have public addresses.
-    pub public_only: bool,
+    pub requires_public_addresses: bool,
 }
 
 impl ServerPolicy {
@@ -37,7 +37,7 @@ impl ServerPolicy {
         match state.projects.get(project).filter(|project| restriction::is_restricted(project)) {
             Some(project) => ServerPolicy {
                 allowed_servers: restriction::allowed_image_servers(project),
-                public_only: is_chosen_by_tenant,
+                requires_public_addresses: is_chosen_by_tenant,
             },
             None => ServerPolicy::default(),
         }

@@ -5,12 +5,12 @@ use std::time::Duration;
 /// Formats the progress and speed of a transfer: `rootfs: 42% (3.40MB/s)`. Without a total, it shows the transferred
 /// bytes instead of a percentage.
 pub fn progress_text(label: &str, done_bytes: u64, total_bytes: Option<u64>, elapsed: Duration) -> String {
-    let rate = size(done_bytes as f64 / elapsed.as_secs_f64().max(0.001));
+    let rate = format_bytes(done_bytes as f64 / elapsed.as_secs_f64().max(0.001));
     match total_bytes {
         Some(total_bytes) => {
             format!("{label}: {}% ({rate}/s)", (done_bytes.saturating_mul(100) / total_bytes.max(1)).min(100))
         }
-        None => format!("{label}: {} ({rate}/s)", size(done_bytes as f64)),
+        None => format!("{label}: {} ({rate}/s)", format_bytes(done_bytes as f64)),
     }
 }
 
@@ -29,7 +29,7 @@ pub fn time_left_text(done_bytes: u64, total_bytes: u64, elapsed: Duration) -> O
 }
 
 /// Formats a number of bytes: `3.40MB`.
-pub fn size(bytes: f64) -> String {
+pub fn format_bytes(bytes: f64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];
     let mut value = bytes;
     let mut unit = 0;

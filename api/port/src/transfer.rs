@@ -10,9 +10,9 @@ use basalt_model::{NodeId, VolumeId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transfer {
     /// Bytes of the volume that the target has, including those that did not have to be sent.
-    pub done: u64,
+    pub done_bytes: u64,
     /// Total bytes of the volume; 0 while unknown.
-    pub total: u64,
+    pub total_bytes: u64,
     pub elapsed: Duration,
 }
 

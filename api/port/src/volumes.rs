@@ -18,7 +18,7 @@ use crate::error::PortError;
 /// Space of a volume, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct VolumeUsage {
-    pub used: u64,
+    pub used_bytes: u64,
     /// Size of a disk or an ISO image; `None` for files.
     pub size: Option<u64>,
 }

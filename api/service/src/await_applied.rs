@@ -319,7 +319,7 @@ impl Call {
             }
             let path = format!("/1.0/applied/{}/{}", part.as_str(), version.0);
             match self.get_from_member(node, &path).await? {
-                (status, bytes) if status.is_success() => members::metadata(&bytes).map(Ok),
+                (status, bytes) if status.is_success() => members::parse_response_metadata(&bytes).map(Ok),
                 (StatusCode::SERVICE_UNAVAILABLE, bytes) => {
                     Ok(Err(members::parse_envelope::<ErrorsByObject>(&bytes)?.error))
                 }

@@ -65,11 +65,11 @@ fn prepare_event(call: &Call, volume: Volume<'_>, action: &str, name: &BackupNam
 
 /// Returns the index that describes a backup's instance or volume for a restore; `None` if the instance or volume was
 /// deleted.
-pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
+pub fn index_of_backup(view: &StateView, backup: &Backup) -> Option<Index> {
     let volume = view.volume(backup.volume)?;
     let mut index = index::build_index(view, volume, backup, volume.pool()?).0;
     index.volumes = attached_volumes(view, backup.volume, backup.id)?;
-    index.project_created_at = view.projects.get(volume.project()).map(|project| clock::text(project.created_at));
+    index.project_created_at = view.projects.get(volume.project()).map(|project| clock::to_rfc3339(project.created_at));
     // The location distinguishes volumes of the same name, even after they are deleted.
     if let (Record::Custom(custom_volume), Some(wire_volume)) = (volume.record, &mut index.config.volume)
         && let Some(member) = view.members.get(&custom_volume.owner)
@@ -107,24 +107,29 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
     if let Some(instance) = volume.instance() {
         with_volumes |= !body.without_volumes && !call.view.volumes_to_back_up(instance).is_empty();
         if with_volumes {
-            saved_disks::check_allowed(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
+            saved_disks::check_volume_project_restriction(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
         }
         // Volumes that the client has excluded explicitly need no warning.
         warnings = omission_warnings(saved_disks::describe_omitted_disks(&call.view, instance, true));
     }
-    let may_be_written = volume.users().iter().any(|user| user.may_run());
+    let may_be_written = volume.users().iter().any(|user| user.is_running_or_starting());
     let options = Options {
         with_volumes,
-        // `alone` means without snapshots.
-        alone: body.instance_only || body.container_only || body.volume_only,
+        // `omits_snapshots` means without snapshots.
+        omits_snapshots: body.instance_only || body.container_only || body.volume_only,
         // LXD and Incus store custom volumes as directories, and cannot read an optimized stream of one.
-        optimized: body.optimized_storage && volume.instance().is_some() && pool_kind.has_common_streams(),
-        // Read the volume itself (`in_place`) instead of a snapshot only if the client gives no name: such clients
+        uses_native_stream: body.optimized_storage
+            && volume.instance().is_some()
+            && pool_kind.has_lxd_compatible_streams(),
+        // Read the volume itself (`reads_without_snapshot`) instead of a snapshot only if the client gives no name: such clients
         // download the file at once.
-        in_place: body.name.is_empty() && !with_volumes && !pool_kind.has_instant_clones() && !may_be_written,
+        reads_without_snapshot: body.name.is_empty()
+            && !with_volumes
+            && !pool_kind.has_instant_clones()
+            && !may_be_written,
         compression: choose_compression(call, volume, &body.compression_algorithm)?,
     };
-    warnings.extend(saved_memory_warning(volume, options.alone));
+    warnings.extend(saved_memory_warning(volume, options.omits_snapshots));
     let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
     let expires_at = expires_at.map_err(|why| Error::invalid("expires_at", why))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
@@ -152,7 +157,7 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
             }
             Ok(Map::new())
         });
-    let warning = (body.optimized_storage && !options.optimized)
+    let warning = (body.optimized_storage && !options.uses_native_stream)
         .then(|| "the file is not optimized: only instances in Btrfs pools have an optimized format".to_owned());
     outcome::with_warnings(response, warning.into_iter().chain(warnings))
 }
@@ -161,16 +166,16 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
 fn saved_memory_warning(volume: Volume<'_>, excludes_snapshots: bool) -> Option<String> {
     let instance = volume.instance()?;
     let snapshots =
-        volume.state.snapshots_of(instance.id).filter(|snapshot| !excludes_snapshots && snapshot.is_ready());
+        volume.state.snapshots_of_instance(instance.id).filter(|snapshot| !excludes_snapshots && snapshot.is_ready());
     let mut specs = snapshots.map(|snapshot| &snapshot.spec).chain([&instance.spec]);
     let why = "saved memory is not included: after an import, the VM and its snapshots boot from their disks";
-    specs.any(|spec| spec.saved_memory().is_some()).then(|| why.to_owned())
+    specs.any(|spec| spec.saved_memory_id().is_some()).then(|| why.to_owned())
 }
 
 /// Describes the storage volumes in the backup `id` of the instance whose root volume is `root`. The id of each entry
 /// is the name of that volume's backup. `None` if a volume has been deleted.
 fn attached_volumes(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<AttachedVolume>> {
-    let entries = view.group_volumes(root, id).iter().map(|group_volume| {
+    let entries = view.snapshot_group_volumes(root, id).iter().map(|group_volume| {
         let volume = view.volumes.get(&group_volume.volume)?;
         let backup = view.backups.get(&group_volume.key())?;
         let pool = volume.pool.to_string();
@@ -257,16 +262,16 @@ pub async fn export(
     let mut export_plan = plan_export(&call.view, volume, backup)?;
     if !without_volumes {
         // The backups of the storage volumes that were made together with this one.
-        for group_volume in call.view.group_volumes(export_plan.backup.volume, export_plan.backup.id) {
+        for group_volume in call.view.snapshot_group_volumes(export_plan.backup.volume, export_plan.backup.id) {
             let volume = call.view.volumes.get(&group_volume.volume).ok_or_else(volume_deleted_error)?;
             host_access::check_volume(&call.caller, &call.view, volume)?;
             let mut backup = call.view.backups.get(&group_volume.key()).ok_or_else(volume_deleted_error)?.clone();
             // The enclosing file is compressed as a whole.
             backup.options.compression = Compression::None;
-            backup.options.optimized = false;
+            backup.options.uses_native_stream = false;
             let volume_export = plan_export(&call.view, Volume::custom(&call.view, volume), backup)?;
             export_plan.index.enclosed.push(volume_export.index.clone());
-            export_plan.enclosed.push(volume_export);
+            export_plan.volume_exports.push(volume_export);
         }
     }
     let suggested_name = file_name(&export_plan.index.name, export_plan.backup.options.compression);
@@ -282,10 +287,10 @@ fn plan_export(view: &StateView, volume: Volume<'_>, backup: Backup) -> Result<E
     let (mut index, snapshots) = index::build_index(view, volume, &backup, pool);
     index.volumes = attached_volumes(view, backup.volume, backup.id).ok_or_else(volume_deleted_error)?;
     // This is the backup of a storage volume that is part of an instance's backup.
-    if view.group_root((backup.volume, backup.id)).is_some() {
+    if view.snapshot_group_root((backup.volume, backup.id)).is_some() {
         index.backup_id = backup.name.to_string();
     }
-    Ok(Export { backup, pool: pool.name.clone(), index, snapshots, enclosed: Vec::new() })
+    Ok(Export { backup, pool: pool.name.clone(), index, snapshots, volume_exports: Vec::new() })
 }
 
 /// Records an error in the stream as a failed operation before the client sees it, because a response that has begun

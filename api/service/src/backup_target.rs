@@ -45,7 +45,7 @@ fn url(name: &BackupTargetName) -> String {
 fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
     let view = &call.view;
     let owner = backup_target.owner.and_then(|owner| view.members.get(&owner));
-    let target_series = view.series.iter().filter(|((_, target_name), _)| *target_name == backup_target.name);
+    let target_series = view.backup_series.iter().filter(|((_, target_name), _)| *target_name == backup_target.name);
     wire::BackupTarget {
         name: backup_target.name.to_string(),
         description: backup_target.description.clone(),
@@ -53,12 +53,12 @@ fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
         config: backup_target.config.clone(),
         location: owner.map_or_else(|| "none".into(), |owner| owner.name.to_string()),
         verdict: protection::backup::assess_target(view, &call.tasks.cluster.raft_status(), backup_target),
-        used_by: view.backup_target_users(&backup_target.name),
+        used_by: view.backup_target_user_urls(&backup_target.name),
         runs: target_series.filter_map(|((volume, _), series)| run_to_wire(view, *volume, series)).collect(),
-        verified: backup_target.verified.as_ref().map(|verified| wire::Verified {
-            at: clock::text(verified.at),
-            backup: verified.what.clone(),
-            error: verified.failed.clone().unwrap_or_default(),
+        verified: backup_target.last_trial_restore.as_ref().map(|verified| wire::Verified {
+            at: clock::to_rfc3339(verified.ended_at),
+            backup: verified.restored_name.clone(),
+            error: verified.failure.clone().unwrap_or_default(),
         }),
     }
 }
@@ -70,9 +70,9 @@ fn run_to_wire(view: &StateView, volume: VolumeId, series: &Series) -> Option<wi
     let source = format!("{}{}", volume.path(), volume.project().query_suffix());
     Some(wire::Run {
         source,
-        running: series.current.is_some(),
-        succeeded_at: clock::text(series.newest),
-        error: series.last.as_ref().and_then(|last_run| last_run.failed.clone()).unwrap_or_default(),
+        running: series.running_backup_id.is_some(),
+        succeeded_at: clock::to_rfc3339(series.last_success_at),
+        error: series.last_attempt.as_ref().and_then(|last_run| last_run.failure.clone()).unwrap_or_default(),
     })
 }
 
@@ -111,7 +111,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         description: body.description,
         config: check_config(&call, body.config, &Map::new())?,
         generation: Generation(1),
-        verified: None,
+        last_trial_restore: None,
     };
     let expect = match call.view.backup_targets.get(&backup_target.name) {
         None => Expect::Absent,

@@ -28,7 +28,7 @@ pub fn placeholder_state(current_view: &StateView) -> StateView {
             config: Default::default(),
             created_at: Timestamp::default(),
             generation,
-            over_traffic: None,
+            traffic_excess: None,
         },
     );
     state.profiles.insert(
@@ -54,7 +54,8 @@ pub async fn create_cluster(service: &Service, address: Option<SocketAddr>) -> R
     let name = MemberName::new(hostname.split('.').next().unwrap_or_default());
     let name =
         name.map_err(|e| Error::Refused(format!("the host name is not a valid member name: {e}; run `basalt init`")))?;
-    let api_address = address.map_or_else(|| reachable_address(service.ports.listen), |address| address.to_string());
+    let api_address =
+        address.map_or_else(|| reachable_address(service.ports.api_listen_address), |address| address.to_string());
     let request = Bootstrap { name, api_address };
     match service.ports.membership.bootstrap(request).await {
         // A concurrent request has created the cluster.

@@ -45,7 +45,7 @@ pub struct Parameters {
     /// Lets an untrusted caller read an image.
     pub secret: Option<String>,
     /// Restricts the request to instances of one kind.
-    pub kind: Option<Kind>,
+    pub instance_kind: Option<Kind>,
     /// Whether the request, or a stream that it opens, can change anything.
     pub can_write: bool,
     /// ETag of the version that a change is based on.
@@ -71,7 +71,7 @@ impl Call {
         self.view = self.confirmed_view().await?;
         // Recompute the caller's rights if they were read from the state: a project manager may have rights on a
         // project that has just been created.
-        if self.caller.principal.checked_at.is_some() { self.caller.revalidate(&self.view) } else { Ok(()) }
+        if self.caller.principal.rights_version.is_some() { self.caller.revalidate(&self.view) } else { Ok(()) }
     }
 
     /// Authorizes the request again for `need`, when its body asks for something that the right required by its route
@@ -116,7 +116,10 @@ impl Call {
         let is_tenant = !self.caller.has_full_access();
         // Tenants are limited to public addresses even in an unrestricted project, because the member would connect
         // from within the management network.
-        Ok(ServerPolicy { public_only: is_tenant, ..ServerPolicy::of_project(&self.view, &self.project()?, is_tenant) })
+        Ok(ServerPolicy {
+            requires_public_addresses: is_tenant,
+            ..ServerPolicy::of_project(&self.view, &self.project()?, is_tenant)
+        })
     }
 
     /// Returns another project that a request names, if the caller may see it.
@@ -151,15 +154,15 @@ impl Call {
     }
 
     /// Returns the projects whose access control lists and address sets a list request covers.
-    pub fn network_projects(&self) -> Result<BTreeSet<ProjectName>, Error> {
-        Ok(self.projects()?.iter().map(|project| self.view.network_project(project)).collect())
+    pub fn listed_network_projects(&self) -> Result<BTreeSet<ProjectName>, Error> {
+        Ok(self.listed_projects()?.iter().map(|project| self.view.network_project(project)).collect())
     }
 
     /// Returns the projects that a list request covers.
     ///
     /// # Errors
     /// `all-projects` and `project` contradict each other.
-    pub fn projects(&self) -> Result<Vec<ProjectName>, Error> {
+    pub fn listed_projects(&self) -> Result<Vec<ProjectName>, Error> {
         if !self.parameters.all_projects {
             return self.project().map(|name| vec![name]);
         }
@@ -180,7 +183,7 @@ impl Call {
 
     /// Returns this member's id.
     pub fn local_member_id(&self) -> NodeId {
-        self.tasks.cluster.raft_status().me
+        self.tasks.cluster.raft_status().local_id
     }
 
     /// Returns this member's name, or the host name if it is not in the member list.
@@ -232,7 +235,7 @@ impl Call {
         let name = source.rsplit('/').next().unwrap_or_default().to_owned();
         LifecycleEvent {
             action: action.into(),
-            source,
+            source_url: source,
             name,
             project: project.cloned(),
             requestor: Some(self.caller.requestor()),
@@ -242,12 +245,18 @@ impl Call {
 
     /// Sets the desired run state of an instance, and returns the number of that request. A guest that has to stop is
     /// killed.
-    pub(crate) async fn force_run_intent(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
+    pub(crate) async fn set_run_intent_forcibly(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
         let stop = StopMode { force: true, timeout_secs: None };
         let requested_at = clock::now();
-        self.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: requested_at }))
-            .await?;
-        Ok(self.latest_view().instances.get(&id).map_or(0, |instance| instance.run.request))
+        self.propose(Command::Instance(InstanceCommand::SetRun {
+            id,
+            intent,
+            restart: false,
+            stop_mode: stop,
+            at: requested_at,
+        }))
+        .await?;
+        Ok(self.latest_view().instances.get(&id).map_or(0, |instance| instance.desired_run.request_number))
     }
 
     /// Publishes a lifecycle event of an instance.
@@ -259,9 +268,9 @@ impl Call {
         self.parameters.target.as_deref()
     }
 
-    /// Checks that this member is `node`. Otherwise returns [`Error::Elsewhere`], so that the request is forwarded.
+    /// Checks that this member is `node`. Otherwise returns [`Error::ForwardTo`], so that the request is forwarded.
     pub fn forward_unless_local(&self, node: NodeId) -> Result<(), Error> {
-        if node == self.local_member_id() { Ok(()) } else { Err(Error::Elsewhere(node)) }
+        if node == self.local_member_id() { Ok(()) } else { Err(Error::ForwardTo(node)) }
     }
 
     /// Like [`Call::forward_unless_local`], for the member in `target=`.

@@ -38,7 +38,7 @@ fn to_wire(certificate: &Certificate) -> wire::Certificate {
 /// Finds a certificate by its fingerprint or an unambiguous prefix of it. A caller without `need` on the server finds
 /// only its own certificate.
 fn find(call: &Call, fingerprint: &str, need: Need) -> Result<Certificate, Error> {
-    let caller_certificate = call.caller.id().and_then(|id| identity::certificate(&call.view, &id));
+    let caller_certificate = call.caller.id().and_then(|id| identity::trusted_certificate(&call.view, &id));
     let is_visible = |c: &&Certificate| call.caller.rights.has_on_server(need) || caller_certificate == Some(*c);
     let mut matches =
         call.view.certificates.values().filter(is_visible).filter(|c| c.fingerprint.as_str().starts_with(fingerprint));
@@ -165,7 +165,7 @@ fn validate_certificate(certificate: PeerCertificate) -> Result<PeerCertificate,
 fn redeem_command(token_text: &str, certificate: Certificate) -> Result<IdentityCommand, Error> {
     let not_trusted = || Error::NotTrusted;
     let decoded_token: wire::AddToken = token::decode(token_text).ok_or_else(not_trusted)?;
-    let (id, secret) = token::split_secret(&decoded_token.secret).ok_or_else(not_trusted)?;
+    let (id, secret) = token::split_id_and_secret(&decoded_token.secret).ok_or_else(not_trusted)?;
     Ok(IdentityCommand::RedeemTrust {
         token: id,
         secret_hash: token::hash_secret(secret),
@@ -250,8 +250,8 @@ pub async fn update(call: Call, fingerprint_prefix: String, body: wire::Put) -> 
     let mut fingerprint = old_record.fingerprint;
     if let Some(new_certificate) = replacement {
         let command = IdentityCommand::ReplaceCertificate {
-            old: fingerprint,
-            new: new_certificate.fingerprint.clone(),
+            old_fingerprint: fingerprint,
+            new_fingerprint: new_certificate.fingerprint.clone(),
             certificate: encode_pem(&new_certificate.der),
         };
         call.propose(Command::Identity(command)).await?;

@@ -58,7 +58,7 @@ pub async fn put(call: Call, body: Put) -> Outcome {
         return Err(Error::invalid("server_name", format!("the token was made for {}", ticket.name)));
     }
     let requested_address = [body.server_address, body.cluster_address].into_iter().find(|address| !address.is_empty());
-    let listen_address = call.ports.listen;
+    let listen_address = call.ports.api_listen_address;
     let api_address = match (requested_address, &ticket) {
         (Some(requested_address), _) => requested_address,
         (None, None) => bootstrap::reachable_address(listen_address),
@@ -102,7 +102,7 @@ fn check_own_address(listen: SocketAddr, detected_address: String) -> Result<Str
 fn parse_join_token(text: &str) -> Result<JoinTicket, Error> {
     let invalid_token_error = || Error::invalid("cluster_token", "is not a join token");
     let token: JoinToken = token::decode(text).ok_or_else(invalid_token_error)?;
-    token::split_secret(&token.secret).ok_or_else(invalid_token_error)?;
+    token::split_id_and_secret(&token.secret).ok_or_else(invalid_token_error)?;
     if token.addresses.is_empty() || token.addresses.len() > 5 {
         return Err(Error::invalid("cluster_token", "must contain one to five member addresses"));
     }
@@ -152,8 +152,8 @@ pub async fn set_web_certificate<E: ToString>(
         return Err(Error::invalid("certificate", format!("ACME would replace it: unset {ACME_DOMAIN} first")));
     }
     let certificate = validate_chain_and_key([("certificate", &certificate), ("key", &key)], check_pair)?;
-    // `order` describes an ACME order, and is empty for an uploaded certificate.
-    let web_certificate = secrets::WebCertificate { certificate, key, order: String::new() };
+    // `acme_order` describes an ACME order, and is empty for an uploaded certificate.
+    let web_certificate = secrets::WebCertificate { certificate, key, acme_order: String::new() };
     call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(web_certificate))).await?;
     call.publish_event("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);
     outcome::done()

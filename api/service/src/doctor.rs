@@ -40,7 +40,7 @@ pub fn build_checkup(
     let mut checkup = Checkup::default();
     members::merge_host_checkups(state, answers, &mut checkup);
     if state.is_initialised() {
-        members::compare(state, answers, &mut checkup);
+        members::add_member_differences(state, answers, &mut checkup);
         checkup.add("quorum", members::check_quorum(state, raft_status, answers));
         let is_about_target = |finding: &Finding| target.is_none_or(|member| finding.location == member);
         // Problems of pools are reported as warnings below. Registering the check lets it be listed as passed.

@@ -36,7 +36,7 @@ pub enum Error {
     Conflict(String),
     /// The object has changed since the version that the request is based on.
     #[error("ETag doesn't match: {0}")]
-    Changed(String),
+    EtagMismatch(String),
     #[error("the body is larger than {0} bytes")]
     TooLarge(usize),
     #[error("the body did not arrive in time")]
@@ -47,7 +47,7 @@ pub enum Error {
     NotInitialised,
     /// Only this other member can serve the request. Nothing was changed.
     #[error("the request must be sent to member {0}")]
-    Elsewhere(NodeId),
+    ForwardTo(NodeId),
     /// This member cannot reach a leader that has a quorum.
     #[error("{0}")]
     NoQuorum(String),
@@ -112,17 +112,19 @@ pub(crate) fn fail_if_some(reason: Option<Error>) -> Result<(), Error> {
 impl From<Rejected> for Error {
     fn from(rejected: Rejected) -> Self {
         match rejected {
-            Rejected::NotFound { what: kind, name } => Error::NotFound(format!("{} {name:?}", capitalize(&kind))),
+            Rejected::NotFound { object_type: kind, name } => {
+                Error::NotFound(format!("{} {name:?}", capitalize(&kind)))
+            }
             // An Ansible module compares this exact text.
-            Rejected::AlreadyExists { what: kind, .. } if kind == "certificate" => {
+            Rejected::AlreadyExists { object_type: kind, .. } if kind == "certificate" => {
                 Error::AlreadyExists("Certificate already in trust store".into())
             }
-            Rejected::AlreadyExists { what: kind, name } => {
+            Rejected::AlreadyExists { object_type: kind, name } => {
                 Error::AlreadyExists(format!("{} {name:?} already exists", capitalize(&kind)))
             }
-            Rejected::Changed { what: kind, generation } => {
-                Error::Changed(format!("the {kind} was changed by another request (now at generation {generation})"))
-            }
+            Rejected::Changed { object_type: kind, generation } => Error::EtagMismatch(format!(
+                "the {kind} was changed by another request (now at generation {generation})"
+            )),
             Rejected::Busy(why) => Error::Refused(why),
             Rejected::Taken(why) => Error::Conflict(why),
             Rejected::Invalid { field, why } => match restriction::remedy_for_field(&field) {
@@ -184,9 +186,9 @@ mod tests {
 
     #[test]
     fn texts_that_clients_match() {
-        let not_found = Rejected::NotFound { what: "instance".into(), name: "c1".into() };
+        let not_found = Rejected::NotFound { object_type: "instance".into(), name: "c1".into() };
         assert_eq!(Error::from(not_found).to_string(), "Instance \"c1\" not found");
-        let trusted = Rejected::AlreadyExists { what: "certificate".into(), name: "ab".into() };
+        let trusted = Rejected::AlreadyExists { object_type: "certificate".into(), name: "ab".into() };
         assert_eq!(Error::from(trusted).to_string(), "Certificate already in trust store");
         assert_eq!(Error::from(PortError::NotRunning).to_string(), "Instance is not running");
         let template = || PortError::NotFound("Template".into());

@@ -20,14 +20,14 @@ fn without_suffix(tag: &str) -> &str {
 /// Checks the ETag that a request is based on, if any, against the object's current ETag.
 ///
 /// # Errors
-/// [`Error::Changed`] when the object has changed.
+/// [`Error::EtagMismatch`] when the object has changed.
 pub(crate) fn check(request_etag: Option<&str>, compute_etag: impl FnOnce() -> String) -> Result<(), Error> {
     let Some(request_etag) = request_etag.filter(|etag| !etag.is_empty() && *etag != "*") else { return Ok(()) };
     let current_etag = compute_etag();
     if without_suffix(request_etag) == without_suffix(&current_etag) {
         Ok(())
     } else {
-        Err(Error::Changed(format!("{request_etag:?} is not {current_etag:?}")))
+        Err(Error::EtagMismatch(format!("{request_etag:?} is not {current_etag:?}")))
     }
 }
 
@@ -40,7 +40,7 @@ mod tests {
         let present = of(&("a", 1));
         let with = |given: Option<&str>| check(given, || present.clone());
         assert!(with(None).is_ok() && with(Some(&present)).is_ok() && with(Some(&format!("{present}-1"))).is_ok());
-        assert!(matches!(with(Some("other")), Err(Error::Changed(_))));
+        assert!(matches!(with(Some("other")), Err(Error::EtagMismatch(_))));
         assert_ne!(of(&("a", 1)), of(&("a", 2)));
     }
 }

@@ -27,7 +27,7 @@ pub struct LifecycleEvent {
     /// Action name, such as `instance-started`.
     pub action: String,
     /// URL of the object.
-    pub source: String,
+    pub source_url: String,
     /// Name of the object.
     pub name: String,
     pub project: Option<ProjectName>,
@@ -42,7 +42,7 @@ pub struct AuditTrace {
     pub caller: Identity,
     pub action: &'static str,
     /// URL of the object.
-    pub object: String,
+    pub object_url: String,
     pub project: String,
     pub project_created_at: String,
 }
@@ -54,7 +54,7 @@ pub struct SerializedEvent {
     /// Empty for events that belong to no project.
     pub project: String,
     /// URL of the object that a lifecycle event is about; empty for other events.
-    pub source: String,
+    pub source_url: String,
     /// Whether it is a lifecycle event that names its requestor.
     pub has_requestor: bool,
     pub json: Arc<str>,
@@ -69,7 +69,7 @@ impl SerializedEvent {
         let has_requestor = event.kind == Kind::Lifecycle && !event.metadata["requestor"].is_null();
         SerializedEvent {
             kind: event.kind,
-            source: source.to_owned(),
+            source_url: source.to_owned(),
             has_requestor,
             project: event.project,
             json: text.into(),
@@ -83,7 +83,7 @@ pub struct EventHub {
     cluster: Arc<dyn Cluster>,
     local_events: broadcast::Sender<Arc<SerializedEvent>>,
     cluster_events: broadcast::Sender<Arc<SerializedEvent>>,
-    traces: broadcast::Sender<Arc<AuditTrace>>,
+    audit_traces: broadcast::Sender<Arc<AuditTrace>>,
 }
 
 impl EventHub {
@@ -93,18 +93,18 @@ impl EventHub {
             cluster,
             local_events: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
             cluster_events: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
-            traces: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
+            audit_traces: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
         }
     }
 
-    pub(crate) fn publish_trace(&self, trace: AuditTrace) {
+    pub(crate) fn publish_audit_trace(&self, trace: AuditTrace) {
         // Sending fails only if there is no audit log.
-        let _ = self.traces.send(Arc::new(trace));
+        let _ = self.audit_traces.send(Arc::new(trace));
     }
 
     /// Subscribes to the audit records of this member.
-    pub fn subscribe_to_traces(&self) -> broadcast::Receiver<Arc<AuditTrace>> {
-        self.traces.subscribe()
+    pub fn subscribe_to_audit_traces(&self) -> broadcast::Receiver<Arc<AuditTrace>> {
+        self.audit_traces.subscribe()
     }
 
     /// Publishes a lifecycle event.
@@ -112,7 +112,7 @@ impl EventHub {
         let project = details.project.as_ref().map(ToString::to_string).unwrap_or_default();
         let metadata = Lifecycle {
             action: details.action,
-            source: details.source,
+            source: details.source_url,
             context: details.context,
             requestor: details.requestor,
             name: details.name,
@@ -138,15 +138,16 @@ impl EventHub {
         metadata: serde_json::Value,
         project: String,
     ) -> Option<Arc<SerializedEvent>> {
-        let event = Event { kind, timestamp: clock::now_text(), metadata, location: self.location(), project };
+        let event =
+            Event { kind, timestamp: clock::now_text(), metadata, location: self.local_location_name(), project };
         let text = serde_json::to_string(&event).ok()?;
         Some(Arc::new(SerializedEvent::new(event, &text)))
     }
 
     /// Returns the name of this member, or `none` if it is the only one.
-    pub fn location(&self) -> String {
+    pub fn local_location_name(&self) -> String {
         let view = self.cluster.view();
-        let local_member = view.members.get(&self.cluster.raft_status().me);
+        let local_member = view.members.get(&self.cluster.raft_status().local_id);
         match local_member {
             Some(member) if view.members.len() > 1 => member.name.to_string(),
             Some(_) | None => "none".to_owned(),

@@ -18,7 +18,7 @@ pub struct Filter(Vec<Clause>);
 #[derive(Debug)]
 struct Clause {
     /// Whether the clause is joined to the previous ones by `or` instead of `and`.
-    is_or: bool,
+    is_joined_by_or: bool,
     is_negated: bool,
     field: String,
     pattern: Regex,
@@ -66,7 +66,7 @@ impl Filter {
         let Ok(object) = serde_json::to_value(object) else { return false };
         self.0.iter().fold(true, |is_match_so_far, clause| {
             let is_clause_match = clause.matches(&object) != clause.is_negated;
-            if clause.is_or { is_match_so_far || is_clause_match } else { is_match_so_far && is_clause_match }
+            if clause.is_joined_by_or { is_match_so_far || is_clause_match } else { is_match_so_far && is_clause_match }
         })
     }
 }
@@ -90,7 +90,7 @@ fn parse_clause(words: &mut impl Iterator<Item = String>, is_or: bool) -> Result
         .size_limit(MAX_PATTERN_BYTES)
         .build()
         .map_err(|_| format!("{value:?} is not a regular expression"))?;
-    Ok(Clause { is_or, is_negated, field, pattern })
+    Ok(Clause { is_joined_by_or: is_or, is_negated, field, pattern })
 }
 
 /// Splits at blanks outside double quotes. Inside them, a backslash escapes the next character.

@@ -38,11 +38,11 @@ pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -
     let (_, epoch) =
         placement.owner().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
     let changes = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
-    service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set: changes })).await?;
+    service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, changes })).await?;
     if is_ready {
         service.tasks.events.publish_lifecycle(LifecycleEvent {
             action: "instance-ready".into(),
-            source: format!("/1.0/instances/{name}"),
+            source_url: format!("/1.0/instances/{name}"),
             name: name.to_string(),
             project: Some(project.clone()),
             requestor: None,

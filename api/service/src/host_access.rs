@@ -41,7 +41,7 @@ pub(crate) fn check_instance(caller: &Identity, state: &ClusterState, instance: 
         return Ok(());
     }
     let spec_after_move =
-        instance.placement.moving().map(|current_move| (&current_move.plan.project, &current_move.plan.spec));
+        instance.placement.current_move().map(|current_move| (&current_move.plan.project, &current_move.plan.spec));
     for (project, spec) in spec_after_move.into_iter().chain([(&instance.project, &instance.spec)]) {
         if let Some(setting) = state.find_host_access_in_spec(project, spec) {
             return Err(host_access_error(&format!("instance {}", instance.name), &setting, project));
@@ -75,7 +75,7 @@ pub(crate) fn check_volume(caller: &Identity, state: &ClusterState, volume: &Cus
 /// Checks the effect of applying a command to `old_state`. This covers every kind of request, wherever its settings
 /// come from.
 pub(crate) fn check_command(caller: &Identity, old_state: &ClusterState, command: &Command) -> Result<(), Error> {
-    if !needs_check(caller) || !caller.rights.projects.keys().any(|project| is_unconfined(old_state, project)) {
+    if !needs_check(caller) || !caller.rights.project_needs.keys().any(|project| is_unconfined(old_state, project)) {
         return Ok(());
     }
     let mut new_state = old_state.clone();

@@ -52,7 +52,8 @@ pub enum Trust {
 /// Caller of a request, as passed between members (JSON in base64).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Principal {
-    pub access: Trust,
+    #[serde(rename = "access")]
+    pub trust: Trust,
     pub protocol: Protocol,
     /// Id of the identity, such as a user name or a fingerprint.
     pub username: String,
@@ -64,7 +65,8 @@ pub struct Principal {
     /// Version of the state that the caller's rights were read from; `None` if `access` describes them fully. A member
     /// that receives the request waits for this version, and reads the rights again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checked_at: Option<Version>,
+    #[serde(rename = "checked_at")]
+    pub rights_version: Option<Version>,
 }
 
 /// How a caller was authenticated. A forwarded identity with any other protocol cannot be parsed, and is refused.
@@ -113,7 +115,7 @@ pub struct Identity {
 impl Identity {
     /// Returns a caller that is connected to this member, with the rights that `principal.access` implies.
     pub fn new(principal: Principal) -> Self {
-        let rights = Arc::new(principal.access.rights());
+        let rights = Arc::new(principal.trust.rights());
         Identity {
             principal,
             is_from_member: false,
@@ -145,7 +147,7 @@ impl Identity {
 
     /// Returns who the caller is; `None` if it is untrusted, or is a member.
     pub fn id(&self) -> Option<IdentityId> {
-        if self.principal.access == Trust::Untrusted { None } else { self.principal.id() }
+        if self.principal.trust == Trust::Untrusted { None } else { self.principal.id() }
     }
 
     /// Returns the name to show for the caller.
@@ -155,13 +157,13 @@ impl Identity {
 
     /// Whether the caller is authenticated, other than by a metrics certificate. It may have no rights at all.
     pub fn is_trusted(&self) -> bool {
-        matches!(self.principal.access, Trust::Full | Trust::Projects(_))
+        matches!(self.principal.trust, Trust::Full | Trust::Projects(_))
     }
 
     /// Whether the caller has the right that its request needs on the whole server. For [`Need::View`], that includes
     /// viewers.
     pub fn has_full_access(&self) -> bool {
-        self.principal.access == Trust::Full
+        self.principal.trust == Trust::Full
     }
 
     pub fn has_right(&self, need: Need, project: &ProjectName) -> bool {
@@ -172,13 +174,13 @@ impl Identity {
     pub fn is_revocable(&self) -> bool {
         let is_permanent =
             matches!(self.principal.protocol, Protocol::Unix | Protocol::Cluster) && self.principal.login.is_none();
-        !is_permanent && self.principal.access != Trust::Untrusted
+        !is_permanent && self.principal.trust != Trust::Untrusted
     }
 
     /// Whether the caller has the right that its request needs in a project. An untrusted caller, which only reaches
     /// the public routes, is allowed in the default project.
     pub fn is_allowed_in(&self, project: &ProjectName) -> bool {
-        match &self.principal.access {
+        match &self.principal.trust {
             Trust::Full => true,
             Trust::Projects(projects) => projects.contains(project),
             // Public images are in the default project.
@@ -187,10 +189,10 @@ impl Identity {
     }
 
     /// Returns the projects whose metrics the caller is restricted to, or `None` if no such restriction applies.
-    /// `rights.metrics` permits reading the metrics of all projects.
+    /// `rights.can_view_metrics` permits reading the metrics of all projects.
     pub fn metrics_projects<'a>(&'a self, view: &'a StateView) -> Option<&'a std::collections::BTreeSet<ProjectName>> {
-        match &self.principal.access {
-            Trust::Projects(projects) => (!self.rights.metrics).then_some(projects),
+        match &self.principal.trust {
+            Trust::Projects(projects) => (!self.rights.can_view_metrics).then_some(projects),
             Trust::Metrics => self
                 .principal
                 .certificate(view)
@@ -202,8 +204,8 @@ impl Identity {
 
     /// Returns the error for a request that the caller has no right to.
     pub fn forbidden_error(&self) -> Error {
-        match &self.principal.access {
-            Trust::Projects(_) if self.principal.checked_at.is_some() => {
+        match &self.principal.trust {
+            Trust::Projects(_) if self.principal.rights_version.is_some() => {
                 self.missing_right_error(self.required_right, None)
             }
             Trust::Projects(projects) => {
@@ -251,16 +253,16 @@ impl Identity {
 
     /// Returns the header value that identifies this caller to another member.
     pub fn to_header_value(&self) -> String {
-        match self.principal.checked_at {
+        match self.principal.rights_version {
             // Omit `access`, which may be too long for a header: the receiver derives it from the state.
-            Some(_) => token::encode(&Principal { access: Trust::Untrusted, ..self.principal.clone() }),
+            Some(_) => token::encode(&Principal { trust: Trust::Untrusted, ..self.principal.clone() }),
             None => token::encode(&self.principal),
         }
     }
 }
 
 pub fn new_principal(access: Trust, protocol: Protocol, username: String, address: String) -> Principal {
-    Principal { access, protocol, username, address, login: None, checked_at: None }
+    Principal { trust: access, protocol, username, address, login: None, rights_version: None }
 }
 
 /// Returns all identities, including the trusted certificates that have no identity record.
@@ -270,7 +272,7 @@ pub fn all_identity_ids(view: &StateView) -> std::collections::BTreeSet<Identity
 }
 
 /// Returns the trusted certificate of a TLS identity.
-pub fn certificate<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Certificate> {
+pub fn trusted_certificate<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Certificate> {
     if id.method != Method::Tls {
         return None;
     }
@@ -279,7 +281,7 @@ pub fn certificate<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Certi
 
 /// Returns the name to show for an identity.
 pub fn display_name(view: &StateView, id: &IdentityId) -> String {
-    let certificate_name = certificate(view, id).map(|record| &record.name);
+    let certificate_name = trusted_certificate(view, id).map(|record| &record.name);
     certificate_name.or_else(|| Some(&view.access.identities.get(id)?.name)).unwrap_or(&id.id).clone()
 }
 

@@ -27,13 +27,13 @@ use crate::error::Error;
 use crate::filter::Filter;
 use crate::operation::OperationSpec;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
-use crate::pull::{self, url};
+use crate::pull::{self, image_url};
 use crate::{etag, spec};
 
 /// Renders an image for clients.
 fn render(view: &StateView, image: &Image) -> wire::Image {
     let id = image.id();
-    let aliases = view.aliases.values().filter(|a| a.image() == id);
+    let aliases = view.image_aliases.values().filter(|a| a.image() == id);
     wire::Image {
         fingerprint: image.fingerprint.to_string(),
         filename: image.filename.clone(),
@@ -59,10 +59,10 @@ fn render(view: &StateView, image: &Image) -> wire::Image {
             server: source.server.clone(),
             image_type: source.kind.map(Kind::as_str).unwrap_or_default().into(),
         }),
-        created_at: clock::text(image.created_at),
-        expires_at: clock::text(image.expires_at),
-        last_used_at: clock::text(image.last_used_at),
-        uploaded_at: clock::text(image.uploaded_at),
+        created_at: clock::to_rfc3339(image.created_at),
+        expires_at: clock::to_rfc3339(image.expires_at),
+        last_used_at: clock::to_rfc3339(image.last_used_at),
+        uploaded_at: clock::to_rfc3339(image.uploaded_at),
         project: image.project.to_string(),
     }
 }
@@ -128,7 +128,8 @@ pub fn parse_profiles_in(
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Image> {
     let scope = call.image_list_scope()?;
     let visible_images = call.view.images.values().filter(|i| scope.includes(i));
-    filter.select(visible_images.map(|i| (url(&i.fingerprint) + &i.project.query_suffix(), render(&call.view, i))))
+    filter
+        .select(visible_images.map(|i| (image_url(&i.fingerprint) + &i.project.query_suffix(), render(&call.view, i))))
 }
 
 pub async fn get(call: Call, fingerprint: String) -> ObjectResult<wire::Image> {
@@ -180,14 +181,14 @@ async fn update(call: &Call, image: &Image, edit: Edit) -> Outcome {
     }
     let edit = ImageCommand::Edit { image: image.id(), edit: Box::new(edit) };
     call.propose(Command::Image(edit)).await?;
-    call.publish_project_event("image-updated", url(&image.fingerprint), &image.project);
+    call.publish_project_event("image-updated", image_url(&image.fingerprint), &image.project);
     outcome::done()
 }
 
 /// Looks for a newer version of an image at its source.
 pub async fn refresh(call: Call, fingerprint_prefix: String) -> Outcome {
     let image = call.find_image(&fingerprint_prefix)?;
-    let location = url(&image.fingerprint);
+    let location = image_url(&image.fingerprint);
     let spec = OperationSpec {
         description: "Refreshing image",
         resources: vec![("images", location.clone())],
@@ -210,7 +211,7 @@ pub async fn refresh(call: Call, fingerprint_prefix: String) -> Outcome {
 pub async fn delete(call: Call, fingerprint: String) -> Outcome {
     let image = call.find_image(&fingerprint)?;
     call.propose(Command::Image(ImageCommand::Remove(image.id()))).await?;
-    let url = url(&image.fingerprint);
+    let url = image_url(&image.fingerprint);
     call.publish_project_event("image-deleted", url.clone(), &image.project);
     let spec = OperationSpec {
         description: "Deleting image",

@@ -39,6 +39,6 @@ impl ImageQuota {
             "the image is larger than the {remaining_bytes} bytes that project {project:?} has left: delete unused images, or \
              raise the limit"
         );
-        Err(Error::limit_reached(resource.key(), &why))
+        Err(Error::limit_reached(resource.limit_key(), &why))
     }
 }

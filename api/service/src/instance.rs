@@ -61,8 +61,10 @@ impl Call {
         let project = self.project()?;
         let not_found = || Error::NotFound("Instance".into());
         let valid_name = InstanceName::new(name).map_err(|_| not_found())?;
-        let matching_instance =
-            self.view.instance(&project, &valid_name).filter(|i| self.parameters.kind.is_none_or(|k| k == i.spec.kind));
+        let matching_instance = self
+            .view
+            .instance(&project, &valid_name)
+            .filter(|i| self.parameters.instance_kind.is_none_or(|k| k == i.spec.kind));
         let instance = matching_instance.ok_or_else(not_found)?;
         crate::host_access::check_instance(&self.caller, &self.view, instance)?;
         Ok(instance.clone())
@@ -168,7 +170,7 @@ async fn update(call: &Call, instance: &Instance, new_spec: Spec) -> Result<(Opt
         spec::check_ineffective_settings(&call.view, &instance.project, &new_spec, Some(instance))?;
     }
     let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, new_spec));
-    let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expect: expected_generation, spec });
+    let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expected_generation, spec });
     if may_resize {
         crate::root_size::check_content_fits(call, &update, &[instance]).await?;
     }

@@ -17,7 +17,7 @@ impl Liveness for MemberLoads<'_> {
 }
 
 impl Call {
-    /// Returns [`Error::Elsewhere`] if another member is the leader, unless the request has already been forwarded.
+    /// Returns [`Error::ForwardTo`] if another member is the leader, unless the request has already been forwarded.
     pub(crate) fn forward_to_leader(&self) -> Result<(), Error> {
         match self.tasks.cluster.raft_status().leader {
             Some(leader) if !self.caller.is_from_member => self.forward_unless_local(leader),
@@ -29,6 +29,6 @@ impl Call {
     /// any.
     pub(crate) fn member_loads(&self) -> MemberLoads<'_> {
         let raft_status = self.tasks.cluster.raft_status();
-        MemberLoads((raft_status.leader == Some(raft_status.me)).then_some(&*self.ports.telemetry))
+        MemberLoads((raft_status.leader == Some(raft_status.local_id)).then_some(&*self.ports.telemetry))
     }
 }

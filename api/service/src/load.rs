@@ -8,14 +8,14 @@ use crate::error::Error;
 use crate::identity::Identity;
 
 /// Whether the caller may see the load and the capacity of members.
-pub(crate) fn is_visible_to(caller: &Identity) -> bool {
+pub(crate) fn may_see_load(caller: &Identity) -> bool {
     caller.rights.has_on_server(Need::Inspect)
 }
 
 /// Returns as much of the scheduler's answer as the caller may know.
 pub(crate) fn redact_choice(caller: &Identity, choice: Result<Choice, Unplaceable>) -> Result<Choice, String> {
     match choice {
-        _ if is_visible_to(caller) => choice.map_err(|refusal| refusal.to_string()),
+        _ if may_see_load(caller) => choice.map_err(|refusal| refusal.to_string()),
         Ok(Choice { node, .. }) => Ok(Choice { node, why: String::new() }),
         Err(refusal) => Err(remove_capacity_figures(&refusal.to_string())),
     }
@@ -24,14 +24,14 @@ pub(crate) fn redact_choice(caller: &Identity, choice: Result<Choice, Unplaceabl
 /// Returns as much of an error as the caller may know. It may quote a refusal of the scheduler.
 pub(crate) fn redact_error(caller: &Identity, error: Error) -> Error {
     match error {
-        Error::Refused(why) if !is_visible_to(caller) => Error::Refused(remove_capacity_figures(&why)),
+        Error::Refused(why) if !may_see_load(caller) => Error::Refused(remove_capacity_figures(&why)),
         other => other,
     }
 }
 
 /// Returns as much of an operation as the caller may know. A user with more rights may have started the operation.
 pub fn redact_operation(caller: &Identity, operation: Operation) -> Operation {
-    if is_visible_to(caller) {
+    if may_see_load(caller) {
         operation
     } else {
         Operation { err: remove_capacity_figures(&operation.err), ..operation }

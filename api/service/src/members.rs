@@ -90,7 +90,7 @@ impl Call {
 }
 
 /// Parses another member's response and returns the `metadata` field of its envelope, which holds the result.
-pub fn metadata<T: DeserializeOwned + Default>(response: &[u8]) -> Result<T, Error> {
+pub fn parse_response_metadata<T: DeserializeOwned + Default>(response: &[u8]) -> Result<T, Error> {
     Ok(parse_envelope::<T>(response)?.metadata.unwrap_or_default())
 }
 

@@ -75,7 +75,7 @@ fn open_websockets(handle: &OperationHandle) -> Transport {
     handle.set_private_metadata(CONTROL_SOCKET, json!(secret));
     let (secret, files) = handle.expect_socket();
     handle.set_private_metadata(FILES_SOCKET, json!(secret));
-    Transport::Awaited { control, files }
+    Transport::Incoming { control, files }
 }
 
 /// Runs `work`, and aborts it if the caller loses its permissions, which ends `lease`.
@@ -113,7 +113,7 @@ pub(crate) fn send(
     let lease = call.rights_lease();
     call.continue_in_operation(OperationSpec { class, may_cancel: true, ..operation_spec }, |call, handle| {
         let transport = match peer {
-            Some(peer) => Transport::Dialled(peer),
+            Some(peer) => Transport::Outgoing(peer),
             None => open_websockets(&handle),
         };
         async move {

@@ -36,7 +36,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 
 fn find(call: &Call, name: &str) -> Result<(Instance, Move), Error> {
     let instance = call.find_instance(name)?;
-    let current_move = instance.placement.moving().cloned();
+    let current_move = instance.placement.current_move().cloned();
     let current_move = current_move.ok_or_else(|| Error::NotFound(format!("Move of instance {name:?}")))?;
     Ok((instance, current_move))
 }
@@ -56,6 +56,6 @@ pub async fn to_wire(call: &Call, instance: &Instance, current_move: &Move) -> M
         to: render::member_name(&call.view, current_move.to),
         status: status.into(),
         progress: progress.unwrap_or_default(),
-        since: elapsed.flatten().map(|elapsed| clock::text(clock::ago(elapsed))).unwrap_or_default(),
+        since: elapsed.flatten().map(|elapsed| clock::to_rfc3339(clock::ago(elapsed))).unwrap_or_default(),
     }
 }

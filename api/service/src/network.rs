@@ -58,7 +58,7 @@ fn to_wire(call: &Call, network: &Network) -> wire::Network {
         managed: true,
         status: "Created".into(),
         locations: member_names(call),
-        used_by: call.visible_urls(call.view.network_users(&network.id())),
+        used_by: call.visible_urls(call.view.network_user_urls(&network.id())),
         project: network.project.to_string(),
     }
 }
@@ -67,8 +67,8 @@ fn to_wire(call: &Call, network: &Network) -> wire::Network {
 fn config_with_router_addresses(network: &Network) -> basalt_types::Map {
     let mut config = network.config.clone();
     let router_addresses = [
-        (keys::logical::VOLATILE_NETWORK_IPV4_ADDRESS, network.router.ipv4.map(IpAddr::V4)),
-        (keys::logical::VOLATILE_NETWORK_IPV6_ADDRESS, network.router.ipv6.map(IpAddr::V6)),
+        (keys::logical::VOLATILE_NETWORK_IPV4_ADDRESS, network.router_address.ipv4.map(IpAddr::V4)),
+        (keys::logical::VOLATILE_NETWORK_IPV6_ADDRESS, network.router_address.ipv6.map(IpAddr::V6)),
     ];
     for (key, address) in router_addresses {
         config.extend(address.map(|ip| (key.to_string(), ip.to_string())));
@@ -138,7 +138,9 @@ impl Call {
     pub fn unmanaged_interfaces(&self) -> Vec<String> {
         let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
         let is_allowed = self.caller.has_full_access() && project.is_none_or(restriction::allows_host_interfaces);
-        if !is_allowed || !self.network_projects().is_ok_and(|projects| projects.iter().any(ProjectName::is_default)) {
+        if !is_allowed
+            || !self.listed_network_projects().is_ok_and(|projects| projects.iter().any(ProjectName::is_default))
+        {
             return Vec::new();
         }
         let pending_objects = self.pending_objects();
@@ -185,7 +187,7 @@ fn compute_etag(network: &Network) -> String {
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Network> {
-    let projects = call.projects()?;
+    let projects = call.listed_projects()?;
     let is_usable = |network: &&Network| projects.iter().any(|p| call.view.may_use_network(p, network));
 
     let mut networks: Vec<wire::Network> =
@@ -346,15 +348,15 @@ async fn update(
         if becomes_cluster_wide { span::leased_addresses(call, current_network).await } else { Vec::new() };
     let update = if becomes_cluster_wide {
         // After this update the bridge spans the cluster, and its interfaces keep the addresses of their DHCP leases.
-        NetworkCommand::Span {
+        NetworkCommand::SpanCluster {
             name: current_network.id(),
-            expect: expected_generation,
+            expected_generation,
             description,
             config,
-            leased: leased_addresses.clone(),
+            leased_addresses: leased_addresses.clone(),
         }
     } else {
-        NetworkCommand::Update { name: current_network.id(), expect: expected_generation, description, config }
+        NetworkCommand::Update { name: current_network.id(), expected_generation, description, config }
     };
     let commit = call.propose(Command::Network(update)).await?;
     // Only the members can tell whether their dnsmasq starts with the new lines, so a failure reverts the change.
@@ -363,7 +365,7 @@ async fn update(
         let expected_generation = Some(current_network.generation.next());
         let revert = NetworkCommand::Update {
             name: current_network.id(),
-            expect: expected_generation,
+            expected_generation,
             description,
             config: current_network.config.clone(),
         };

@@ -160,7 +160,7 @@ impl Operations {
     }
 
     fn register(&self, spec: OperationSpec) -> OperationHandle {
-        let id = new_id(self.cluster.raft_status().me);
+        let id = new_id(self.cluster.raft_status().local_id);
         let now = clock::now_text();
         let mut resources: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (kind, url) in spec.resources {
@@ -175,7 +175,7 @@ impl Operations {
             resources: (!resources.is_empty()).then_some(resources),
             metadata: (!spec.metadata.is_empty()).then_some(spec.metadata),
             may_cancel: spec.may_cancel,
-            location: self.events.location(),
+            location: self.events.local_location_name(),
             ..Operation::default()
         };
         set_status(&mut operation, Status::Pending);

@@ -49,7 +49,7 @@ fn to_wire(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
         config: effective_config(pool, node),
         status: overall_status(call, pool).into(),
         locations,
-        used_by: call.visible_urls(call.view.pool_users(&pool.name)),
+        used_by: call.visible_urls(call.view.pool_user_urls(&pool.name)),
     }
 }
 
@@ -119,7 +119,7 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::Pool> {
 
 /// Whether a key may have a different value on each member.
 fn is_member_specific(key: &str) -> bool {
-    keys::find(pool::TABLE, key).is_some_and(|entry| entry.local)
+    keys::find(pool::TABLE, key).is_some_and(|entry| entry.is_member_specific)
 }
 
 /// Checks the configuration that replaces the `current_config` one, and removes unset keys.
@@ -220,7 +220,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         return outcome::done();
     }
     let pool = call.find_pool(&name)?;
-    if call.view.pool_users(&pool.name).is_empty() {
+    if call.view.pool_user_urls(&pool.name).is_empty() {
         wait_for_removals(&call, &pool.name).await;
     }
     call.propose(Command::Pool(PoolCommand::Remove(pool.name))).await?;

@@ -47,7 +47,8 @@ fn url(profile: &Profile) -> String {
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Profile> {
-    let projects: BTreeSet<_> = call.projects()?.iter().map(|project| call.view.profile_project(project)).collect();
+    let projects: BTreeSet<_> =
+        call.listed_projects()?.iter().map(|project| call.view.profile_project(project)).collect();
     let profiles = call.view.profiles.values().filter(|p| projects.contains(&p.project));
     filter.select(profiles.map(|profile| (url(profile), to_wire(&call, profile))))
 }
@@ -125,7 +126,7 @@ async fn update(call: &Call, current_profile: &Profile, requested_profile: Profi
     let update = Command::Profile(ProfileCommand::Update {
         project: requested_profile.project,
         name: requested_profile.name,
-        expect: call.expected_generation(current_profile.generation),
+        expected_generation: call.expected_generation(current_profile.generation),
         description: requested_profile.description,
         config,
         devices,

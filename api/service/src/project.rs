@@ -114,7 +114,7 @@ fn check_references(view: &StateView, config: &basalt_types::Map) -> Result<(), 
     }
     let groups_key = project::RESTRICTED_CLUSTER_GROUPS.name();
     for group in list_items(groups_key) {
-        if !GroupName::new(group).is_ok_and(|name| view.groups.contains_key(&name)) {
+        if !GroupName::new(group).is_ok_and(|name| view.cluster_groups.contains_key(&name)) {
             return not_found_error(groups_key, "cluster group", group);
         }
     }
@@ -193,15 +193,15 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         description: body.description,
         created_at: clock::now(),
         generation: Generation(1),
-        over_traffic: None,
+        traffic_excess: None,
         name: name.clone(),
     };
     // A restricted project that could use every network of the default project gets a `restricted.networks.access`.
     set_default_access(&call.view, &mut project);
     if !call.caller.has_full_access() {
-        managed::check(&project.config, &basalt_types::Map::new())?;
+        managed::check_manager_config(&project.config, &basalt_types::Map::new())?;
     }
-    unbounded::check(&project, None)?;
+    unbounded::check_count_limits(&project, None)?;
     call.propose(Command::Project(ProjectCommand::Add(project))).await?;
     let location = format!("/1.0/projects/{name}");
     call.publish_event("project-created", location.clone(), Some(&name));
@@ -250,9 +250,9 @@ async fn update(
     }
     set_default_access(&call.view, &mut new_project);
     if !call.caller.has_full_access() {
-        managed::check(&new_project.config, &current_project.config)?;
+        managed::check_manager_config(&new_project.config, &current_project.config)?;
     }
-    unbounded::check(&new_project, Some(current_project))?;
+    unbounded::check_count_limits(&new_project, Some(current_project))?;
     let confinement_keys = [
         project::RESTRICTED.name(),
         project::RESTRICTED_DEVICES_NIC_FILTERING.name(),
@@ -267,7 +267,7 @@ async fn update(
     let update = ProjectCommand::Update {
         name: new_project.name,
         // A project manager must not undo a concurrent change that it has no right to make.
-        expect: if call.caller.has_full_access() {
+        expected_generation: if call.caller.has_full_access() {
             call.expected_generation(current_project.generation)
         } else {
             Some(current_project.generation)
@@ -320,7 +320,8 @@ pub async fn state(call: Call, name: String) -> ObjectResult<wire::State> {
     // Traffic is counted by the project's creation time, which identifies it across renames.
     let sent_bytes = call.ports.telemetry.traffic().await.remove(&project.created_at).unwrap_or_default();
     // The recorded total may be higher, because a member that counted part of it may be offline.
-    let used_bytes = project.over_traffic.map_or(sent_bytes, |recorded_excess| sent_bytes.max(recorded_excess.sent));
+    let used_bytes =
+        project.traffic_excess.map_or(sent_bytes, |recorded_excess| sent_bytes.max(recorded_excess.sent_bytes));
     let traffic =
         ("traffic".to_owned(), LimitAndUse { limit: project::LIMITS_TRAFFIC.of(&project.config), used: used_bytes });
     let allocated_resources = quota::limits_and_use(&call.view, &project)

@@ -26,7 +26,7 @@ pub type StandbyCopyAges = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 
 /// Whether this member has had no leader for so long that its state says nothing about the other members.
 pub fn is_cut_off(raft_status: &RaftStatus) -> bool {
-    raft_status.stale && raft_status.last_contact.is_none_or(|elapsed| elapsed >= LEADER_TIMEOUT)
+    raft_status.is_view_stale && raft_status.since_leader_contact.is_none_or(|elapsed| elapsed >= LEADER_TIMEOUT)
 }
 
 /// Returns the age of the newest standby copy of an instance, in seconds.
@@ -40,11 +40,11 @@ pub struct ProtectionAssessor<'a> {
     view: &'a ClusterState,
     raft_status: &'a RaftStatus,
     /// `None` if the members have not been queried for their standby copies.
-    copies: Option<&'a StandbyCopyAges>,
+    standby_copy_ages: Option<&'a StandbyCopyAges>,
     /// When scheduled backups were last due, cached by schedule.
-    due_times: DueTimes,
+    backup_due_times: DueTimes,
     /// Instances that could not fail over because the other members lack the memory.
-    short_of_memory: BTreeSet<InstanceId>,
+    instances_short_of_memory: BTreeSet<InstanceId>,
 }
 
 impl<'a> ProtectionAssessor<'a> {
@@ -60,7 +60,13 @@ impl<'a> ProtectionAssessor<'a> {
             warnings.any(|warning| warning.cause.kind == Kind::FailoverMemory && warning.status != Status::Resolved);
         let shortages = if has_memory_warning { basalt_scheduler::memory_shortages(view) } else { BTreeMap::new() };
         let short_of_memory = shortages.into_values().flatten().collect();
-        ProtectionAssessor { view, raft_status, copies, due_times: DueTimes::new(now), short_of_memory }
+        ProtectionAssessor {
+            view,
+            raft_status,
+            standby_copy_ages: copies,
+            backup_due_times: DueTimes::new(now),
+            instances_short_of_memory: short_of_memory,
+        }
     }
 
     /// Returns the verdicts on an instance.
@@ -68,7 +74,7 @@ impl<'a> ProtectionAssessor<'a> {
         let protection = Protection {
             failover: failover::assess_failover(self, instance),
             standby: failover::assess_standby_copies(self, instance),
-            backup: backup::assess_volume(self.view, instance.id.into(), &mut self.due_times),
+            backup: backup::assess_volume(self.view, instance.id.into(), &mut self.backup_due_times),
         };
         if !is_cut_off(self.raft_status) {
             return protection;

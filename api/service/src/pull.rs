@@ -41,7 +41,7 @@ pub struct ImageOptions {
     pub project: ProjectName,
     /// The project in which a restricted client adds the image. It differs from `project` if that project shares the
     /// images of the default project.
-    pub tenant: Option<ProjectName>,
+    pub tenant_project: Option<ProjectName>,
     pub filename: String,
     pub public: bool,
     pub auto_update: bool,
@@ -61,7 +61,7 @@ impl ImageOptions {
     pub fn for_project(project: ProjectName) -> Self {
         ImageOptions {
             project,
-            tenant: None,
+            tenant_project: None,
             filename: String::new(),
             public: false,
             auto_update: false,
@@ -77,7 +77,7 @@ impl ImageOptions {
 
     /// Returns the disk quota that the image counts against.
     pub fn quota(&self, view: &StateView) -> ImageQuota {
-        ImageQuota::for_project(view, self.tenant.as_ref().unwrap_or(&self.project))
+        ImageQuota::for_project(view, self.tenant_project.as_ref().unwrap_or(&self.project))
     }
 
     /// Returns the key that the image has once it is added.
@@ -176,12 +176,12 @@ pub async fn add_image_record(
             .or(none_if_never(offer.expires_at))
             .unwrap_or(Timestamp::NEVER),
         last_used_at: options.last_used_at,
-        holders: [tasks.cluster.raft_status().me].into_iter().collect(),
+        holders: [tasks.cluster.raft_status().local_id].into_iter().collect(),
         cached: options.cached,
         auto_update: options.auto_update,
         update_source: options.source.clone(),
         profiles: options.profiles.clone(),
-        tenant: options.tenant.clone(),
+        tenant_project: options.tenant_project.clone(),
     };
     let result = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
     // If the outcome is unknown, the image may have been added, so its files are kept.
@@ -209,7 +209,7 @@ pub fn sanitize_file_name(name: &str) -> String {
 pub async fn add_aliases(tasks: &TaskContext, fingerprint: &Fingerprint, options: &ImageOptions) -> Result<(), Error> {
     for name in &options.aliases {
         let id = AliasKey { project: options.project.clone(), name: name.clone() };
-        if tasks.view().aliases.get(&id).is_some_and(|alias| alias.target == *fingerprint) {
+        if tasks.view().image_aliases.get(&id).is_some_and(|alias| alias.target == *fingerprint) {
             continue;
         }
         let AliasKey { project, name } = id;
@@ -244,7 +244,7 @@ pub async fn refresh(
     let Some(source) = old_image.update_source.clone() else {
         return Err(Error::Refused("the image did not come from another server, so it cannot be refreshed".into()));
     };
-    let policy = ServerPolicy::of_project(&tasks.view(), old_image.quota_project(), old_image.tenant.is_some());
+    let policy = ServerPolicy::of_project(&tasks.view(), old_image.quota_project(), old_image.tenant_project.is_some());
     let remote_image =
         RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone(), policy };
     let options = ImageOptions {
@@ -254,14 +254,14 @@ pub async fn refresh(
         profiles: old_image.profiles.clone(),
         last_used_at: old_image.last_used_at,
         source: Some(source),
-        tenant: old_image.tenant.clone(),
+        tenant_project: old_image.tenant_project.clone(),
         ..ImageOptions::for_project(old_image.project.clone())
     };
     let latest_fingerprint = pull(tasks, &remote_image, &options, handle).await?;
     if latest_fingerprint == old_image.fingerprint {
         return Ok(None);
     }
-    for alias in tasks.view().aliases.values().filter(|alias| alias.image() == old_image.id()) {
+    for alias in tasks.view().image_aliases.values().filter(|alias| alias.image() == old_image.id()) {
         let alias = Alias { target: latest_fingerprint.clone(), ..alias.clone() };
         tasks.propose(Command::Image(ImageCommand::SetAlias { alias, replace: true })).await?;
     }
@@ -282,7 +282,7 @@ pub async fn refresh_in_operation(tasks: &Arc<TaskContext>, id: &ImageKey) -> Re
     let operation_spec = OperationSpec {
         class: Class::Task,
         description: "Refreshing image",
-        resources: vec![("images", url(&image.fingerprint))],
+        resources: vec![("images", image_url(&image.fingerprint))],
         project: Some(image.project.clone()).filter(|project| !project.is_default()),
         may_cancel: true,
         ..OperationSpec::default()
@@ -299,7 +299,7 @@ pub async fn refresh_in_operation(tasks: &Arc<TaskContext>, id: &ImageKey) -> Re
 }
 
 /// Returns the URL of an image.
-pub fn url(fingerprint: &Fingerprint) -> String {
+pub fn image_url(fingerprint: &Fingerprint) -> String {
     format!("/1.0/images/{fingerprint}")
 }
 

@@ -89,7 +89,7 @@ impl Call {
             || self
                 .caller
                 .rights
-                .projects
+                .project_needs
                 .iter()
                 .any(|(project, permissions)| permissions.has(Need::Guest) && shares_profiles(project))
     }

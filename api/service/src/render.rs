@@ -36,8 +36,8 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
-        // `made` means that the root file system exists, so only a request after the creation has failed.
-        Phase::Failed if report.made => Status::Stopped,
+        // `is_root_created` means that the root file system exists, so only a request after the creation has failed.
+        Phase::Failed if report.is_root_created => Status::Stopped,
         Phase::Failed => Status::Error,
     }
 }
@@ -58,7 +58,7 @@ pub fn member_name(view: &StateView, owner: Option<NodeId>) -> String {
 /// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:
 /// not all programs can represent the zero time.
 fn format_last_used(last_used_at: Timestamp) -> String {
-    if last_used_at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(last_used_at) }
+    if last_used_at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::to_rfc3339(last_used_at) }
 }
 
 /// Keys that are hidden from clients because LXD or Incus refuse them. Their clients send all visible keys when they
@@ -92,7 +92,7 @@ pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
         description: spec.description.clone(),
         status: status.as_str().into(),
         status_code: status.code(),
-        created_at: clock::text(instance.created_at),
+        created_at: clock::to_rfc3339(instance.created_at),
         last_used_at: format_last_used(instance.last_used_at),
         location: location(view, instance),
         kind: spec.kind.as_str().into(),
@@ -102,7 +102,7 @@ pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
         devices: spec.devices.clone(),
         ephemeral: spec.ephemeral,
         profiles: spec.profiles.iter().map(ToString::to_string).collect(),
-        stateful: spec.saved_memory().is_some(),
+        stateful: spec.saved_memory_id().is_some(),
         expanded_config: to_visible_config(view.expanded_config(&instance.project, spec)),
         expanded_devices: view.expanded_devices(&instance.project, spec),
     }
@@ -161,7 +161,7 @@ fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
     let key = keys::instance::BACKUPS_TARGET.name();
     let has_target = view.config_value(&instance.project, &instance.spec, key).is_some();
     let has_backups_in = |target: &basalt_model::BackupTargetName| {
-        view.series.contains_key(&(VolumeId::from(instance.id), target.clone()))
+        view.backup_series.contains_key(&(VolumeId::from(instance.id), target.clone()))
     };
     instance.has_root_volume() && (has_target || view.backup_targets.keys().any(has_backups_in))
 }
@@ -177,25 +177,26 @@ pub fn backups(view: &StateView, id: impl Into<VolumeId>) -> Vec<basalt_types::b
 
 /// Converts a backup.
 pub(crate) fn backup(backup: &Backup) -> basalt_types::backup::Backup {
-    let without_snapshots = Some(backup.options.alone);
+    let without_snapshots = Some(backup.options.omits_snapshots);
     let (instance_only, volume_only) = match backup.subject {
         Subject::Instance(_) => (without_snapshots, None),
         Subject::Volume { .. } => (None, without_snapshots),
     };
     basalt_types::backup::Backup {
         name: backup.name.to_string(),
-        created_at: clock::text(backup.created_at),
-        expires_at: clock::text(backup.expires_at),
+        created_at: clock::to_rfc3339(backup.created_at),
+        expires_at: clock::to_rfc3339(backup.expires_at),
         instance_only,
         container_only: instance_only,
         volume_only,
-        optimized_storage: backup.options.optimized,
+        optimized_storage: backup.options.uses_native_stream,
     }
 }
 
 /// Converts the finished snapshots of an instance, oldest first.
 pub fn snapshots(view: &StateView, instance: &Instance) -> Vec<wire::Snapshot> {
-    let mut ready_snapshots: Vec<&Snapshot> = view.snapshots_of(instance.id).filter(|s| s.is_ready()).collect();
+    let mut ready_snapshots: Vec<&Snapshot> =
+        view.snapshots_of_instance(instance.id).filter(|s| s.is_ready()).collect();
     ready_snapshots.sort_by_key(|s| (s.created_at, s.id));
     ready_snapshots.into_iter().map(|s| snapshot(view, instance, s)).collect()
 }
@@ -205,10 +206,10 @@ pub(crate) fn snapshot(view: &StateView, instance: &Instance, snapshot: &Snapsho
     let spec = &snapshot.spec;
     wire::Snapshot {
         name: snapshot.name.to_string(),
-        created_at: clock::text(snapshot.created_at),
-        expires_at: clock::text(snapshot.expires_at),
+        created_at: clock::to_rfc3339(snapshot.created_at),
+        expires_at: clock::to_rfc3339(snapshot.expires_at),
         last_used_at: format_last_used(Timestamp::NEVER),
-        stateful: spec.saved_memory().is_some(),
+        stateful: spec.saved_memory_id().is_some(),
         size: saturating_i64(snapshot.size),
         architecture: spec.architecture.clone(),
         config: spec.config.clone(),
@@ -247,28 +248,28 @@ pub fn state(status: Status, live_state: Option<&LiveState>) -> State {
     State {
         disk: [("root".to_owned(), root)].into_iter().collect(),
         memory: Memory {
-            usage: saturating_i64(live_state.memory),
+            usage: saturating_i64(live_state.memory_used_bytes),
             usage_peak: saturating_i64(live_state.memory_peak),
             total: saturating_i64(live_state.memory_total),
-            swap_usage: saturating_i64(live_state.swap),
+            swap_usage: saturating_i64(live_state.swap_used_bytes),
             swap_usage_peak: 0,
         },
         network: live_state.interfaces.iter().map(|i| (i.name.clone(), interface(i))).collect(),
         pid: i64::from(live_state.pid),
         // At least one process exists, so 0 means unknown. LXD and Incus report that as -1.
-        processes: if live_state.processes == 0 { -1 } else { saturating_i64(live_state.processes) },
+        processes: if live_state.process_count == 0 { -1 } else { saturating_i64(live_state.process_count) },
         cpu: Cpu {
             usage: saturating_i64(live_state.cpu_ns),
             allocated_time: saturating_i64(allocated_time(live_state)),
         },
-        started_at: clock::text(live_state.started_at),
+        started_at: clock::to_rfc3339(live_state.started_at),
         ..status_only
     }
 }
 
 /// Returns the nanoseconds of CPU time that a guest may use per second; 0 if that is unknown.
 fn allocated_time(live_state: &LiveState) -> u64 {
-    let cpu_count_limit_ns = (live_state.cpus > 0).then(|| u64::from(live_state.cpus) * 1_000_000_000);
+    let cpu_count_limit_ns = (live_state.cpu_count > 0).then(|| u64::from(live_state.cpu_count) * 1_000_000_000);
     cpu_count_limit_ns.into_iter().chain(live_state.cpu_quota_ns).min().unwrap_or(0)
 }
 
@@ -284,7 +285,7 @@ fn interface(live_interface: &LiveInterface) -> Interface {
             ..Counters::default()
         },
         hwaddr: live_interface.mac.map(|m| m.to_string()).unwrap_or_default(),
-        host_name: live_interface.host_name.clone(),
+        host_name: live_interface.host_interface_name.clone(),
         mtu: i64::from(live_interface.mtu),
         state: if live_interface.up { "up" } else { "down" }.into(),
         kind: if is_loopback { "loopback" } else { "broadcast" }.into(),
@@ -335,7 +336,9 @@ mod tests {
     #[test]
     fn the_allocated_time_is_the_lower_of_two_limits() {
         let shown = |(cpus, cpu_quota_ns)| {
-            state(Status::Running, Some(&LiveState { cpus, cpu_quota_ns, ..LiveState::default() })).cpu.allocated_time
+            state(Status::Running, Some(&LiveState { cpu_count: cpus, cpu_quota_ns, ..LiveState::default() }))
+                .cpu
+                .allocated_time
         };
         let limits = [(2, None), (2, Some(250_000_000)), (1, Some(3_000_000_000)), (0, None)];
         assert_eq!(limits.map(shown), [2_000_000_000, 250_000_000, 1_000_000_000, 0]);
@@ -349,7 +352,15 @@ mod tests {
         let at = Timestamp(1);
         instance.placement = Placement::On { node: NodeId(1), epoch };
         let reason = Some("no such init".into());
-        instance.report = Some(Report { epoch, generation, phase: Phase::Failed, made: true, request: 1, reason, at });
+        instance.report = Some(Report {
+            epoch,
+            generation,
+            phase: Phase::Failed,
+            is_root_created: true,
+            request_number: 1,
+            reason,
+            at,
+        });
         let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
         assert_eq!(status(&view, &instance), Status::Stopped);
         let old = LiveState { pid: 7, ..LiveState::default() };

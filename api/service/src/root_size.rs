@@ -44,7 +44,7 @@ pub(crate) async fn check_content_fits(call: &Call, command: &Command, instances
 /// Returns the new size of a stopped instance's root disk, if that is lower and takes effect.
 fn lowered_root_size(old_state: &ClusterState, new_state: &ClusterState, instance: &Instance) -> Option<u64> {
     let is_online = instance.placement.owner().is_some_and(|(owner, _)| old_state.is_online(owner));
-    if !is_online || !instance.has_root_volume() || instance.runs() {
+    if !is_online || !instance.has_root_volume() || instance.is_running_or_frozen() {
         return None;
     }
     let old_disk = old_state.root_disk(&instance.project, &instance.spec)?;

@@ -55,7 +55,11 @@ pub(crate) fn host_path(properties: &basalt_types::Map) -> Option<&str> {
 
 /// Checks that the restriction `key` does not block the request in the project that holds the instance's volumes, which
 /// may differ from the instance's project.
-pub(crate) fn check_allowed(view: &StateView, instance: &Instance, key: &Key<&'static str>) -> Result<(), Error> {
+pub(crate) fn check_volume_project_restriction(
+    view: &StateView,
+    instance: &Instance,
+    key: &Key<&'static str>,
+) -> Result<(), Error> {
     let project = view.volume_project(&instance.project);
     if view.projects.get(&project).is_some_and(|volume_project| restriction::blocks(volume_project, key)) {
         return Err(Error::restricted(

@@ -34,7 +34,7 @@ pub fn visible_config(call: &Call) -> Map {
             *value = pem::without_private_keys(value);
         }
     }
-    let api_address = address::api_address_of(call);
+    let api_address = address::local_api_address(call);
     if !api_address.is_empty() {
         config.insert(address::HTTPS_ADDRESS_KEY.into(), api_address);
     }
@@ -72,7 +72,7 @@ pub async fn set_config(call: &mut Call, body: Put, replaces_all: bool) -> Resul
         }
     }
     let expect = Some(call.view.config_generation);
-    call.propose(Command::Cluster(ClusterCommand::SetConfig { set: changes, expect })).await?;
+    call.propose(Command::Cluster(ClusterCommand::SetConfig { changes, expected_generation: expect })).await?;
     Ok((member_changes, new_address))
 }
 

@@ -40,7 +40,7 @@ pub struct Ports {
     pub migrations: Arc<dyn Migrations>,
     pub backup_targets: Arc<dyn BackupTargets>,
     /// Queries about logical networks.
-    pub diagnostics: Arc<dyn HostDiagnostics>,
+    pub network_diagnostics: Arc<dyn HostDiagnostics>,
     pub doctor: Arc<dyn Doctor>,
     pub membership: Arc<dyn Membership>,
     /// The client for outbound HTTPS.
@@ -50,9 +50,9 @@ pub struct Ports {
     /// Basalt's version.
     pub version: String,
     /// Address that the public API listens on.
-    pub listen: SocketAddr,
+    pub api_listen_address: SocketAddr,
     /// Address that this member listens on for the others.
-    pub cluster_listen: SocketAddr,
+    pub cluster_listen_address: SocketAddr,
     /// This member's state directory.
     pub state_dir: std::path::PathBuf,
 }

@@ -30,12 +30,12 @@ pub(crate) struct NewSnapshot {
 
 /// Returns the available snapshot with this name.
 pub fn find<'a>(volume: Volume<'a>, name: &str) -> Result<&'a AnySnapshot, Error> {
-    find_among(volume, volume.state.snapshots_of_any(volume.id), name)
+    find_among(volume, volume.state.snapshots_of_any_volume(volume.id), name)
 }
 
 /// Like [`find`], with the configuration that the snapshot of an instance has saved.
 pub(crate) fn find_of_instance(state: &ClusterState, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
-    find_among(Volume::root(state, instance), state.snapshots_of(instance.id), name).cloned()
+    find_among(Volume::root(state, instance), state.snapshots_of_instance(instance.id), name).cloned()
 }
 
 /// Like [`find`], with the configuration that the snapshot of a custom volume has saved.

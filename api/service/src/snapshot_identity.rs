@@ -8,9 +8,9 @@ use basalt_scheduler::snapshot_schedule;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SnapshotDifferences {
     /// Snapshots of the source that the refresh copies.
-    pub(crate) missing: Vec<SnapshotId>,
+    pub(crate) missing_in_copy: Vec<SnapshotId>,
     /// Snapshots of the copy that the refresh deletes.
-    pub(crate) obsolete: Vec<SnapshotId>,
+    pub(crate) obsolete_in_copy: Vec<SnapshotId>,
 }
 
 /// Whether two snapshots hold the same state under the same name. A copied snapshot keeps its creation time to the
@@ -40,8 +40,8 @@ pub(crate) fn compare_with_source<'a>(
             && newest_common_time.is_none_or(|newest_common_time| source_snapshot.created_at > newest_common_time)
     });
     SnapshotDifferences {
-        missing: missing_snapshots.map(|snapshot| snapshot.id).collect(),
-        obsolete: obsolete_snapshots.iter().map(|snapshot| snapshot.id).collect(),
+        missing_in_copy: missing_snapshots.map(|snapshot| snapshot.id).collect(),
+        obsolete_in_copy: obsolete_snapshots.iter().map(|snapshot| snapshot.id).collect(),
     }
 }
 
@@ -83,9 +83,15 @@ mod tests {
         let source = [snapshot(1, "first", 1), snapshot(1, "common", 2), snapshot(1, "retaken", 4)];
         let copy = [snapshot(2, "common", 2), snapshot(2, "retaken", 3), snapshot(2, "own", 5)];
         let obsolete = vec![copy[1].id, copy[2].id];
-        let expected = SnapshotDifferences { missing: vec![source[0].id, source[2].id], obsolete: obsolete.clone() };
+        let expected = SnapshotDifferences {
+            missing_in_copy: vec![source[0].id, source[2].id],
+            obsolete_in_copy: obsolete.clone(),
+        };
         assert_eq!(compare(&source, &copy, false), expected);
-        assert_eq!(compare(&source, &copy, true), SnapshotDifferences { missing: vec![source[2].id], obsolete });
+        assert_eq!(
+            compare(&source, &copy, true),
+            SnapshotDifferences { missing_in_copy: vec![source[2].id], obsolete_in_copy: obsolete }
+        );
     }
 
     #[test]
@@ -96,7 +102,7 @@ mod tests {
         };
         let source = scheduled(1);
         let own = scheduled(2);
-        let expected = SnapshotDifferences { missing: vec![source[0].id], obsolete: vec![own[0].id] };
+        let expected = SnapshotDifferences { missing_in_copy: vec![source[0].id], obsolete_in_copy: vec![own[0].id] };
         assert_eq!(compare(&source, &own, false), expected);
         assert_eq!(compare(&source, &[snapshot(2, "snap0", 60)], false), SnapshotDifferences::default());
     }

@@ -57,24 +57,24 @@ pub fn parse_architecture(text: &str) -> Result<String, Error> {
 #[derive(Debug)]
 pub struct ConfigInput<'a> {
     config: Map,
-    current: Option<&'a Map>,
+    current_config: Option<&'a Map>,
 }
 
 impl<'a> ConfigInput<'a> {
     pub fn replacing(current_config: &'a Map, config: Map) -> Self {
-        ConfigInput { config, current: Some(current_config) }
+        ConfigInput { config, current_config: Some(current_config) }
     }
 }
 
 impl From<Map> for ConfigInput<'_> {
     fn from(config: Map) -> Self {
-        ConfigInput { config, current: None }
+        ConfigInput { config, current_config: None }
     }
 }
 
 /// Checks the keys of an instance or a profile, and removes unset ones.
 pub fn validate_config<'a>(state: &ClusterState, input: impl Into<ConfigInput<'a>>) -> Result<Map, Error> {
-    let ConfigInput { mut config, current: current_config } = input.into();
+    let ConfigInput { mut config, current_config } = input.into();
     unsupported::check_instance_keys(&config)?;
     match current_config {
         Some(current_config) => check_changed_config(state, instance::TABLE, &config, current_config)?,
@@ -259,7 +259,7 @@ fn exclusive_setting(device: Device) -> Option<(&'static str, String)> {
         Device::Root(_) => Some((keys::disk::PATH.name(), "/".to_owned())),
         Device::Tpm => Some((keys::tpm::TYPE.name(), "tpm".to_owned())),
         Device::Passthrough(Passthrough::Pci(address)) => Some((keys::pci::ADDRESS.name(), address.to_string())),
-        Device::Drive(drive) if drive.is_for_agent() => Some((keys::disk::SOURCE.name(), drive.source)),
+        Device::Drive(drive) if drive.is_guest_agent_disk() => Some((keys::disk::SOURCE.name(), drive.source)),
         Device::Drive(_) | Device::Proxy(_) | Device::Passthrough(_) | Device::None => None,
     }
 }

@@ -16,12 +16,12 @@ pub fn hash_secret(secret: &str) -> Fingerprint {
 }
 
 /// Joins a token's id and its secret into the text that users see.
-pub fn join_secret(id: TokenId, secret: &str) -> String {
+pub fn format_id_and_secret(id: TokenId, secret: &str) -> String {
     format!("{id}:{secret}")
 }
 
 /// Splits `<token id>:<secret>`.
-pub fn split_secret(text: &str) -> Option<(TokenId, &str)> {
+pub fn split_id_and_secret(text: &str) -> Option<(TokenId, &str)> {
     let (id, secret) = text.split_once(':')?;
     Some((id.parse().ok()?, secret))
 }
@@ -83,7 +83,7 @@ mod tests {
         let id = TokenId(uuid::Uuid::from_u128(7));
         let secret = random_secret();
         assert_eq!(secret.len(), 64);
-        assert_eq!(split_secret(&join_secret(id, &secret)), Some((id, secret.as_str())));
-        assert_eq!(split_secret("nonsense"), None);
+        assert_eq!(split_id_and_secret(&format_id_and_secret(id, &secret)), Some((id, secret.as_str())));
+        assert_eq!(split_id_and_secret("nonsense"), None);
     }
 }

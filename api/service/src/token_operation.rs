@@ -13,13 +13,13 @@ use crate::token;
 
 /// Renders a token as the operation that clients expect. Only the caller that requested the token sees the secret.
 pub fn token_operation(call: &Call, record: &Token, secret: Option<&str>) -> Operation {
-    let secret = secret.map(|s| token::join_secret(record.id, s)).unwrap_or_default();
+    let secret = secret.map(|s| token::format_id_and_secret(record.id, s)).unwrap_or_default();
     let fingerprint = token::pem_fingerprint(&call.view.secrets.api_certificate).map(String::from).unwrap_or_default();
     let mut metadata: Map<String, Value> = Map::new();
     metadata.insert("secret".into(), json!(secret));
     metadata.insert("fingerprint".into(), json!(fingerprint));
     metadata.insert("addresses".into(), json!(token::member_addresses(&call.view)));
-    metadata.insert("expiresAt".into(), json!(clock::text(record.expires_at)));
+    metadata.insert("expiresAt".into(), json!(clock::to_rfc3339(record.expires_at)));
     let description = match &record.grant {
         Grant::Join(name) => {
             metadata.insert("serverName".into(), json!(name));
@@ -38,8 +38,8 @@ pub fn token_operation(call: &Call, record: &Token, secret: Option<&str>) -> Ope
         id: record.id.to_string(),
         class: Class::Token,
         description: description.into(),
-        created_at: clock::text(record.created_at),
-        updated_at: clock::text(record.created_at),
+        created_at: clock::to_rfc3339(record.created_at),
+        updated_at: clock::to_rfc3339(record.created_at),
         status: Status::Running.as_str().into(),
         status_code: Status::Running.code(),
         resources: None,
@@ -47,7 +47,7 @@ pub fn token_operation(call: &Call, record: &Token, secret: Option<&str>) -> Ope
         may_cancel: true,
         err: String::new(),
         err_cause: None,
-        location: call.tasks.events.location(),
+        location: call.tasks.events.local_location_name(),
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn until<T>(
         tokio::select! {
             new_view = tasks.cluster.changed_since(view.version) => view = new_view,
             () = tokio::time::sleep(QUORUM_POLL_INTERVAL) => {
-                let is_stale = tasks.cluster.raft_status().stale;
+                let is_stale = tasks.cluster.raft_status().is_view_stale;
                 let stale_start = stale_since.get_or_insert_with(Instant::now);
                 match is_stale {
                     false => stale_since = None,
@@ -116,7 +116,7 @@ enum Creation {
 }
 
 fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHandle) -> Option<Result<Creation, Error>> {
-    if let Placement::Unplaced { refused: refusal } = &instance.placement {
+    if let Placement::Unplaced { refusal } = &instance.placement {
         return match refusal {
             Some(why) => Some(Err(Error::Refused(why.clone()))),
             None => {
@@ -136,8 +136,8 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
     };
     let reason_text = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
-        // `made` means that the root file system exists.
-        Phase::Failed if !report.made => {
+        // `is_root_created` means that the root file system exists.
+        Phase::Failed if !report.is_root_created => {
             Some(Err(Error::Refused(format!("Failed creating instance: {}", reason_text()))))
         }
         Phase::Failed => Some(Ok(Creation::NotStarted(format!("Failed to start: {}", reason_text())))),
@@ -146,7 +146,7 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
             handle.set_progress(PROGRESS_KEY, "Starting");
             None
         }
-        Phase::Stopped => match (&report.reason, instance.run.intent) {
+        Phase::Stopped => match (&report.reason, instance.desired_run.intent) {
             (Some(why), Intent::Running) => Some(Ok(Creation::NotStarted(format!("Failed to start: {why}")))),
             (Some(_) | None, _) => Some(Ok(Creation::Complete)),
         },
@@ -160,7 +160,7 @@ async fn delete_failed_instance(tasks: &TaskContext, id: InstanceId) {
         id,
         intent: Intent::Deleted,
         restart: false,
-        stop: StopMode { force: true, timeout_secs: None },
+        stop_mode: StopMode { force: true, timeout_secs: None },
         at: clock::now(),
     };
     match tasks.propose(Command::Instance(command)).await {
@@ -179,7 +179,7 @@ async fn remove_delete_protection(tasks: &TaskContext, id: InstanceId) {
     let view = tasks.view();
     let Some(mut spec) = view.instances.get(&id).map(|instance| instance.spec.clone()) else { return };
     if spec.config.remove(SECURITY_PROTECTION_DELETE.name()).is_some() {
-        let update = InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) };
+        let update = InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) };
         if let Err(error) = tasks.propose(Command::Instance(update)).await {
             tracing::warn!(instance = %id, %error, "cannot remove delete protection after a failed instance creation");
         }
@@ -204,7 +204,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_
         if let Some(offline_error) = deferred_request_error(view, instance.id) {
             return Some(Err(offline_error));
         }
-        let report = instance.current_report().filter(|r| r.request >= request)?;
+        let report = instance.current_report().filter(|r| r.request_number >= request)?;
         Some(match (report.phase == desired_phase, &report.reason) {
             (true, None) => Ok(()),
             // The instance may be running, but not as requested: a restart was refused, for example.
@@ -227,7 +227,7 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
         if let Some(offline_error) = deferred_request_error(view, instance.id) {
             return Some(Err(offline_error));
         }
-        let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;
+        let report = instance.current_report().filter(|r| r.request_number >= request && r.phase == Phase::Failed)?;
         report.reason_text().map(|why| Err(Error::Refused(why)))
     })
     .await
@@ -247,13 +247,13 @@ pub async fn order_executed(
         let Some(member) = view.members.get(&node) else {
             return Some(Err(Error::Refused("the member was removed meanwhile".into())));
         };
-        match member.order {
-            Some(current_order) if current_order.at != order.at => {
+        match member.evacuation_order {
+            Some(current_order) if current_order.ordered_at != order.ordered_at => {
                 return Some(Err(Error::Refused("replaced by a later evacuation or restore".into())));
             }
             Some(_) => {}
             None => {
-                let failures = progress::evacuation_failures(view, order.at);
+                let failures = progress::evacuation_failures(view, order.ordered_at);
                 return Some(failures.map_or(Ok(()), |why| Err(incomplete_order_error(member, order, why))));
             }
         }
@@ -261,7 +261,7 @@ pub async fn order_executed(
             let why = format!("member {} is offline: the operation will resume once it is back online", member.name);
             return Some(Err(Error::Unavailable(why)));
         }
-        if let Some(text) = progress::evacuation_text(view, order.at) {
+        if let Some(text) = progress::evacuation_text(view, order.ordered_at) {
             handle.set_progress("evacuation_progress", text);
         }
         None

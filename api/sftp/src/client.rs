@@ -239,7 +239,7 @@ impl Session {
             SetAttributes { size: changes.size, ..no_changes },
             SetAttributes { uid: changes.uid, gid: changes.gid, ..no_changes },
             SetAttributes { mode: changes.mode, ..no_changes },
-            SetAttributes { times: changes.times, ..no_changes },
+            SetAttributes { access_and_modify_times: changes.access_and_modify_times, ..no_changes },
         ] {
             if single_change != no_changes {
                 self.request_status(setstat_code, |writer| {
@@ -447,7 +447,7 @@ fn open_flags(options: OpenOptions) -> u32 {
     let flags = [
         (options.read, READ),
         (options.write, WRITE),
-        (options.create.is_some(), CREATE),
+        (options.create_mode.is_some(), CREATE),
         (options.truncate, TRUNCATE),
         (options.exclusive, EXCLUSIVE),
     ];
@@ -497,7 +497,7 @@ impl<S: FileServers> Files for ServedFiles<S> {
             writer.changed_attributes(&SetAttributes::default());
         };
         let handle = session.request_handle(request_code::OPEN, write_fields).await?;
-        if let (Some(mode), None) = (options.create, existing_kind) {
+        if let (Some(mode), None) = (options.create_mode, existing_kind) {
             let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
             session.set_attributes(RequestTarget::Handle(&handle), mode).await?;
         }

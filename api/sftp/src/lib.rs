@@ -219,7 +219,7 @@ impl Session {
             Request::OpenDir { path } => self.open_dir(id, path, responses).await,
             Request::Read { handle, offset, length } => self.read(id, handle, offset, length, responses).await,
             Request::ReadDir { handle } => self.read_dir(id, handle, responses).await,
-            Request::Stat { path, follow } => {
+            Request::Stat { path, follow_links: follow } => {
                 let attributes = self.files.stat(self.tree, path, follow).await?;
                 // A file that this session is uploading shows the size of its new content.
                 responses.attributes(id, &self.with_new_size(path, attributes).await?);
@@ -289,7 +289,9 @@ impl Session {
                 files.mkdir(self.tree, path, changes.mode.unwrap_or(DEFAULT_DIR_MODE)).await?
             }
             Request::Rmdir { path } => files.remove_dir(self.tree, path).await?,
-            Request::Rename { from, to, replace } => files.rename(self.tree, from, to, replace).await?,
+            Request::Rename { from, to, replace_existing: replace } => {
+                files.rename(self.tree, from, to, replace).await?
+            }
             Request::Symlink { target, path } => files.symlink(self.tree, target, path).await?,
             Request::HardLink { existing: existing_path, path } => {
                 files.hard_link(self.tree, existing_path, path).await?
@@ -405,7 +407,7 @@ fn open_options(flags: u32, changes: &SetAttributes) -> OpenOptions {
         write: has_flag(WRITE) || has_flag(APPEND),
         append: has_flag(APPEND),
         truncate: has_flag(TRUNCATE),
-        create: has_flag(CREATE).then(|| changes.mode.unwrap_or(DEFAULT_FILE_MODE)),
+        create_mode: has_flag(CREATE).then(|| changes.mode.unwrap_or(DEFAULT_FILE_MODE)),
         exclusive: has_flag(EXCLUSIVE),
     }
 }
@@ -439,7 +441,7 @@ fn status_code(error: &FileError) -> StatusCode {
         | FileError::ReadOnly
         | FileError::Invalid(_)
         | FileError::Other(_)
-        | FileError::Guest(_) => StatusCode::Failure,
+        | FileError::GuestUnreachable(_) => StatusCode::Failure,
     }
 }
 

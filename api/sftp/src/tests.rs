@@ -340,7 +340,7 @@ proptest! {
 
     #[test]
     fn times_and_modes_never_panic(mode in 0u32..0o10000, modified in any::<i64>(), size in any::<u64>()) {
-        let of = FileAttributes { kind: FileKind::File, mode, uid: 0, gid: 0, size, links: 1, modified };
+        let of = FileAttributes { kind: FileKind::File, mode, uid: 0, gid: 0, size, link_count: 1, modified_at_secs: modified };
         let long = wire::long_name(OsStr::new("n"), &of);
         prop_assert!(long.ends_with(" n"));
         PacketWriter::default().attributes(1, &of);

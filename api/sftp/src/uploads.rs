@@ -36,13 +36,13 @@ impl Session {
             return Ok(None);
         }
         let upload =
-            Upload::begin(self.files.clone(), self.tree, path, OpenOptions { create: None, ..options }).await?;
+            Upload::begin(self.files.clone(), self.tree, path, OpenOptions { create_mode: None, ..options }).await?;
         Ok(Some(PendingUpload { path: normalize_path(path), upload, is_written: false }))
     }
 
     /// Returns the handle for the new content of an upload.
     pub(crate) fn add_upload(&mut self, pending_upload: PendingUpload) -> u32 {
-        let handle = self.add_handle(Handle::File(pending_upload.upload.content().clone()));
+        let handle = self.add_handle(Handle::File(pending_upload.upload.new_content_file().clone()));
         self.uploads.insert(handle, pending_upload);
         handle
     }
@@ -100,8 +100,8 @@ impl Session {
 impl PendingUpload {
     /// Returns the attributes of the existing file, with the new size.
     pub(crate) async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        let new_attributes = self.upload.content().attributes().await?;
-        match self.upload.existing() {
+        let new_attributes = self.upload.new_content_file().attributes().await?;
+        match self.upload.existing_file() {
             Some(existing_file) => {
                 Ok(FileAttributes { size: new_attributes.size, ..existing_file.attributes().await? })
             }
@@ -111,15 +111,16 @@ impl PendingUpload {
 
     /// Changes the owner or mode of the existing file, which the new content inherits.
     pub(crate) async fn set_attributes(&self, changes: SetAttributes) -> Result<(), FileError> {
-        self.upload.existing().unwrap_or(self.upload.content()).set_attributes(changes).await
+        self.upload.existing_file().unwrap_or(self.upload.new_content_file()).set_attributes(changes).await
     }
 
     /// Whether this upload, which has the handle `own_handle`, must be committed before a request.
     fn must_commit_before(&self, own_handle: u32, request: &Request<'_>) -> bool {
         let is_upload_path = |path: &Path| normalize_path(path) == self.path;
         // Clients set attributes before or after writing. The Incus client checks that result, but not that of `Close`.
-        let completes_upload =
-            |changes: &SetAttributes| self.is_written || changes.size.is_some() || changes.times.is_some();
+        let completes_upload = |changes: &SetAttributes| {
+            self.is_written || changes.size.is_some() || changes.access_and_modify_times.is_some()
+        };
         match request {
             Request::Close { handle } | Request::Sync { handle } => *handle == own_handle,
             Request::HandleSetStat { handle, changes } => *handle == own_handle && completes_upload(changes),

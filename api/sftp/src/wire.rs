@@ -66,7 +66,7 @@ pub(super) enum Request<'a> {
     },
     Stat {
         path: &'a Path,
-        follow: bool,
+        follow_links: bool,
     },
     HandleStat {
         handle: u32,
@@ -101,7 +101,7 @@ pub(super) enum Request<'a> {
     Rename {
         from: &'a Path,
         to: &'a Path,
-        replace: bool,
+        replace_existing: bool,
     },
     ReadLink {
         path: &'a Path,
@@ -147,7 +147,7 @@ fn parse_request<'a>(kind: u8, fields: &mut PacketReader<'a>) -> Result<Request<
         4 => Request::Close { handle: fields.handle()? },
         5 => Request::Read { handle: fields.handle()?, offset: fields.u64()?, length: fields.u32()? },
         6 => Request::Write { handle: fields.handle()?, offset: fields.u64()?, data: fields.string()? },
-        7 => Request::Stat { path: fields.path()?, follow: false },
+        7 => Request::Stat { path: fields.path()?, follow_links: false },
         8 => Request::HandleStat { handle: fields.handle()? },
         9 => Request::SetStat { path: fields.path()?, changes: fields.attributes()? },
         10 => Request::HandleSetStat { handle: fields.handle()?, changes: fields.attributes()? },
@@ -157,8 +157,8 @@ fn parse_request<'a>(kind: u8, fields: &mut PacketReader<'a>) -> Result<Request<
         14 => Request::Mkdir { path: fields.path()?, changes: fields.attributes()? },
         15 => Request::Rmdir { path: fields.path()? },
         16 => Request::RealPath { path: fields.path()? },
-        17 => Request::Stat { path: fields.path()?, follow: true },
-        18 => Request::Rename { from: fields.path()?, to: fields.path()?, replace: false },
+        17 => Request::Stat { path: fields.path()?, follow_links: true },
+        18 => Request::Rename { from: fields.path()?, to: fields.path()?, replace_existing: false },
         19 => Request::ReadLink { path: fields.path()? },
         20 => Request::Symlink { target: fields.path()?, path: fields.path()? },
         200 => parse_extended(fields)?,
@@ -168,7 +168,7 @@ fn parse_request<'a>(kind: u8, fields: &mut PacketReader<'a>) -> Result<Request<
 
 fn parse_extended<'a>(fields: &mut PacketReader<'a>) -> Result<Request<'a>, Malformed> {
     Ok(match fields.string()? {
-        POSIX_RENAME => Request::Rename { from: fields.path()?, to: fields.path()?, replace: true },
+        POSIX_RENAME => Request::Rename { from: fields.path()?, to: fields.path()?, replace_existing: true },
         HARD_LINK => Request::HardLink { existing: fields.path()?, path: fields.path()? },
         FSYNC => Request::Sync { handle: fields.handle()? },
         LIMITS => Request::Limits,
@@ -231,7 +231,7 @@ impl<'a> PacketReader<'a> {
             changes.mode = Some(self.u32()? & 0o7777);
         }
         if flags & ATTR_TIMES != 0 {
-            changes.times = Some((self.u32()?.into(), self.u32()?.into()));
+            changes.access_and_modify_times = Some((self.u32()?.into(), self.u32()?.into()));
         }
         if flags & ATTR_EXTENDED != 0 {
             for _ in 0..self.u32()? {
@@ -354,13 +354,17 @@ impl PacketWriter {
             (uid_and_gid.is_some(), ATTR_UIDGID),
             (changes.mode.is_some(), ATTR_PERMISSIONS),
         ];
-        let flags = flags.into_iter().chain([(changes.times.is_some(), ATTR_TIMES)]);
+        let flags = flags.into_iter().chain([(changes.access_and_modify_times.is_some(), ATTR_TIMES)]);
         self.u32(flags.filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
         changes.size.into_iter().for_each(|size| self.u64(size));
         uid_and_gid.into_iter().flat_map(<[u32; 2]>::from).for_each(|id| self.u32(id));
         changes.mode.into_iter().for_each(|mode| self.u32(mode));
         let to_wire_time = |time: i64| u32::try_from(time.max(0)).unwrap_or(u32::MAX);
-        changes.times.into_iter().flat_map(<[i64; 2]>::from).for_each(|time| self.u32(to_wire_time(time)));
+        changes
+            .access_and_modify_times
+            .into_iter()
+            .flat_map(<[i64; 2]>::from)
+            .for_each(|time| self.u32(to_wire_time(time)));
     }
 
     fn file_attributes(&mut self, attributes: &FileAttributes) {
@@ -370,7 +374,7 @@ impl PacketWriter {
         self.u32(attributes.gid);
         self.u32(type_bits(attributes.kind) | attributes.mode);
         // The protocol has 32-bit times, and requires an access time too.
-        let modified_secs = u32::try_from(attributes.modified.max(0)).unwrap_or(u32::MAX);
+        let modified_secs = u32::try_from(attributes.modified_at_secs.max(0)).unwrap_or(u32::MAX);
         self.u32(modified_secs);
         self.u32(modified_secs);
     }
@@ -390,8 +394,8 @@ pub(super) fn parse_file_attributes(fields: &mut PacketReader<'_>) -> Result<Fil
         uid: attributes.uid.unwrap_or(0),
         gid: attributes.gid.unwrap_or(0),
         size: attributes.size.unwrap_or(0),
-        links: 1,
-        modified: attributes.times.map_or(0, |(_, modified)| modified),
+        link_count: 1,
+        modified_at_secs: attributes.access_and_modify_times.map_or(0, |(_, modified)| modified),
     })
 }
 
@@ -431,10 +435,10 @@ pub(super) fn long_name(name: &OsStr, attributes: &FileAttributes) -> String {
     };
     let permission_char = |n: usize| if attributes.mode & (0o400 >> n) != 0 { ['r', 'w', 'x'][n % 3] } else { '-' };
     let mode: String = (0..9).map(permission_char).collect();
-    let modified_at =
-        time::OffsetDateTime::from_unix_timestamp(attributes.modified).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
+    let modified_at = time::OffsetDateTime::from_unix_timestamp(attributes.modified_at_secs)
+        .unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
     let month = &modified_at.month().to_string()[..3];
-    let links = attributes.links;
+    let links = attributes.link_count;
     let uid = attributes.uid;
     let gid = attributes.gid;
     let size = attributes.size;

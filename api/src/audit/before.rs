@@ -29,7 +29,7 @@ pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
         }
         ["storage-pools", pool, "volumes", "custom", volume] => {
             let volume_path = VolumeParams { pool_name: pool.into(), kind: "custom".into(), volume: volume.into() };
-            let volume = find::custom(&call, &volume_path).ok()?;
+            let volume = find::custom_volume(&call, &volume_path).ok()?;
             Some(json!({"config": volume.config, "description": volume.description}))
         }
         ["auth", "groups", name] => json_if_ready(basalt_auth::group::get(call, name.into())),

@@ -26,12 +26,12 @@ const MAX_ENVELOPE_BYTES: usize = 4 * MAX_JSON_BYTES;
 
 /// Returns a body that copies what is read from it into `attempt`, the audit record of the request in progress.
 pub(super) fn copy_while_reading(original: Body, attempt: Arc<AuditedRequest>) -> Body {
-    Body::new(CopyingBody { original, attempt })
+    Body::new(CopyingBody { original, audited_request: attempt })
 }
 
 struct CopyingBody {
     original: Body,
-    attempt: Arc<AuditedRequest>,
+    audited_request: Arc<AuditedRequest>,
 }
 
 impl HttpBody for CopyingBody {
@@ -44,12 +44,12 @@ impl HttpBody for CopyingBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let next_frame = ready!(Pin::new(&mut self.original).poll_frame(context));
         if let Some(data) = next_frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            let limit = if self.attempt.caller.get().is_some_and(Identity::is_trusted) {
+            let limit = if self.audited_request.caller.get().is_some_and(Identity::is_trusted) {
                 MAX_JSON_BYTES
             } else {
                 MAX_SMALL_BODY_BYTES
             };
-            let mut copy = self.attempt.body.lock();
+            let mut copy = self.audited_request.body.lock();
             let free_bytes = limit.saturating_sub(copy.len());
             copy.extend_from_slice(&data[..data.len().min(free_bytes)]);
         }

@@ -43,7 +43,7 @@ impl VisibleState {
     pub fn of_instance(view: &StateView, instance: &Instance) -> Option<Self> {
         let config = view.expanded_config(&instance.project, &instance.spec);
         let build_state =
-            || VisibleState { config: cloud_init::for_guest(&config), devices: visible_devices(view, instance) };
+            || VisibleState { config: cloud_init::config_for_guest(&config), devices: visible_devices(view, instance) };
         keys::has_guest_api(&config).then(build_state)
     }
 
@@ -79,7 +79,7 @@ fn build_event(kind: &str, metadata: Value) -> Value {
 /// Returns the expanded devices, including generated MAC addresses, by which the guest identifies its NICs.
 pub(super) fn visible_devices(view: &StateView, instance: &Instance) -> Devices {
     let mut devices = view.expanded_devices(&instance.project, &instance.spec);
-    for name in view.interfaces(&instance.project, &instance.spec) {
+    for name in view.interface_names(&instance.project, &instance.spec) {
         let generated_mac = instance.spec.config.get(&keys::hwaddr_key(&name));
         if let (Some(device), Some(mac)) = (devices.get_mut(&name), generated_mac) {
             device.entry(nic::HWADDR.name().to_owned()).or_insert_with(|| mac.clone());

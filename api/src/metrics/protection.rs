@@ -30,7 +30,7 @@ impl StandbyCopyCache {
 
 /// Renders the protection verdicts of instances. A kind of protection that is not configured has no sample.
 pub(crate) fn render_instance_verdicts(call: &Call, cache: &StandbyCopyCache, instances: &[&Instance]) -> String {
-    let has_copies = instances.iter().any(|instance| call.view.standbys.contains_key(&instance.id));
+    let has_copies = instances.iter().any(|instance| call.view.standby_members.contains_key(&instance.id));
     let copies = if has_copies { cache.get_and_refresh(call) } else { None };
     let raft_status = call.tasks.cluster.raft_status();
     let mut assessor = ProtectionAssessor::new(&call.view, &raft_status, copies.as_deref(), clock::now());
@@ -52,7 +52,7 @@ pub(crate) fn render_running(instances: &[&Instance]) -> String {
     }
     let mut text = format!("# HELP {NAME} 1 if the guest runs or is frozen.\n# TYPE {NAME} gauge\n");
     for instance in instances {
-        let _ = writeln!(text, "{NAME}{{{}}} {}", instance_labels(instance), u8::from(instance.runs()));
+        let _ = writeln!(text, "{NAME}{{{}}} {}", instance_labels(instance), u8::from(instance.is_running_or_frozen()));
     }
     text
 }

@@ -15,15 +15,15 @@ pub(crate) struct InstanceSample {
     /// `container` or `virtual-machine`.
     pub(crate) kind: &'static str,
     /// The latest measurements of the running guest.
-    pub(crate) live: LiveState,
+    pub(crate) live_state: LiveState,
 }
 
 /// Metrics of the daemon itself.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DaemonSample {
     pub(crate) uptime_secs: f64,
-    pub(crate) operations: usize,
-    pub(crate) warnings: usize,
+    pub(crate) operation_count: usize,
+    pub(crate) warning_count: usize,
 }
 
 /// A Prometheus metric family.
@@ -125,17 +125,20 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
     ];
     for (name, help, counter_names) in MEMORY_METRICS {
         let sum_counters = |live_state: &LiveState| {
-            counter_names.iter().filter_map(|counter_name| live_state.memory_parts.get(*counter_name)).sum::<u64>()
+            counter_names
+                .iter()
+                .filter_map(|counter_name| live_state.memory_bytes_by_use.get(*counter_name))
+                .sum::<u64>()
         };
         let measured_instances = instances.iter().filter(|instance| {
-            counter_names.iter().all(|counter_name| instance.live.memory_parts.contains_key(*counter_name))
+            counter_names.iter().all(|counter_name| instance.live_state.memory_bytes_by_use.contains_key(*counter_name))
         });
         families.push(family(
             name,
             "gauge",
             help,
             measured_instances
-                .map(|instance| (format_labels(instance, &[]), sum_counters(&instance.live) as f64))
+                .map(|instance| (format_labels(instance, &[]), sum_counters(&instance.live_state) as f64))
                 .collect(),
         ));
     }
@@ -144,7 +147,7 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
             name,
             kind,
             help,
-            instances.iter().map(|instance| (format_labels(instance, &[]), value(&instance.live))).collect(),
+            instances.iter().map(|instance| (format_labels(instance, &[]), value(&instance.live_state))).collect(),
         ));
     }
     for (name, help, read_size) in FILE_SYSTEM_METRICS {
@@ -155,7 +158,7 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
                     read_size(f) as f64,
                 )
             };
-            file_systems(&instance.live).iter().map(to_sample).collect::<Vec<_>>()
+            file_systems(&instance.live_state).iter().map(to_sample).collect::<Vec<_>>()
         };
         families.push(family(name, "gauge", help, instances.iter().flat_map(samples_of).collect()));
     }
@@ -164,13 +167,17 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
             let disk_to_sample = |(device, disk_counters): (&String, &basalt_port::LiveDisk)| {
                 (format_labels(instance, &[("device", device)]), value(disk_counters))
             };
-            instance.live.disks.iter().map(disk_to_sample).collect::<Vec<_>>()
+            instance.live_state.disks.iter().map(disk_to_sample).collect::<Vec<_>>()
         };
         families.push(family(name, "counter", help, instances.iter().flat_map(samples_of).collect()));
     }
     for (name, help, value) in NETWORK_METRICS {
         let samples = instances.iter().flat_map(|instance| {
-            instance.live.interfaces.iter().map(move |n| (format_labels(instance, &[("device", &n.name)]), value(n)))
+            instance
+                .live_state
+                .interfaces
+                .iter()
+                .map(move |n| (format_labels(instance, &[("device", &n.name)]), value(n)))
         });
         families.push(family(name, "counter", help, samples.collect()));
     }
@@ -179,7 +186,7 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
             "operations_total",
             "gauge",
             "The number of running operations.",
-            unlabeled_sample(daemon.operations as f64),
+            unlabeled_sample(daemon.operation_count as f64),
         ));
         families.push(family(
             "uptime_seconds",
@@ -191,7 +198,7 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
             "warnings_total",
             "gauge",
             "The number of active warnings.",
-            unlabeled_sample(daemon.warnings as f64),
+            unlabeled_sample(daemon.warning_count as f64),
         ));
     }
     families
@@ -212,15 +219,16 @@ type InstanceMetric = (&'static str, &'static str, &'static str, fn(&LiveState) 
 const INSTANCE_METRICS: &[InstanceMetric] = &[
     ("memory_MemTotal_bytes", "gauge", "The amount of memory the instance may use.", |l| l.memory_total as f64),
     ("memory_MemAvailable_bytes", "gauge", "The amount of available memory.", |l| {
-        l.memory_free.map_or(l.memory_total.saturating_sub(l.memory), |(_, available)| available) as f64
+        l.memory_free_and_available
+            .map_or(l.memory_total.saturating_sub(l.memory_used_bytes), |(_, available)| available) as f64
     }),
     ("memory_MemFree_bytes", "gauge", "The amount of free memory.", |l| {
-        l.memory_free.map_or(l.memory_total.saturating_sub(l.memory), |(free, _)| free) as f64
+        l.memory_free_and_available.map_or(l.memory_total.saturating_sub(l.memory_used_bytes), |(free, _)| free) as f64
     }),
-    ("memory_RSS_bytes", "gauge", "The amount of memory in use.", |l| l.memory as f64),
-    ("memory_Swap_bytes", "gauge", "The amount of used swap.", |l| l.swap as f64),
+    ("memory_RSS_bytes", "gauge", "The amount of memory in use.", |l| l.memory_used_bytes as f64),
+    ("memory_Swap_bytes", "gauge", "The amount of used swap.", |l| l.swap_used_bytes as f64),
     ("memory_OOM_kills_total", "counter", "The number of out-of-memory kills.", |l| l.oom_kills as f64),
-    ("procs_total", "gauge", "The number of running processes.", |l| l.processes as f64),
+    ("procs_total", "gauge", "The number of running processes.", |l| l.process_count as f64),
 ];
 
 /// Metrics of memory by use: name, help text, and the kernel counters whose sum is the value.
@@ -240,8 +248,8 @@ const MEMORY_METRICS: &[(&str, &str, &[&str])] = &[
 ];
 
 fn effective_cpu_samples(instances: &[InstanceSample]) -> Vec<(String, f64)> {
-    let measured_instances = instances.iter().filter(|i| i.live.cpus > 0);
-    measured_instances.map(|i| (format_labels(i, &[]), f64::from(i.live.cpus))).collect()
+    let measured_instances = instances.iter().filter(|i| i.live_state.cpu_count > 0);
+    measured_instances.map(|i| (format_labels(i, &[]), f64::from(i.live_state.cpu_count))).collect()
 }
 
 /// Name, help text, and the function that reads the value.
@@ -250,9 +258,9 @@ type DiskMetric = (&'static str, &'static str, fn(&basalt_port::LiveDisk) -> f64
 /// Metrics with one sample per block device of the host.
 const DISK_METRICS: &[DiskMetric] = &[
     ("disk_read_bytes_total", "The total number of bytes read.", |d| d.read_bytes as f64),
-    ("disk_reads_completed_total", "The total number of completed reads.", |d| d.reads as f64),
+    ("disk_reads_completed_total", "The total number of completed reads.", |d| d.read_count as f64),
     ("disk_written_bytes_total", "The total number of bytes written.", |d| d.written_bytes as f64),
-    ("disk_writes_completed_total", "The total number of completed writes.", |d| d.writes as f64),
+    ("disk_writes_completed_total", "The total number of completed writes.", |d| d.write_count as f64),
 ];
 
 /// Name, help text, and the function that reads the value.
@@ -281,19 +289,23 @@ const NETWORK_METRICS: &[NetworkMetric] = &[
 fn cpu_seconds_family(instances: &[InstanceSample]) -> Family {
     let mut samples = Vec::new();
     for instance in instances {
-        if !instance.live.cpu_times.is_empty() {
-            let times = instance.live.cpu_times.iter();
+        if !instance.live_state.cpu_times.is_empty() {
+            let times = instance.live_state.cpu_times.iter();
             samples.extend(times.map(|time| {
                 (format_labels(instance, &[("cpu", &time.cpu.to_string()), ("mode", &time.mode)]), time.ns as f64 / 1e9)
             }));
             continue;
         }
-        let user_and_system_ns = instance.live.cpu_user_ns + instance.live.cpu_system_ns;
+        let user_and_system_ns = instance.live_state.cpu_user_ns + instance.live_state.cpu_system_ns;
         // If only the sum is known, it counts as user time.
-        let user_ns = if user_and_system_ns == 0 { instance.live.cpu_ns } else { instance.live.cpu_user_ns };
-        let steal =
-            if instance.kind == Kind::VirtualMachine.as_str() { Some(("steal", instance.live.steal_ns)) } else { None };
-        for (mode, ns) in steal.into_iter().chain([("system", instance.live.cpu_system_ns), ("user", user_ns)]) {
+        let user_ns =
+            if user_and_system_ns == 0 { instance.live_state.cpu_ns } else { instance.live_state.cpu_user_ns };
+        let steal = if instance.kind == Kind::VirtualMachine.as_str() {
+            Some(("steal", instance.live_state.steal_ns))
+        } else {
+            None
+        };
+        for (mode, ns) in steal.into_iter().chain([("system", instance.live_state.cpu_system_ns), ("user", user_ns)]) {
             samples.push((format_labels(instance, &[("cpu", "0"), ("mode", mode)]), ns as f64 / 1e9));
         }
     }
@@ -305,9 +317,9 @@ type FileSystemMetric = (&'static str, &'static str, fn(&LiveFileSystem) -> u64)
 
 /// Metrics with one sample per file system.
 const FILE_SYSTEM_METRICS: &[FileSystemMetric] = &[
-    ("filesystem_avail_bytes", "The number of available space in bytes.", |f| f.available),
-    ("filesystem_free_bytes", "The number of free space in bytes.", |f| f.free),
-    ("filesystem_size_bytes", "The size of the filesystem in bytes.", |f| f.size),
+    ("filesystem_avail_bytes", "The number of available space in bytes.", |f| f.available_bytes),
+    ("filesystem_free_bytes", "The number of free space in bytes.", |f| f.free_bytes),
+    ("filesystem_size_bytes", "The size of the filesystem in bytes.", |f| f.size_bytes),
 ];
 
 /// Returns the file systems of an instance. If it reports none, its root volume is used instead.
@@ -318,7 +330,7 @@ fn file_systems(live_state: &LiveState) -> Vec<LiveFileSystem> {
     let size = live_state.disk_total;
     let free_bytes = live_state.disk_total.saturating_sub(live_state.disk_used);
     let [device, kind, path] = ["root", "unknown", "/"].map(str::to_owned);
-    vec![LiveFileSystem { device, kind, path, size, free: free_bytes, available: free_bytes }]
+    vec![LiveFileSystem { device, kind, path, size_bytes: size, free_bytes, available_bytes: free_bytes }]
 }
 
 /// Returns the labels of an instance together with `extra_labels`, sorted and escaped.

@@ -185,10 +185,10 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         if route.description.is_deprecated {
             fields.insert("deprecated".into(), json!(true));
         }
-        if !route.description.bodies.is_empty() {
+        if !route.description.request_bodies.is_empty() {
             let content: Map<String, Value> = route
                 .description
-                .bodies
+                .request_bodies
                 .iter()
                 .map(|(media_type, shape)| {
                     let schema = shape.map(|shape| json!((shape.schema)(&mut schemas.requests)));
@@ -348,7 +348,7 @@ fn responses(route: &Route, schemas: &mut Schemas) -> Map<String, Value> {
 fn response(response_kind: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Value) {
     let json_content = |schema: Value| json!({"application/json": {"schema": schema}});
     match response_kind {
-        ResponseKind::Object { shape, editable } => {
+        ResponseKind::Object { schema: shape, editable } => {
             let schema = sync_response_schema(&json!((shape.schema)(&mut schemas.responses)));
             let mut response = json!({"description": "The object.", "content": json_content(schema)});
             if *editable {

@@ -88,7 +88,7 @@ pub(crate) enum Parameter {
 #[cfg_attr(not(test), expect(dead_code, reason = "only the document's test reads it"))]
 pub(crate) enum ResponseKind {
     /// 200 with this metadata, and an ETag if the object can be edited.
-    Object { shape: SchemaSource, editable: bool },
+    Object { schema: SchemaSource, editable: bool },
     /// 200 with URLs, or with objects of these types, depending on `recursion`.
     List(Vec<SchemaSource>),
     /// 200 without a result.
@@ -113,7 +113,7 @@ pub(crate) struct Description {
     pub(crate) summary: &'static str,
     pub(crate) parameters: Vec<Parameter>,
     /// The media type of each accepted body, with its schema if it is JSON.
-    pub(crate) bodies: Vec<(&'static str, Option<SchemaSource>)>,
+    pub(crate) request_bodies: Vec<(&'static str, Option<SchemaSource>)>,
     pub(crate) responses: Vec<ResponseKind>,
     pub(crate) is_deprecated: bool,
     /// Accepts `If-Match`.
@@ -126,7 +126,7 @@ impl Description {
             verb,
             summary,
             parameters: Vec::new(),
-            bodies: Vec::new(),
+            request_bodies: Vec::new(),
             responses: Vec::new(),
             is_deprecated: false,
             accepts_if_match: false,
@@ -152,20 +152,20 @@ impl Route {
     }
 
     /// Accepts this type as JSON.
-    pub(crate) fn takes<T: WireType>(mut self) -> Self {
-        self.description.bodies.push(("application/json", Some(SchemaSource::of::<T>())));
+    pub(crate) fn takes_json<T: WireType>(mut self) -> Self {
+        self.description.request_bodies.push(("application/json", Some(SchemaSource::of::<T>())));
         self
     }
 
     /// Accepts any body of this media type.
     pub(crate) fn takes_raw(mut self, media_type: &'static str) -> Self {
-        self.description.bodies.push((media_type, None));
+        self.description.request_bodies.push((media_type, None));
         self
     }
 
     /// Whether the handler reads the body itself, because it may be a large file.
     pub(crate) fn takes_files(&self) -> bool {
-        self.description.bodies.iter().any(|(media_type, _)| *media_type == OCTET_STREAM)
+        self.description.request_bodies.iter().any(|(media_type, _)| *media_type == OCTET_STREAM)
     }
 
     fn with_response(mut self, response_kind: ResponseKind) -> Self {
@@ -174,12 +174,12 @@ impl Route {
     }
 
     pub(crate) fn returns<T: WireType>(self) -> Self {
-        self.with_response(ResponseKind::Object { shape: SchemaSource::of::<T>(), editable: false })
+        self.with_response(ResponseKind::Object { schema: SchemaSource::of::<T>(), editable: false })
     }
 
     /// Returns an object with an ETag.
     pub(crate) fn returns_editable<T: WireType>(self) -> Self {
-        self.with_response(ResponseKind::Object { shape: SchemaSource::of::<T>(), editable: true })
+        self.with_response(ResponseKind::Object { schema: SchemaSource::of::<T>(), editable: true })
     }
 
     /// Returns URLs, or objects when `recursion` is 1.
@@ -199,13 +199,13 @@ impl Route {
     }
 
     /// Changes an object before responding, if it still matches `If-Match`.
-    pub(crate) fn edits(mut self) -> Self {
+    pub(crate) fn edits_object(mut self) -> Self {
         self.description.accepts_if_match = true;
         self.with_response(ResponseKind::Done)
     }
 
     /// Creates an object before responding.
-    pub(crate) fn creates(self) -> Self {
+    pub(crate) fn creates_object(self) -> Self {
         self.with_response(ResponseKind::Created)
     }
 
@@ -230,7 +230,7 @@ impl Route {
     }
 
     /// Switches to another protocol.
-    pub(crate) fn upgrades(self, protocol: &'static str) -> Self {
+    pub(crate) fn upgrades_to_protocol(self, protocol: &'static str) -> Self {
         self.with_response(ResponseKind::Upgrade(protocol))
     }
 

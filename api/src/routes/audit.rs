@@ -3,7 +3,7 @@
 use basalt_audit::read::{Cursor, MemberPage, Query, ReaderScope, merge};
 use basalt_audit::request::caller;
 use basalt_model::member::Member;
-use basalt_service::members::metadata;
+use basalt_service::members::parse_response_metadata;
 use basalt_types::audit::{Missing, Page};
 use futures_util::future::join_all;
 
@@ -24,8 +24,11 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn get(call: HttpCall) -> Reply {
     // Staff may read objects that belong to no project, and see all records. Tenants see only a part.
     let is_staff = call.caller.rights.has_on_server(Need::Inspect);
-    let reader =
-        if is_staff { ReaderScope::Everything } else { ReaderScope::tenant(&call, caller::identity(&call.caller)) };
+    let reader = if is_staff {
+        ReaderScope::Everything
+    } else {
+        ReaderScope::tenant(&call, caller::method_and_id(&call.caller))
+    };
     let query = Query::parse(reader, |name| call.query(name))?;
     let cursor: Cursor = call.query("cursor").unwrap_or_default().parse()?;
     // Another member is collecting pages: return only the local records.
@@ -68,8 +71,8 @@ async fn read_member_page(
     if member.id == call.local_member_id() {
         call.api.audit.read(query.clone(), cursor).await
     } else if call.view.is_online(member.id) {
-        // `metadata` extracts the result from the envelope of the response.
-        metadata(&call.query_member(member.id, url).await?)
+        // `parse_response_metadata` extracts the result from the envelope of the response.
+        parse_response_metadata(&call.query_member(member.id, url).await?)
     } else {
         Err(Error::Unavailable("it is offline".into()))
     }

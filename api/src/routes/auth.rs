@@ -42,9 +42,9 @@ pub(crate) fn routes() -> Vec<Route> {
             create_tls,
             "Adds a certificate with groups, creates a token for adding one, or redeems that token.",
         )
-        .takes::<wire::TlsPost>()
+        .takes_json::<wire::TlsPost>()
         .returns::<AddToken>()
-        .creates(),
+        .creates_object(),
         Route::get(
             "/permissions",
             Access::Projects,
@@ -94,8 +94,8 @@ fn identity_routes(method: Method) -> Vec<Route> {
         )
         // Retries the request if a concurrent change conflicts with it.
         .merges_changes()
-        .takes::<wire::IdentityPut>()
-        .edits(),
+        .takes_json::<wire::IdentityPut>()
+        .edits_object(),
         Route::patch(
             &object_path,
             Access::Admin,
@@ -103,8 +103,8 @@ fn identity_routes(method: Method) -> Vec<Route> {
             update_handler(false),
             "Adds an identity to groups, or disables it.",
         )
-        .takes::<wire::IdentityPut>()
-        .edits(),
+        .takes_json::<wire::IdentityPut>()
+        .edits_object(),
         Route::delete(
             &object_path,
             access,
@@ -122,18 +122,20 @@ fn group_routes() -> Vec<Route> {
     vec![
         Route::get("/groups", Access::Projects, Need::Nothing, list, "Groups of identities.").lists::<wire::Group>(),
         Route::post("/groups", Access::Admin, Need::Tenancy, create, "Creates a group.")
-            .takes::<wire::Group>()
-            .creates(),
+            .takes_json::<wire::Group>()
+            .creates_object(),
         Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A group of identities.")
             .returns_editable::<wire::Group>(),
         Route::put(OBJECT_PATH, Access::Admin, Need::Tenancy, put, "Replaces the permissions of a group.")
             .merges_changes()
-            .takes::<wire::GroupPut>()
-            .edits(),
+            .takes_json::<wire::GroupPut>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, Access::Admin, Need::Tenancy, patch, "Adds permissions to a group.")
-            .takes::<wire::GroupPut>()
-            .edits(),
-        Route::post(OBJECT_PATH, Access::Admin, Need::Tenancy, rename, "Renames a group.").takes::<Rename>().creates(),
+            .takes_json::<wire::GroupPut>()
+            .edits_object(),
+        Route::post(OBJECT_PATH, Access::Admin, Need::Tenancy, rename, "Renames a group.")
+            .takes_json::<Rename>()
+            .creates_object(),
         Route::delete(OBJECT_PATH, Access::Admin, Need::Tenancy, delete, "Deletes a group.").returns_nothing(),
     ]
 }
@@ -152,19 +154,19 @@ fn provider_group_routes() -> Vec<Route> {
             create,
             "Maps a group of the identity provider to groups.",
         )
-        .takes::<wire::ProviderGroup>()
-        .creates(),
+        .takes_json::<wire::ProviderGroup>()
+        .creates_object(),
         Route::get(OBJECT_PATH, Access::Admin, Need::Inspect, get, "A mapping.")
             .returns_editable::<wire::ProviderGroup>(),
         Route::put(OBJECT_PATH, Access::Admin, Need::Cluster, put, "Replaces the groups of a mapping.")
-            .takes::<wire::ProviderGroup>()
-            .edits(),
+            .takes_json::<wire::ProviderGroup>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, Access::Admin, Need::Cluster, patch, "Adds groups to a mapping.")
-            .takes::<wire::ProviderGroup>()
-            .edits(),
+            .takes_json::<wire::ProviderGroup>()
+            .edits_object(),
         Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a mapping.")
-            .takes::<Rename>()
-            .creates(),
+            .takes_json::<Rename>()
+            .creates_object(),
         Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Deletes a mapping.").returns_nothing(),
     ]
 }

@@ -53,7 +53,7 @@ pub(super) async fn export(mut call: HttpCall, path: VolumePath, name: String) -
     let volume_id = match &path {
         VolumePath::Instance(instance) => call.find_instance_or_forward(instance).await?.id.into(),
         VolumePath::Pool(volume_path) => {
-            let volume = find::custom_or_forward(&mut call, volume_path).await?;
+            let volume = find::custom_volume_or_forward(&mut call, volume_path).await?;
             find::check_local(&call, &volume)?;
             volume.id
         }

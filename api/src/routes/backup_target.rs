@@ -26,14 +26,16 @@ fn target_routes() -> Vec<Route> {
             "Creates a backup target: a directory on a member, or an object store bucket.",
         )
         .with_target()
-        .takes::<wire::Post>()
-        .creates(),
+        .takes_json::<wire::Post>()
+        .creates_object(),
         Route::get("/{name}", Access::Admin, Need::Inspect, get, "A backup target.")
             .returns_editable::<wire::BackupTarget>(),
         Route::put("/{name}", Access::Admin, Need::Cluster, put, "Replaces the configuration of a backup target.")
-            .takes::<Put>()
-            .edits(),
-        Route::patch("/{name}", Access::Admin, Need::Cluster, patch, "Changes a backup target.").takes::<Put>().edits(),
+            .takes_json::<Put>()
+            .edits_object(),
+        Route::patch("/{name}", Access::Admin, Need::Cluster, patch, "Changes a backup target.")
+            .takes_json::<Put>()
+            .edits_object(),
         Route::delete(
             "/{name}",
             Access::Admin,
@@ -58,18 +60,18 @@ fn backup_routes() -> Vec<Route> {
         )
         .in_project()
         .with_target()
-        .takes::<wire::RunPost>()
+        .takes_json::<wire::RunPost>()
         .starts_operation(),
         Route::post(
             "/{name}/backups/{backup}",
-            Access::Owner(ProjectFeature::Volumes),
+            Access::ProjectWithOwn(ProjectFeature::Volumes),
             Need::Edit,
             stored::restore,
             "Creates an instance or storage volume from a backup.",
         )
         .in_project()
         .with_target()
-        .takes::<wire::RestorePost>()
+        .takes_json::<wire::RestorePost>()
         .starts_operation(),
         Route::delete(
             "/{name}/backups/{backup}",
@@ -87,7 +89,7 @@ fn backup_routes() -> Vec<Route> {
             "Restores a backup into a temporary instance, starts and deletes it, and records the result.",
         )
         .with_target()
-        .takes::<wire::VerifyPost>()
+        .takes_json::<wire::VerifyPost>()
         .starts_operation(),
         Route::get(
             "/{name}/backups/{backup}/files",
@@ -109,7 +111,7 @@ async fn get_file(call: HttpCall, name: String, backup: String) -> Reply {
     // If the index cannot be read, reading the file fails too and reports the error.
     if let Ok(index) = open_result.map(|file| file.index().clone()) {
         // Write an audit record, under the instance or volume that was backed up.
-        call.trace_backup("file-read-from-backup", &index);
+        call.audit_backup_action("file-read-from-backup", &index);
     }
     files::get_from_backup(
         &*call.ports.backup_targets,

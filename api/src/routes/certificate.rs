@@ -18,8 +18,8 @@ pub(crate) fn routes() -> Vec<Route> {
             create,
             "Adds a trusted certificate, or creates a token for adding one.",
         )
-        .takes::<wire::Post>()
-        .creates()
+        .takes_json::<wire::Post>()
+        .creates_object()
         .starts_operation(),
         // Restricted clients see and renew only their own certificate.
         Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A certificate.")
@@ -32,12 +32,12 @@ pub(crate) fn routes() -> Vec<Route> {
             "Replaces the editable fields of a certificate.",
         )
         .serialized_on_leader("certificates")
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::patch(OBJECT_PATH, Access::Projects, Need::Nothing, update, "Changes a certificate.")
             .serialized_on_leader("certificates")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a trusted certificate.")
             .returns_nothing(),
     ]

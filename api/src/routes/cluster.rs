@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns_editable::<Cluster>(),
         Route::put("/1.0/cluster", Access::Admin, Need::Cluster, put, "Creates, joins or leaves a cluster.")
             .served_while_joining()
-            .takes::<Put>()
+            .takes_json::<Put>()
             .starts_operation(),
         Route::put(
             "/1.0/cluster/certificate",
@@ -29,7 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
             put_certificate,
             "Replaces the certificate of the API.",
         )
-        .takes::<Certificate>()
+        .takes_json::<Certificate>()
         .returns_nothing(),
         Route::put(
             "/1.0/cluster/web-certificate",
@@ -38,7 +38,7 @@ pub(crate) fn routes() -> Vec<Route> {
             put_web_certificate,
             "Replaces the certificate for browsers.",
         )
-        .takes::<WebCertificate>()
+        .takes_json::<WebCertificate>()
         .returns_nothing(),
         Route::post(
             "/1.0/cluster/ca",
@@ -63,7 +63,7 @@ pub(crate) fn routes() -> Vec<Route> {
             rebalance::post,
             "Balances the load of the members.",
         )
-        .takes::<basalt_types::cluster::RebalancePost>()
+        .takes_json::<basalt_types::cluster::RebalancePost>()
         .starts_operation(),
     ]
     .into_iter()

@@ -8,7 +8,7 @@ use basalt_model::member::Member;
 use basalt_port::clock;
 use basalt_port::doctor::NETWORKS_CHECK;
 use basalt_service::doctor::{HostCheckResponse, HostCheckResponses, bundle};
-use basalt_service::members::metadata;
+use basalt_service::members::parse_response_metadata;
 use basalt_types::doctor::{Bundle, Checkup, Examined};
 use futures_util::future::{join, join_all};
 use http::StatusCode;
@@ -97,9 +97,9 @@ async fn check_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
         let response = match check_result {
             Ok(result) => {
                 files.extend(result.files.into_iter().map(|(file, text)| (format!("members/{name}/{file}"), text)));
-                HostCheckResponse::Checked { checkup: result.checkup, sent: sent_at, received: received_at }
+                HostCheckResponse::Checked { checkup: result.checkup, sent_at, received_at }
             }
-            Err(error) => HostCheckResponse::Missing(error.to_string()),
+            Err(error) => HostCheckResponse::Unanswered(error.to_string()),
         };
         responses.insert(name, response);
     }
@@ -130,13 +130,13 @@ async fn check_this_host(call: &HttpCall, path: &str) -> Bundle {
 }
 
 /// Requests `path` from a member, even an offline one: without a quorum, the recorded health is not updated. The result
-/// is in the `metadata` field of the response.
+/// is in the `parse_response_metadata` field of the response.
 async fn request_check(call: &HttpCall, member: &Member, path: &str) -> Result<Bundle, Error> {
     let timeout_error = |_| Error::Unavailable(format!("no response within {} s", PEER_DEADLINE.as_secs()));
     let request = call.get_from_member(member.id, path);
     match tokio::time::timeout(PEER_DEADLINE, request).await.map_err(timeout_error)?? {
-        (StatusCode::OK, bytes) if path == BUNDLE_PATH => metadata(&bytes),
-        (StatusCode::OK, bytes) => Ok(Bundle { checkup: metadata(&bytes)?, ..Bundle::default() }),
+        (StatusCode::OK, bytes) if path == BUNDLE_PATH => parse_response_metadata(&bytes),
+        (StatusCode::OK, bytes) => Ok(Bundle { checkup: parse_response_metadata(&bytes)?, ..Bundle::default() }),
         (status, _) => Err(Error::Unavailable(format!("it returned {status}"))),
     }
 }

@@ -14,7 +14,7 @@ use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     /// Callers whose project has its own images, rather than sharing those of the default project.
-    const MAY_MODIFY_IMAGES: Access = Access::Owner(ProjectFeature::Images);
+    const MAY_MODIFY_IMAGES: Access = Access::ProjectWithOwn(ProjectFeature::Images);
     const OBJECT_PATH: &str = "/1.0/images/{fingerprint}";
     vec![
         Route::get("/1.0/images", Access::Public, Need::Nothing, list, "Images.")
@@ -34,12 +34,12 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get(OBJECT_PATH, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, put, "Replaces the editable fields of an image.")
             .serialized_on_leader("images")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, patch, "Changes an image.")
             .serialized_on_leader("images")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, delete, "Removes an image.").starts_operation(),
         Route::post(
             "/1.0/images/{fingerprint}/refresh",
@@ -65,7 +65,7 @@ pub(crate) fn routes() -> Vec<Route> {
             secret::push,
             "Sends an image to another server.",
         )
-        .takes::<wire::ExportPost>()
+        .takes_json::<wire::ExportPost>()
         .starts_operation(),
     ]
     .into_iter()

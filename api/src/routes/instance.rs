@@ -56,12 +56,12 @@ fn relative_routes() -> Vec<Route> {
             .with_parameters(&[Parameter::Recursion])
             .returns_editable::<basalt_types::instance::Instance>(),
         Route::put("/{name}", Access::Projects, Need::Protect, put, "Replaces the editable fields of an instance.")
-            .takes::<Put>()
+            .takes_json::<Put>()
             .edits_in_operation(),
         Route::patch("/{name}", Access::Projects, Need::Edit, patch, "Changes an instance.")
             .merges_optimistically()
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::post(
             "/{name}",
             Access::Projects,
@@ -70,7 +70,7 @@ fn relative_routes() -> Vec<Route> {
             "Renames or moves an instance, or sends it to another server.",
         )
         .with_target()
-        .takes::<Rename>()
+        .takes_json::<Rename>()
         .starts_operation(),
         Route::delete(
             "/{name}",
@@ -96,12 +96,12 @@ fn relative_routes() -> Vec<Route> {
             rebuild::rebuild,
             "Rebuilds the root disk of a stopped instance, from an image or empty.",
         )
-        .takes::<basalt_types::instance::Rebuild>()
+        .takes_json::<basalt_types::instance::Rebuild>()
         .starts_operation(),
         Route::post("/{name}/plan", Access::Projects, Need::View, plan::post, "Previews the move of an instance.")
-            .without_quorum()
+            .works_without_quorum()
             .with_target()
-            .takes::<Rename>()
+            .takes_json::<Rename>()
             .returns::<basalt_types::migration::Plan>(),
     ]
     .into_iter()
@@ -118,9 +118,9 @@ fn relative_routes() -> Vec<Route> {
 }
 
 async fn list(call: HttpCall) -> Reply {
-    let projects = call.projects()?;
+    let projects = call.listed_projects()?;
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
-    let kind = call.parameters.kind;
+    let kind = call.parameters.instance_kind;
     let instances_in = |project: &ProjectName| {
         // The index is ordered by project and name.
         call.view
@@ -195,7 +195,8 @@ async fn get(call: HttpCall, name: String) -> Reply {
         if remote_owner.is_some() { telemetry.live_states().await } else { telemetry.local_live_states() };
     let mut live_state = samples.remove(&instance.id);
     // A container that has just started has not been sampled yet.
-    let is_unmeasured = live_state.as_ref().map_or(instance.runs(), |live_state| live_state.processes == 0);
+    let is_unmeasured =
+        live_state.as_ref().map_or(instance.is_running_or_frozen(), |live_state| live_state.process_count == 0);
     if is_unmeasured && instance.spec.kind == Kind::Container {
         if remote_owner.is_none() {
             live_state = telemetry.measure(instance.id).await.or(live_state);

@@ -28,10 +28,12 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list(call: HttpCall) -> Reply {
-    let projects = call.projects()?;
+    let projects = call.listed_projects()?;
     // The unsettled instances are those without an owner, moving, or being evacuated.
-    let visible_instances = call.view.instances.unsettled().filter(|instance| projects.contains(&instance.project));
-    let moves: Vec<(&Instance, &Move)> = visible_instances.filter_map(|i| Some((i, i.placement.moving()?))).collect();
+    let visible_instances =
+        call.view.instances.needing_controller().filter(|instance| projects.contains(&instance.project));
+    let moves: Vec<(&Instance, &Move)> =
+        visible_instances.filter_map(|i| Some((i, i.placement.current_move()?))).collect();
     if call.recursion() == 0 {
         let url_of = |(instance, _): &(&Instance, &Move)| {
             format!("{COLLECTION_URL}/{}{}", instance.name, instance.project.query_suffix())

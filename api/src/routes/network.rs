@@ -19,27 +19,27 @@ use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     /// Unrestricted clients, and restricted ones whose project has its own networks.
-    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     vec![
         Route::get("/1.0/networks", Access::Projects, Need::View, list, "Networks.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Network>(),
         Route::post("/1.0/networks", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a network.")
             .with_target()
-            .takes::<wire::Post>()
-            .creates(),
+            .takes_json::<wire::Post>()
+            .creates_object(),
         Route::get("/1.0/networks/{name}", Access::Projects, Need::View, get, "A network.")
             .with_target()
             .returns_editable::<wire::Network>(),
         Route::put("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a network's configuration.")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::patch("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a network.")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::post("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a network.")
-            .takes::<wire::Rename>()
-            .creates(),
+            .takes_json::<wire::Rename>()
+            .creates_object(),
         Route::delete("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a network.")
             .returns_nothing(),
         Route::get(
@@ -65,6 +65,6 @@ pub(crate) fn routes() -> Vec<Route> {
     .chain(zone::routes())
     .map(Route::in_project)
     // The route with which members ask each other what they have applied.
-    .chain(state::applied_routes())
+    .chain(state::applied_version_routes())
     .collect()
 }

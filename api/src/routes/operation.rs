@@ -10,7 +10,7 @@ use basalt_model::identity::Token;
 use basalt_model::{NodeId, TokenId};
 use basalt_port::clock;
 use basalt_service::load::redact_operation;
-use basalt_service::members::metadata;
+use basalt_service::members::parse_response_metadata;
 use basalt_service::operation::{OperationHandle, member_of_id};
 use basalt_service::token_operation::{revoke, token_operation};
 use basalt_types::operation::Operation;
@@ -39,7 +39,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .served_while_joining()
             .returns::<Operation>(),
         Route::delete("/1.0/operations/{id}", Access::Projects, Need::Power, delete, "Cancels an operation.")
-            .without_quorum()
+            .works_without_quorum()
             .served_while_joining()
             .returns_nothing(),
         Route::get("/1.0/operations/{id}/wait", Access::Public, Need::Nothing, wait, "Waits for an operation to end.")
@@ -55,7 +55,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .served_while_joining()
         .with_parameters(&[Parameter::Secret])
-        .upgrades("a websocket"),
+        .upgrades_to_protocol("a websocket"),
     ]
 }
 
@@ -64,7 +64,7 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Lists operations by status; `recursion=1` returns objects.
 async fn list(call: HttpCall) -> Reply {
-    let projects = call.projects()?;
+    let projects = call.listed_projects()?;
     let mut operations: Vec<Operation> = call
         .tasks
         .operations
@@ -110,8 +110,9 @@ async fn list_on_other_members(call: &HttpCall) -> Result<Vec<Operation>, Error>
         (false, None) => String::new(),
     };
     let path = format!("/1.0/operations?recursion=1{project_parameter}");
-    let responses =
-        call.query_other_members(|_| Some(path.clone()), metadata::<BTreeMap<String, Vec<Operation>>>).await;
+    let responses = call
+        .query_other_members(|_| Some(path.clone()), parse_response_metadata::<BTreeMap<String, Vec<Operation>>>)
+        .await;
     Ok(responses.into_iter().flat_map(BTreeMap::into_values).flatten().collect())
 }
 
@@ -206,7 +207,7 @@ async fn delete(call: HttpCall, id: String) -> Reply {
         }
         OperationLocation::Token(token) => reply::from_accepted_change(revoke(&call, &token).await?),
         // This error forwards the request to the member that runs the operation.
-        OperationLocation::OnMember(node) => Err(Error::Elsewhere(node)),
+        OperationLocation::OnMember(node) => Err(Error::ForwardTo(node)),
     }
 }
 
@@ -216,7 +217,7 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
     let handle = match locate_operation(&call, &id)? {
         OperationLocation::Local(handle) => handle,
         OperationLocation::Token(_) => return Err(Error::Refused("a token has no stream".into())),
-        OperationLocation::OnMember(node) => return Err(Error::Elsewhere(node)),
+        OperationLocation::OnMember(node) => return Err(Error::ForwardTo(node)),
     };
     if !handle.stream_owner().is_none_or(|requestor| call.caller.is_requestor(requestor)) {
         return Err(Error::NotTrusted);

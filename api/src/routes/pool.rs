@@ -15,8 +15,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Pool>(),
         Route::post("/1.0/storage-pools", Access::Admin, Need::Cluster, create, "Creates a storage pool.")
             .with_target()
-            .takes::<wire::Post>()
-            .creates(),
+            .takes_json::<wire::Post>()
+            .creates_object(),
         Route::get("/1.0/storage-pools/{name}", Access::Projects, Need::View, get, "A storage pool.")
             .with_target()
             .returns_editable::<wire::Pool>(),
@@ -28,12 +28,12 @@ pub(crate) fn routes() -> Vec<Route> {
             "Replaces a pool's configuration.",
         )
         .with_target()
-        .takes::<Put>()
-        .edits(),
+        .takes_json::<Put>()
+        .edits_object(),
         Route::patch("/1.0/storage-pools/{name}", Access::Admin, Need::Cluster, edit::patch, "Changes a pool.")
             .with_target()
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::delete("/1.0/storage-pools/{name}", Access::Admin, Need::Cluster, delete, "Removes a pool.")
             .returns_nothing(),
         Route::get(

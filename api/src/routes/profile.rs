@@ -6,7 +6,7 @@ use basalt_types::profile as wire;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. `Access::Projects` admits all trusted clients. `Access::Owner` admits a restricted client only
+/// Returns the routes. `Access::Projects` admits all trusted clients. `Access::ProjectWithOwn` admits a restricted client only
 /// if its project has its own profiles instead of sharing those of the default project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -14,46 +14,52 @@ pub(crate) fn routes() -> Vec<Route> {
             .in_project()
             .with_parameters(&[Parameter::AllProjects])
             .lists::<wire::Profile>(),
-        Route::post("/1.0/profiles", Access::Owner(ProjectFeature::Profiles), Need::Edit, create, "Creates a profile.")
-            .in_project()
-            .takes::<wire::Profile>()
-            .creates(),
+        Route::post(
+            "/1.0/profiles",
+            Access::ProjectWithOwn(ProjectFeature::Profiles),
+            Need::Edit,
+            create,
+            "Creates a profile.",
+        )
+        .in_project()
+        .takes_json::<wire::Profile>()
+        .creates_object(),
         Route::get("/1.0/profiles/{name}", Access::Projects, Need::View, get, "A profile.")
             .in_project()
             .returns_editable::<wire::Profile>(),
         Route::put(
             "/1.0/profiles/{name}",
-            Access::Owner(ProjectFeature::Profiles),
+            Access::ProjectWithOwn(ProjectFeature::Profiles),
             Need::Edit,
             put,
             "Replaces a profile.",
         )
         .in_project()
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::patch(
             "/1.0/profiles/{name}",
-            Access::Owner(ProjectFeature::Profiles),
+            Access::ProjectWithOwn(ProjectFeature::Profiles),
             Need::Edit,
             patch,
             "Changes a profile.",
         )
         .in_project()
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::post(
             "/1.0/profiles/{name}",
-            Access::Owner(ProjectFeature::Profiles),
+            Access::ProjectWithOwn(ProjectFeature::Profiles),
             Need::Edit,
             rename,
             "Renames a profile.",
         )
         .in_project()
-        .takes::<Rename>()
-        .creates(),
+        .takes_json::<Rename>()
+        .creates_object(),
         Route::delete(
             "/1.0/profiles/{name}",
-            Access::Owner(ProjectFeature::Profiles),
+            Access::ProjectWithOwn(ProjectFeature::Profiles),
             Need::Edit,
             delete,
             "Removes a profile.",

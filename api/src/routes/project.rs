@@ -14,18 +14,18 @@ pub(crate) fn routes() -> Vec<Route> {
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Project>(),
         Route::post("/1.0/projects", Access::Admin, Need::Tenancy, create, "Creates a project.")
-            .takes::<wire::Project>()
-            .creates(),
+            .takes_json::<wire::Project>()
+            .creates_object(),
         Route::get("/1.0/projects/{name}", Access::Projects, Need::View, get, "A project.")
             .returns_editable::<wire::Project>(),
         Route::put("/1.0/projects/{name}", Access::Admin, Need::Tenancy, put, "Replaces a project.")
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::patch("/1.0/projects/{name}", Access::Admin, Need::Tenancy, patch, "Changes a project.")
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::post("/1.0/projects/{name}", Access::Admin, Need::Tenancy, rename, "Renames a project.")
-            .takes::<Rename>()
+            .takes_json::<Rename>()
             .starts_operation(),
         Route::delete("/1.0/projects/{name}", Access::Admin, Need::Tenancy, delete, "Removes a project.")
             .with_parameters(&[Parameter::Force])

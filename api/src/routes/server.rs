@@ -46,13 +46,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .merges_changes()
             .served_while_joining()
             .with_target()
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::patch("/1.0", Access::Admin, Need::Cluster, patch, "Changes keys of the cluster's configuration.")
             .served_while_joining()
             .with_target()
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::get(
             "/1.0/metadata/configuration",
             Access::Public,
@@ -112,19 +112,19 @@ fn public_server_info(call: &HttpCall) -> Server {
 fn environment(call: &HttpCall) -> Environment {
     let host = call.ports.membership.host_facts();
     let certificate = basalt_model::pem::without_private_keys(&call.view.secrets.api_certificate);
-    let address = address::api_address_of(call);
+    let address = address::local_api_address(call);
     let mut pool_drivers: Vec<&str> = call.view.pools.values().map(|pool| pool.kind.as_str()).collect();
     pool_drivers.sort_unstable();
     pool_drivers.dedup();
     let versions: Vec<&str> =
-        pool_drivers.iter().map(|d| host.storage_drivers.get(*d).map_or("1", String::as_str)).collect();
+        pool_drivers.iter().map(|d| host.storage_driver_versions.get(*d).map_or("1", String::as_str)).collect();
     Environment {
         addresses: if address.is_empty() { Vec::new() } else { vec![address] },
         architectures: vec![host.kernel_architecture.clone()],
         certificate_fingerprint: token::pem_fingerprint(&certificate).map(String::from).unwrap_or_default(),
         certificate,
-        driver: join_with_bars(host.drivers.keys()),
-        driver_version: join_with_bars(host.drivers.values()),
+        driver: join_with_bars(host.engine_versions.keys()),
+        driver_version: join_with_bars(host.engine_versions.values()),
         firewall: "nftables".into(),
         kernel_features: flags_as_text(&host.features),
         lxc_features: flags_as_text(&host.features),
@@ -164,7 +164,11 @@ fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
         version: version.clone(),
         remote: PoolKind::from_name(name).is_some_and(PoolKind::is_shared),
     };
-    host.storage_drivers.iter().filter(|(_, version)| !version.starts_with(ZFS_FUSE)).map(to_wire_driver).collect()
+    host.storage_driver_versions
+        .iter()
+        .filter(|(_, version)| !version.starts_with(ZFS_FUSE))
+        .map(to_wire_driver)
+        .collect()
 }
 
 async fn put(call: HttpCall) -> Reply {
@@ -187,7 +191,7 @@ async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
         access: Access::Admin,
         need: Need::Cluster,
         consistency: Consistency::Serialized(MEMBERS_LOCK),
-        without_cluster: ServedWithoutCluster::Nobody,
+        served_without_cluster: ServedWithoutCluster::Nobody,
     });
     // This member makes the request, even if another member forwarded the original one.
     request.extensions_mut().insert(Identity { is_from_member: false, ..call.caller.clone() });

@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/instance-watch", Access::Projects, Need::View, watch, "Instances and their changes.")
             .in_project()
             .with_parameters(&[Parameter::AllProjects])
-            .upgrades("a websocket, on which each text frame is a `WatchMessage`"),
+            .upgrades_to_protocol("a websocket, on which each text frame is a `WatchMessage`"),
         Route::post(
             "/1.0/instance-plan",
             Access::Projects,
@@ -35,10 +35,10 @@ pub(crate) fn routes() -> Vec<Route> {
             plan,
             "Previews where a new instance would go.",
         )
-        .without_quorum()
+        .works_without_quorum()
         .in_project()
         .with_target()
-        .takes::<Post>()
+        .takes_json::<Post>()
         .returns::<Plan>(),
     ]
 }
@@ -49,7 +49,7 @@ async fn plan(call: HttpCall) -> ObjectResult<Plan> {
 
 async fn watch(call: HttpCall) -> Reply {
     // Fails if the caller may not view the requested projects.
-    call.projects()?;
+    call.listed_projects()?;
     let (mut parts, _) = call.request.take()?.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await

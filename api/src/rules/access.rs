@@ -30,7 +30,7 @@ pub(crate) enum Access {
     ProjectsOrSecret,
     /// Unrestricted clients, and restricted ones whose project owns objects of this kind instead of sharing those of
     /// the default project.
-    Owner(ProjectFeature),
+    ProjectWithOwn(ProjectFeature),
     /// Unrestricted clients. If the route needs `Need::Tenancy`, also project managers, whom the handler limits to
     /// their projects.
     Admin,
@@ -39,13 +39,13 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    /// Whether a caller reaches the handler. [`Access::Owner`] also depends on the request's project, which
+    /// Whether a caller reaches the handler. [`Access::ProjectWithOwn`] also depends on the request's project, which
     /// [`crate::call::HttpCall`] checks.
     pub(crate) fn permits(self, identity: &Identity, are_metrics_public: bool) -> bool {
         // `access` is the caller's trust: the scope in which it has the route's required right.
-        match (&identity.principal.access, self) {
+        match (&identity.principal.trust, self) {
             (Trust::Full, _) | (_, Access::Public) => true,
-            (Trust::Projects(_), Access::Metrics) if identity.rights.metrics || are_metrics_public => true,
+            (Trust::Projects(_), Access::Metrics) if identity.rights.can_view_metrics || are_metrics_public => true,
             (Trust::Projects(_), Access::Admin | Access::AdminOrToken) if identity.required_right != Need::Tenancy => {
                 false
             }
@@ -66,10 +66,10 @@ impl Access {
             Access::Metrics => "metrics",
             Access::Projects => "projects",
             Access::ProjectsOrSecret => "projects-or-secret",
-            Access::Owner(ProjectFeature::Images) => "owner-of-images",
-            Access::Owner(ProjectFeature::Networks) => "owner-of-networks",
-            Access::Owner(ProjectFeature::Profiles) => "owner-of-profiles",
-            Access::Owner(ProjectFeature::Volumes) => "owner-of-volumes",
+            Access::ProjectWithOwn(ProjectFeature::Images) => "owner-of-images",
+            Access::ProjectWithOwn(ProjectFeature::Networks) => "owner-of-networks",
+            Access::ProjectWithOwn(ProjectFeature::Profiles) => "owner-of-profiles",
+            Access::ProjectWithOwn(ProjectFeature::Volumes) => "owner-of-volumes",
             Access::Admin => "admin",
             Access::AdminOrToken => "admin-or-token",
         }
@@ -90,7 +90,7 @@ mod tests {
             (Access::Metrics, [false, true, true, true]),
             (Access::Projects, [false, false, true, true]),
             (Access::ProjectsOrSecret, [true, true, true, true]),
-            (Access::Owner(ProjectFeature::Images), [false, false, true, true]),
+            (Access::ProjectWithOwn(ProjectFeature::Images), [false, false, true, true]),
             (Access::Admin, [false, false, false, true]),
             (Access::AdminOrToken, [true, true, false, true]),
         ] {

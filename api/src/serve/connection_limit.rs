@@ -34,7 +34,7 @@ pub(super) struct ConnectionSlots {
 struct State {
     /// The eviction tokens of idle connections, keyed by a sequence number taken when each became idle. The first has
     /// been idle longest.
-    idle: BTreeMap<u64, CancellationToken>,
+    idle_eviction_tokens: BTreeMap<u64, CancellationToken>,
     last_idle_number: u64,
 }
 
@@ -52,7 +52,7 @@ struct Inner {
     _permit: OwnedSemaphorePermit,
 }
 
-/// The key of a connection in `State::idle` while it is idle, and the number of requests running on it.
+/// The key of a connection in `State::idle_eviction_tokens` while it is idle, and the number of requests running on it.
 #[derive(Debug)]
 struct Activity {
     idle_number: Option<u64>,
@@ -75,7 +75,7 @@ impl ConnectionSlots {
         let permit = match self.free_slots.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
-                let (_, longest_idle) = self.state.lock().idle.pop_first()?;
+                let (_, longest_idle) = self.state.lock().idle_eviction_tokens.pop_first()?;
                 longest_idle.cancel();
                 tokio::time::timeout(EVICTION_TIMEOUT, self.free_slots.clone().acquire_owned()).await.ok()?.ok()?
             }
@@ -86,12 +86,12 @@ impl ConnectionSlots {
         Some(Slot { inner: Arc::new(Inner { slots: self.clone(), eviction_token, activity, _permit: permit }) })
     }
 
-    /// Registers a connection as idle, and returns its key in `State::idle`.
+    /// Registers a connection as idle, and returns its key in `State::idle_eviction_tokens`.
     fn mark_idle(&self, token: &CancellationToken) -> u64 {
         let mut state = self.state.lock();
         state.last_idle_number += 1;
         let number = state.last_idle_number;
-        state.idle.insert(number, token.clone());
+        state.idle_eviction_tokens.insert(number, token.clone());
         number
     }
 }
@@ -107,7 +107,7 @@ impl Slot {
         let mut activity = self.inner.activity.lock();
         activity.running_requests += 1;
         if let Some(number) = activity.idle_number.take() {
-            self.inner.slots.state.lock().idle.remove(&number);
+            self.inner.slots.state.lock().idle_eviction_tokens.remove(&number);
         }
         BusyGuard { inner: self.inner.clone() }
     }
@@ -116,7 +116,7 @@ impl Slot {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Some(number) = self.activity.lock().idle_number {
-            self.slots.state.lock().idle.remove(&number);
+            self.slots.state.lock().idle_eviction_tokens.remove(&number);
         }
     }
 }
@@ -199,6 +199,6 @@ mod tests {
         assert!(slots.acquire().await.is_none(), "its answer is being sent");
         drop(body);
         assert!(slots.acquire().await.is_some());
-        assert!(slots.state.lock().idle.is_empty(), "what is gone is not idle");
+        assert!(slots.state.lock().idle_eviction_tokens.is_empty(), "what is gone is not idle");
     }
 }

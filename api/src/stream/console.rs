@@ -71,12 +71,12 @@ pub(crate) struct Session {
     pub(crate) data_socket: oneshot::Receiver<WebSocket>,
     pub(crate) control_socket: oneshot::Receiver<WebSocket>,
     /// Cancelled when another session takes the console, or the client loses its permission.
-    pub(crate) ended: CancellationToken,
+    pub(crate) session_ended: CancellationToken,
 }
 
 /// Runs one console session until the client disconnects, the guest's console ends, or another session takes over.
 pub(crate) async fn run(guests: &dyn Guests, session: Session) -> Result<Map<String, Value>, Error> {
-    let session_ended = session.ended.clone();
+    let session_ended = session.session_ended.clone();
     let result = attach_and_copy(guests, session).await;
     session_ended.cancel();
     result.map(|()| Map::new())
@@ -84,7 +84,7 @@ pub(crate) async fn run(guests: &dyn Guests, session: Session) -> Result<Map<Str
 
 async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Error> {
     let socket_with_timeout = tokio::time::timeout(ATTACH_DEADLINE, session.data_socket);
-    let socket = session.ended.run_until_cancelled(socket_with_timeout).await;
+    let socket = session.session_ended.run_until_cancelled(socket_with_timeout).await;
     let socket = socket.and_then(Result::ok).and_then(Result::ok).ok_or_else(exec::not_attached_error)?;
     let (io, mut process) = guests.console(session.id).await?;
     let GuestIo::Terminal(terminal) = io else {
@@ -103,7 +103,7 @@ async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Er
     let mut control = ControlCommands::new(control);
     loop {
         tokio::select! {
-            () = session.ended.cancelled() => break,
+            () = session.session_ended.cancelled() => break,
             _ = &mut output => break,
             _ = &mut input => break,
             _ = process.wait() => {

@@ -132,9 +132,9 @@ pub(crate) async fn run(
         spawner,
         access_revoked,
         client_gone: client_gone.clone(),
-        exited: exited.clone(),
-        stream_ends: Vec::new(),
-        socket_closes: Vec::new(),
+        program_exited: exited.clone(),
+        stream_end_signals: Vec::new(),
+        socket_close_signals: Vec::new(),
     };
     streams.start(io, data_sockets)?;
     let exit_code = supervise(process, commands, &client_gone).await;
@@ -172,11 +172,11 @@ struct Streams {
     /// Cancelled when the client has disconnected.
     client_gone: CancellationToken,
     /// Cancelled when the program has exited.
-    exited: CancellationToken,
+    program_exited: CancellationToken,
     /// Each completes when the task of one stream has finished.
-    stream_ends: Vec<oneshot::Receiver<()>>,
+    stream_end_signals: Vec<oneshot::Receiver<()>>,
     /// Each completes when the client has closed an output socket.
-    socket_closes: Vec<oneshot::Receiver<()>>,
+    socket_close_signals: Vec<oneshot::Receiver<()>>,
 }
 
 impl Streams {
@@ -214,7 +214,7 @@ impl Streams {
         let (end_sender, end_receiver) = oneshot::channel();
         let client_gone_for_input = self.client_gone.clone();
         let client_gone_for_output = self.client_gone.clone();
-        let exited = self.exited.clone();
+        let exited = self.program_exited.clone();
         let output_complete = CancellationToken::new();
         let output_complete_for_input = output_complete.clone();
         let input = terminal.clone();
@@ -234,14 +234,14 @@ impl Streams {
             }
             let _ = end_sender.send(());
         });
-        self.stream_ends.push(end_receiver);
+        self.stream_end_signals.push(end_receiver);
     }
 
     /// Connects stdin. The end of input closes the guest's stdin; losing the socket does not kill the program.
     fn connect_stdin(&mut self, stdin: Arc<Fd>, socket: WebSocket) {
         let (mut sink, stream) = socket::split(socket);
         let (end_sender, end_receiver) = oneshot::channel();
-        let exited = self.exited.clone();
+        let exited = self.program_exited.clone();
         self.spawn("exec stdin", async move {
             let pump = socket::copy_input(stream, stdin);
             tokio::pin!(pump);
@@ -262,7 +262,7 @@ impl Streams {
                 let _ = tokio::time::timeout(Duration::from_secs(3), pump).await;
             }
         });
-        self.stream_ends.push(end_receiver);
+        self.stream_end_signals.push(end_receiver);
     }
 
     /// Connects an output stream. Losing the socket kills the program.
@@ -270,7 +270,7 @@ impl Streams {
         let (sink, stream) = socket::split(socket);
         let (end_sender, end_receiver) = oneshot::channel();
         let client_gone = self.client_gone.clone();
-        let exited = self.exited.clone();
+        let exited = self.program_exited.clone();
         let output_complete = CancellationToken::new();
         let client_gone_for_reader = client_gone.clone();
         let output_complete_for_reader = output_complete.clone();
@@ -279,7 +279,7 @@ impl Streams {
         let client_ack = CancellationToken::new();
         let reader = socket::read_ack(stream, client_ack.clone());
         let (close_sender, close_receiver) = oneshot::channel();
-        self.socket_closes.push(close_receiver);
+        self.socket_close_signals.push(close_receiver);
         self.spawn("exec output socket", async move {
             reader.await;
             let _ = close_sender.send(());
@@ -295,17 +295,19 @@ impl Streams {
             }
             let _ = end_sender.send(());
         });
-        self.stream_ends.push(end_receiver);
+        self.stream_end_signals.push(end_receiver);
     }
 
     /// Waits until the client has received all output. `control_attached` is cancelled if the client has a control
     /// socket.
     async fn wait_until_delivered(self, control_attached: &CancellationToken) {
-        join_all(self.stream_ends).await;
+        join_all(self.stream_end_signals).await;
         // When the operation ends, pylxd closes the sockets that its reading thread still uses, which corrupts the TLS
         // session if that thread is writing a pong. So wait for the sockets to close first. Clients with a control
         // socket (pylxd has none) are not waited for: they may close their sockets only after the operation has ended.
-        control_attached.run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.socket_closes))).await;
+        control_attached
+            .run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.socket_close_signals)))
+            .await;
     }
 }
 

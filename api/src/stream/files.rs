@@ -175,7 +175,7 @@ pub(crate) async fn post(
             let open_options = OpenOptions {
                 write: true,
                 append,
-                create: Some(new_attributes.mode.unwrap_or(DEFAULT_FILE_MODE)),
+                create_mode: Some(new_attributes.mode.unwrap_or(DEFAULT_FILE_MODE)),
                 ..OpenOptions::default()
             };
             let started_upload =
@@ -333,7 +333,7 @@ fn add_attribute_headers(headers: &mut HeaderMap, attributes: &FileAttributes) -
         ("uid", attributes.uid.to_string()),
         ("gid", attributes.gid.to_string()),
         ("mode", format!("{:04o}", attributes.mode)),
-        ("modified", time_text(attributes.modified)),
+        ("modified", time_text(attributes.modified_at_secs)),
         ("type", kind.to_owned()),
     ];
     for (name, value) in values {
@@ -378,7 +378,7 @@ fn file_error(path: &Path, error: FileError) -> Error {
         | FileError::ReadOnly
         | FileError::Invalid(_) => Error::Refused(text),
         FileError::Other(_) => Error::Internal(text),
-        FileError::Guest(error) => error.into(),
+        FileError::GuestUnreachable(error) => error.into(),
     }
 }
 

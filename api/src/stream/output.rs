@@ -18,7 +18,7 @@ const MAX_BYTES_AFTER_EXIT: usize = 1 << 20;
 pub(crate) struct Output {
     source: Arc<Fd>,
     /// Cancelled when the program has exited.
-    exited: CancellationToken,
+    program_exited: CancellationToken,
     grace_deadline: Option<Instant>,
     /// Bytes that may still be read after the program's exit.
     remaining_bytes: usize,
@@ -26,12 +26,12 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(source: Arc<Fd>, exited: CancellationToken) -> Self {
-        Output { source, exited, grace_deadline: None, remaining_bytes: MAX_BYTES_AFTER_EXIT }
+        Output { source, program_exited: exited, grace_deadline: None, remaining_bytes: MAX_BYTES_AFTER_EXIT }
     }
 
     /// Reads available output; returns 0 at the end. Cancel-safe.
     pub(crate) async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Output { source, exited, grace_deadline, remaining_bytes } = self;
+        let Output { source, program_exited: exited, grace_deadline, remaining_bytes } = self;
         if *remaining_bytes == 0 {
             return Ok(0);
         }

@@ -14,7 +14,7 @@ const CONSOLE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
     require-trusted-types-for 'script'";
 
 /// Adds the headers of the console's own files.
-pub(super) fn add_to_page(mut response: Response) -> Response {
+pub(super) fn add_page_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONSOLE_POLICY));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));

@@ -33,10 +33,10 @@ fn report(view: &StateView, backup: &Backup) -> Option<Command> {
     let instance = InstanceId(backup.volume.0);
     if let Some(volume) = view.volumes.get(&backup.volume) {
         let report = match backup.stage {
-            Stage::Pending if fails => volume::Report::NotTaken { snapshot: id, reason: "no space".into() },
-            Stage::Pending => volume::Report::Taken { snapshot: id, size: 0 },
-            Stage::Deleting => volume::Report::Removed(id),
-            Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => return None,
+            Stage::Pending if fails => volume::Report::SnapshotFailed { snapshot: id, reason: "no space".into() },
+            Stage::Pending => volume::Report::SnapshotTaken { snapshot: id, size: 0 },
+            Stage::Deleting => volume::Report::SnapshotRemoved(id),
+            Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Obsolete => return None,
         };
         return Some(Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report }));
     }
@@ -45,7 +45,7 @@ fn report(view: &StateView, backup: &Backup) -> Option<Command> {
         Stage::Pending if fails => SnapshotCommand::Failed { instance, id, epoch, reason: "no space".into() },
         Stage::Pending => SnapshotCommand::Taken { instance, id, epoch, size: 0 },
         Stage::Deleting => SnapshotCommand::Forget { instance, id, epoch },
-        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => return None,
+        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Obsolete => return None,
     }))
 }
 
@@ -153,8 +153,8 @@ pub(crate) async fn arrived(cluster: &LocalCluster, id: VolumeId) -> Result<(), 
                 epoch: instance.placement.owner().unwrap().1,
                 generation: instance.generation,
                 phase: Phase::Stopped,
-                made: true,
-                request: instance.run.request,
+                is_root_created: true,
+                request_number: instance.desired_run.request_number,
                 reason: None,
                 at: basalt_port::clock::now(),
             },
@@ -162,7 +162,7 @@ pub(crate) async fn arrived(cluster: &LocalCluster, id: VolumeId) -> Result<(), 
         None => {
             let volume = view.volumes.get(&id).unwrap();
             let report = match volume.job.work {
-                Some(_) => volume::Report::Ended { job: volume.job.number, failed: None },
+                Some(_) => volume::Report::JobEnded { job_number: volume.job.number, failure: None },
                 None => volume::Report::Ready,
             };
             Command::Volume(VolumeCommand::Report { id, epoch: volume.epoch, report })

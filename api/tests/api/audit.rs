@@ -145,7 +145,7 @@ async fn a_tenant_sees_its_own_project_and_nothing_about_others() {
     own.send(Method::PATCH, "/1.0/projects/shop", json!({"config": {"limits.instances": "9"}})).await.error(403);
     world.nodes[0].api.tasks.events.publish_lifecycle(LifecycleEvent {
         action: "instance-migrated".into(),
-        source: "/1.0/instances/web".into(),
+        source_url: "/1.0/instances/web".into(),
         name: "web".into(),
         project: ProjectName::new("shop").ok(),
         requestor: None,

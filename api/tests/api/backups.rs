@@ -109,10 +109,10 @@ async fn a_request_decides_on_the_compression_before_the_configuration() {
     assert!(refused.starts_with("compression_algorithm: "), "{refused}");
 
     // Plain directories are copied file by file. Nobody writes to these, so the copy can be left out.
-    assert!(options(json!({})).await.in_place);
-    assert!(!options(json!({"name": "kept"})).await.in_place, "it may be downloaded much later");
+    assert!(options(json!({})).await.reads_without_snapshot);
+    assert!(!options(json!({"name": "kept"})).await.reads_without_snapshot, "it may be downloaded much later");
     client.done(client.put("/1.0/instances/c1/state", json!({"action": "start"})).await).await;
-    assert!(!options(json!({})).await.in_place);
+    assert!(!options(json!({})).await.reads_without_snapshot);
 }
 
 #[tokio::test]

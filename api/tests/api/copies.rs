@@ -143,7 +143,11 @@ async fn a_refresh_copies_the_snapshots_that_are_missing() {
     let held = |world: &World| {
         let state = world.state();
         let b = state.instances.values().find(|i| i.name.as_str() == "b").unwrap().id;
-        state.snapshots_of(b).filter(|s| s.is_ready()).map(|s| (s.name.to_string(), s.id)).collect::<BTreeMap<_, _>>()
+        state
+            .snapshots_of_instance(b)
+            .filter(|s| s.is_ready())
+            .map(|s| (s.name.to_string(), s.id))
+            .collect::<BTreeMap<_, _>>()
     };
     let before = held(&world);
     // One is gone at the source, one is only here, and one has the name of another.

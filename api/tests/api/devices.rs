@@ -89,7 +89,11 @@ async fn what_is_stored_stays_until_it_is_changed() {
     let device = serde_json::from_value(device_file()).unwrap();
     spec.devices.insert("data".into(), device);
     world
-        .propose(Command::Instance(InstanceCommand::UpdateSpec { id: stored.id, expect: None, spec: Box::new(spec) }))
+        .propose(Command::Instance(InstanceCommand::UpdateSpec {
+            id: stored.id,
+            expected_generation: None,
+            spec: Box::new(spec),
+        }))
         .await;
 
     client.patch("/1.0/instances/v1", json!({"description": "mine"})).await.ok();

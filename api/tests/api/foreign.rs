@@ -67,12 +67,12 @@ impl Link {
 
 async fn connect(way: Transport) -> Result<(Link, Link), PortError> {
     match way {
-        Transport::Awaited { control, files } => {
+        Transport::Incoming { control, files } => {
             let control = control.await.map_err(gone)?;
             let files = files.await.map_err(gone)?;
             Ok((Link::Served(Box::new(control)), Link::Served(Box::new(files))))
         }
-        Transport::Dialled(peer) => {
+        Transport::Outgoing(peer) => {
             let (socket, operation) =
                 peer.url.split_once(',').ok_or_else(|| PortError::Invalid("is allowed, but is no socket".into()))?;
             let client = Client::new(socket.as_ref());
@@ -105,7 +105,7 @@ impl Migrations for FakeMigrations {
     fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError> {
         if peer.url.starts_with("http:") {
             Err(PortError::Invalid("only https is allowed".into()))
-        } else if peer.policy.public_only {
+        } else if peer.policy.requires_public_addresses {
             Err(PortError::Invalid("has a private address".into()))
         } else {
             Ok(())

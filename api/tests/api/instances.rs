@@ -316,7 +316,8 @@ async fn live_states_and_filters() {
         bytes_received: 7,
         ..LiveInterface::default()
     };
-    let live = LiveState { pid: 42, memory: 5, processes: 3, interfaces: vec![eth0], ..LiveState::default() };
+    let live =
+        LiveState { pid: 42, memory_used_bytes: 5, process_count: 3, interfaces: vec![eth0], ..LiveState::default() };
     world.telemetry.0.lock().insert(id, live);
 
     let all = client.get("/1.0/instances?recursion=2&filter=").await.ok();

@@ -175,16 +175,16 @@ async fn the_way_through_a_network() {
     for (number, name) in [(1, "ch1"), (2, "ch2")] {
         let id = NodeId(number);
         let mut announcement = Box::new(world.state().members.get(&id).unwrap().announced.clone());
-        announcement.chassis = Some(name.into());
+        announcement.ovn_chassis = Some(name.into());
         world.propose(Command::Member(MemberCommand::Announce { id, announcement })).await;
     }
     let diagnostics = &world.nodes[1].diagnostics;
     diagnostics.looks.store(true, Ordering::SeqCst);
     *diagnostics.seen.lock() = TrafficPath {
-        gateways: vec!["ch2".into(), "ch1".into(), "stray".into()],
+        gateway_chassis: vec!["ch2".into(), "ch1".into(), "stray".into()],
         active_gateway: Some("ch2".into()),
         ports: [(port, PortBinding { chassis: Some("ch1".into()), up: true })].into(),
-        hosts: [("stray".to_owned(), "host7".to_owned())].into(),
+        host_names_by_chassis: [("stray".to_owned(), "host7".to_owned())].into(),
         southbound_error: None,
     };
     let state = client.get("/1.0/networks/net0/state").await.ok();

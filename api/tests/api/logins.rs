@@ -295,7 +295,7 @@ async fn logins_and_links_are_bounded_in_number_and_time() {
     for _ in 0..21 {
         admin_link(&world).await;
     }
-    let count = || (world.state().access.logins.open.len(), world.state().access.logins.links.len());
+    let count = || (world.state().access.logins.active.len(), world.state().access.logins.links.len());
     assert_eq!(count(), (20, 20));
 
     let command = |command| Command::Access(AccessCommand::Login(command));

@@ -249,7 +249,7 @@ async fn join_tokens() {
     for key in ["serverName", "secret", "fingerprint", "addresses", "expiresAt"] {
         assert!(!operation["metadata"][key].is_null(), "{key}");
     }
-    let (id, secret) = token::split_secret(operation["metadata"]["secret"].as_str().unwrap()).unwrap();
+    let (id, secret) = token::split_id_and_secret(operation["metadata"]["secret"].as_str().unwrap()).unwrap();
     let kept = world.state().tokens.get(&id).unwrap().clone();
     assert_eq!(kept.secret_hash, token::hash_secret(secret));
     client.post("/1.0/cluster/members", json!({"server_name": "node2"})).await.error(409);
@@ -266,18 +266,30 @@ async fn join_tokens() {
 pub(crate) async fn migration(world: &World, name: &str, stage: Stage, failed: Option<&str>) {
     let view = world.state();
     let instance = view.instances.values().find(|i| i.name.as_str() == name).unwrap();
-    let order = view.members.get(&NodeId(2)).unwrap().order.unwrap().at;
+    let order = view.members.get(&NodeId(2)).unwrap().evacuation_order.unwrap().ordered_at;
     let failed = failed.map(str::to_owned);
-    let trip = Evacuation { origin: NodeId(2), target: instance.target.clone(), starts: true, stage, order, failed };
+    let trip = Evacuation {
+        origin_member: NodeId(2),
+        original_placement_target: instance.placement_target.clone(),
+        starts_afterwards: true,
+        stage,
+        ordered_at: order,
+        failure: failed,
+    };
     let at = basalt_port::clock::now();
-    let step = EvacuationStep { expect: instance.pending.evacuation.clone(), to: Some(trip), run: None, at };
+    let step = EvacuationStep {
+        expected_evacuation: instance.pending.evacuation.clone(),
+        next_evacuation: Some(trip),
+        run_request: None,
+        at,
+    };
     world.propose(Command::Instance(InstanceCommand::Evacuate { id: instance.id, step: Box::new(step) })).await;
 }
 
 /// Acts as the leader: completes the order when nothing is left to do.
 async fn done(world: &World) {
-    let at = world.state().members.get(&NodeId(2)).unwrap().order.unwrap().at;
-    world.propose(Command::Member(MemberCommand::OrderDone { id: NodeId(2), at })).await;
+    let at = world.state().members.get(&NodeId(2)).unwrap().evacuation_order.unwrap().ordered_at;
+    world.propose(Command::Member(MemberCommand::OrderDone { id: NodeId(2), ordered_at: at })).await;
 }
 
 #[tokio::test]
@@ -295,9 +307,9 @@ async fn evacuation_is_an_order_that_an_operation_looks_at() {
     let started = post("evacuate", "migrate").await;
     assert_eq!(started.code, 202);
     assert_eq!(client.get("/1.0/cluster/members/node2").await.ok()["status"], "Evacuated");
-    let order = world.state().members.get(&NodeId(2)).unwrap().order.unwrap();
+    let order = world.state().members.get(&NodeId(2)).unwrap().evacuation_order.unwrap();
     assert_eq!(order.task, Task::Evacuate(Mode::Migrate));
-    migration(&world, "runs", Stage::Leaving { from: NodeId(2), moves: true }, None).await;
+    migration(&world, "runs", Stage::Leaving { from: NodeId(2), moves_away: true }, None).await;
     let operation = format!("/1.0/operations/{}", started.json()["metadata"]["id"].as_str().unwrap());
     eventually("it tells how far it is", async || {
         let shown = client.get(&operation).await.ok()["metadata"]["evacuation_progress"].clone();
@@ -323,7 +335,7 @@ async fn evacuation_is_an_order_that_an_operation_looks_at() {
     let evacuating = post("evacuate", "stop").await;
     world.propose(crate::world::offline(2)).await;
     assert!(client.fails(evacuating).await.contains("will resume once it is back online"));
-    assert!(world.state().members.get(&NodeId(2)).unwrap().order.is_some());
+    assert!(world.state().members.get(&NodeId(2)).unwrap().evacuation_order.is_some());
     assert!(post("evacuate", "").await.error(400).contains("offline"));
 }
 
@@ -342,17 +354,24 @@ async fn listeners_hear_what_an_evacuation_does_to_instances() {
     };
     let evacuating = client.post("/1.0/cluster/members/node2/state", json!({"action": "evacuate"})).await;
     // Acts as the leader.
-    let Instance { id, target, project, name, spec, .. } = find("moves");
+    let Instance { id, placement_target: target, project, name, spec, .. } = find("moves");
     let to = Some(NodeId(1));
-    let plan = Box::new(MovePlan { target, project, name, spec });
-    let moves = InstanceCommand::MoveRunning { id, to, plan, expect: None, budget_ms: None, may_restart: true };
+    let plan = Box::new(MovePlan { placement_target: target, project, name, spec });
+    let moves = InstanceCommand::MoveRunning {
+        id,
+        to,
+        plan,
+        expected_generation: None,
+        cutover_budget_ms: None,
+        may_restart: true,
+    };
     world.propose(Command::Instance(moves)).await;
     assert_eq!(heard().await, ["instance-migrated", "moves"], "that it restarts is a part of that");
     let id = find("stays").id;
     let intent = Intent::Stopped;
     let stop = StopMode::default();
     let at = Timestamp(9);
-    world.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await;
+    world.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at })).await;
     assert_eq!(heard().await, ["instance-shutdown", "stays"]);
     done(&world).await;
     client.done(evacuating).await;

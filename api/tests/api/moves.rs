@@ -58,12 +58,12 @@ async fn a_move_cannot_be_cancelled_once_the_guest_is_asked_to_stop() {
     begun(&world).await;
     let state = world.state();
     let (id, instance) = state.instances.iter().next().unwrap();
-    let target_epoch = instance.placement.moving().unwrap().target_epoch;
+    let target_epoch = instance.placement.current_move().unwrap().target_epoch;
     let stop = InstanceCommand::AdvanceMove { id: *id, target_epoch, stage: LiveStage::Stopping };
     world.propose(Command::Instance(stop)).await;
     assert_eq!(world.client().get(MOVE).await.ok()["status"], "stopping");
     assert!(world.client().delete(MOVE).await.error(400).contains("move it back once it runs"));
-    assert!(world.state().instances.get(id).unwrap().placement.moving().is_some());
+    assert!(world.state().instances.get(id).unwrap().placement.current_move().is_some());
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn a_vm_that_stays_paused_at_its_target_is_no_success() {
     let state = world.state();
     let (id, instance) = state.instances.iter().next().unwrap();
     let id = *id;
-    let target_epoch = instance.placement.moving().unwrap().target_epoch;
+    let target_epoch = instance.placement.current_move().unwrap().target_epoch;
     let advance = |stage| Command::Instance(InstanceCommand::AdvanceMove { id, target_epoch, stage });
     world.propose(advance(LiveStage::Paused)).await;
     let is_down = async || world.client().get(MOVE).await.ok()["status"] == "down";
@@ -95,7 +95,7 @@ async fn a_move_that_loses_an_agent_says_what_became_of_the_guest() {
         let state = world.state();
         let instance = state.instances.values().next().unwrap();
         let id = instance.id;
-        let target_epoch = instance.placement.moving().unwrap().target_epoch;
+        let target_epoch = instance.placement.current_move().unwrap().target_epoch;
         let pause = InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Paused };
         world.propose(Command::Instance(pause)).await;
         if loses_source {
@@ -134,7 +134,7 @@ async fn only_administrators_cancel_what_an_evacuation_moves() {
     let tenant = tenant(&world, listen(&world, 0).await, "default").await;
     world.create_on("heavy1", true, "?target=node2").await;
     client.post("/1.0/cluster/members/node2/state", json!({"action": "evacuate"})).await.ok();
-    migration(&world, "heavy1", Stage::Leaving { from: NodeId(2), moves: true }, None).await;
+    migration(&world, "heavy1", Stage::Leaving { from: NodeId(2), moves_away: true }, None).await;
     client.post("/1.0/instances/heavy1?target=node1", json!({"migration": true})).await.ok();
     assert!(tenant.send(Method::DELETE, MOVE, json!(null)).await.error(403).contains("evacuated"));
     client.delete(MOVE).await.ok();
@@ -157,7 +157,7 @@ async fn a_move_goes_to_the_member_of_its_plan() {
     assert_eq!(client.get(MOVE).await.ok()["to"], shown);
     let state = world.state();
     let moving = state.instances.values().next().unwrap();
-    assert!(moving.pending.chosen.is_some(), "it is not taken for a rebalancing");
+    assert!(moving.pending.move_target_explanation.is_some(), "it is not taken for a rebalancing");
 }
 
 #[tokio::test]
@@ -279,7 +279,7 @@ async fn a_rebalance_names_what_has_stayed() {
     let client = world.client();
     world.create("heavy1", true).await;
     let id = *world.state().instances.keys().next().unwrap();
-    world.telemetry.0.lock().insert(id, LiveState { memory: 2 << 30, ..LiveState::default() });
+    world.telemetry.0.lock().insert(id, LiveState { memory_used_bytes: 2 << 30, ..LiveState::default() });
     let begun = client.post("/1.0/cluster/rebalance", json!({})).await;
     eventually("it is moved", async || client.get("/1.0/migrations").await.ok() == json!([MOVE])).await;
     client.delete(MOVE).await.ok();
@@ -295,8 +295,8 @@ async fn a_full_member_is_relieved() {
     world.create("a", true).await;
     assert_eq!(client.get(path).await.ok(), json!([]), "nobody knows what it uses");
     let id = *world.state().instances.keys().next().unwrap();
-    let downtime = Downtime { stop_ms: Some(1500), changes_ms: None, start_ms: Some(400) };
-    let live = LiveState { memory: 2 << 30, downtime, ..LiveState::default() };
+    let downtime = Downtime { stop_ms: Some(1500), final_transfer_ms: None, start_ms: Some(400) };
+    let live = LiveState { memory_used_bytes: 2 << 30, downtime, ..LiveState::default() };
     world.telemetry.0.lock().insert(id, live);
     let too_short = json!({"migration": true, "max_downtime_ms": 1900});
     for path in ["/1.0/instances/a?target=node2", "/1.0/instances/a/plan?target=node2"] {
@@ -310,7 +310,7 @@ async fn a_full_member_is_relieved() {
     assert_eq!(ended.metadata.unwrap()["moved"], 1);
     let moved = client.get("/1.0/instances/a").await.ok();
     assert_eq!((&moved["location"], &moved["status"]), (&json!("node2"), &json!("Running")));
-    assert_eq!(world.state().instances.get(&id).unwrap().target, Target::Any);
+    assert_eq!(world.state().instances.get(&id).unwrap().placement_target, Target::Any);
     assert_eq!(client.get(path).await.ok(), json!([]));
     world.shared.stale.store(true, Ordering::SeqCst);
     assert!(client.get(path).await.error(503).contains("no leader"), "nobody knows whether there is something to move");

@@ -93,9 +93,9 @@ async fn the_same_image_and_the_same_alias_in_two_projects() {
     client.get(&path).await.error(404);
     client.get("/1.0/images/aliases/debian%2F12?project=plain").await.error(404);
     assert_eq!(&client.get(&format!("{path}/export?project=own")).await.bytes[..], b"one");
-    assert!(world.state().image_with(&sha256(b"one")).is_some());
+    assert!(world.state().image_with_fingerprint(&sha256(b"one")).is_some());
     client.done(client.delete(&own).await).await;
-    assert!(world.state().image_with(&sha256(b"one")).is_none());
+    assert!(world.state().image_with_fingerprint(&sha256(b"one")).is_none());
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn whose_images_a_project_has() {
     client.done(client.post("/1.0/projects/own", json!({"name": "new"})).await).await;
     assert_eq!(client.get(&format!("{path}?project=new")).await.ok()["aliases"][0]["name"], "tiny");
     client.delete("/1.0/projects/new?force=1").await.ok();
-    assert_eq!((world.state().images.len(), world.state().aliases.len()), (0, 0));
+    assert_eq!((world.state().images.len(), world.state().image_aliases.len()), (0, 0));
     client.patch("/1.0/projects/other", off).await.ok();
     assert_eq!(client.get("/1.0/projects/other").await.ok()["config"]["features.images"], "false");
 }
@@ -247,7 +247,7 @@ async fn restricted_certificates_change_images_of_their_projects() {
     assert_eq!(remote.post("/1.0/images/aliases?project=own", alias).await.code, 201);
     remote.send(Method::DELETE, "/1.0/images/aliases/ours?project=own", json!(null)).await.ok();
     assert_eq!(remote.send(Method::DELETE, &format!("{mine}?project=own"), json!(null)).await.code, 202);
-    assert!(world.state().image_with(&sha256(b"mine")).is_none());
+    assert!(world.state().image_with_fingerprint(&sha256(b"mine")).is_none());
 }
 
 #[tokio::test]

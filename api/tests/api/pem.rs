@@ -24,7 +24,7 @@ async fn a_key_in_a_certificate_file_is_neither_stored_nor_shown() {
         client.post("/1.0/certificates", json!({"name": "ci", "certificate": both})).await.ok();
         let state = world.state();
         let trusted = state.certificates.values().next().unwrap();
-        let web = state.secrets.web.as_ref().unwrap();
+        let web = state.secrets.web_certificate.as_ref().unwrap();
         let ovn = &state.config["network.ovn.client_cert"];
         assert_eq!([&state.secrets.api_certificate, &web.certificate, ovn, &trusted.certificate], [&certificate; 4]);
         client.delete(&format!("/1.0/certificates/{}", trusted.fingerprint)).await.ok();

@@ -147,8 +147,10 @@ impl HostDiagnostics for FakeDiagnostics {
     }
 
     async fn trace(&self, question: TraceRequest) -> Result<Trace, PortError> {
-        let end =
-            format!("{:?} to {} from {}", question.payload, question.destination, question.port_names[&question.port]);
+        let end = format!(
+            "{:?} to {} from {}",
+            question.payload, question.destination, question.port_names[&question.source_logical_port]
+        );
         Ok(Trace { outcome: "left".into(), end, raw: "raw".into(), ..Trace::default() })
     }
 }
@@ -500,9 +502,11 @@ impl Membership for Facts {
             os_name: "Debian GNU/Linux".into(),
             os_version: "12".into(),
             hostname: "fresh".into(),
-            drivers: [("lxc".to_owned(), "5.0.2".to_owned())].into_iter().collect(),
-            storage_drivers: [("dir", "1"), ("zfs", "zfs-fuse")].map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
-            cpus: 4,
+            engine_versions: [("lxc".to_owned(), "5.0.2".to_owned())].into_iter().collect(),
+            storage_driver_versions: [("dir", "1"), ("zfs", "zfs-fuse")]
+                .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                .into(),
+            cpu_count: 4,
             memory_total: 8 << 30,
             ..HostFacts::default()
         }
@@ -516,7 +520,7 @@ pub(crate) struct HalfWay;
 #[async_trait]
 impl Transfers for HalfWay {
     async fn progress(&self, _: NodeId, _: VolumeId) -> Option<Transfer> {
-        Some(Transfer { done: 1000, total: 2000, elapsed: Duration::from_secs(1) })
+        Some(Transfer { done_bytes: 1000, total_bytes: 2000, elapsed: Duration::from_secs(1) })
     }
 
     async fn rounds(&self, _: NodeId, _: VolumeId) -> Option<Rounds> {
@@ -532,7 +536,15 @@ pub(crate) struct NoFiles;
 impl Files for NoFiles {
     async fn stat(&self, _: Tree, path: &Path, _: bool) -> Result<FileAttributes, FileError> {
         if path == Path::new("/") {
-            Ok(FileAttributes { kind: FileKind::Dir, mode: 0o755, uid: 0, gid: 0, size: 0, links: 1, modified: 0 })
+            Ok(FileAttributes {
+                kind: FileKind::Dir,
+                mode: 0o755,
+                uid: 0,
+                gid: 0,
+                size: 0,
+                link_count: 1,
+                modified_at_secs: 0,
+            })
         } else {
             Err(FileError::NotFound)
         }

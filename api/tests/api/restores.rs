@@ -294,7 +294,7 @@ async fn a_copy_gets_copies_of_its_volumes() {
     let copy = |name: &str, share_disks: bool| json!({"name": name, "source": {"type": "copy", "source": "db", "share_disks": share_disks}});
     client.done(client.post(INSTANCES, copy("twin", true)).await).await;
     assert_eq!(volumes(client, "twin").await, ["pgdata", "logs"]);
-    let count = || world.state().volumes.values().filter(|volume| volume.holds_name()).count();
+    let count = || world.state().volumes.values().filter(|volume| volume.is_not_being_deleted()).count();
     let before = count();
     client.post(INSTANCES, copy("twin", false)).await.error(409);
     client.fails(client.post(INSTANCES, copy("broken", false)).await).await;

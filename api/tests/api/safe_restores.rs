@@ -138,7 +138,7 @@ async fn without_the_right_to_edit_a_snapshot_restores_only_the_disk() {
     let after = admin.get(url).await.ok();
     assert_eq!(after["devices"], before["devices"]);
     assert_eq!(after["config"]["limits.memory"], "64MiB");
-    assert!(world.state().instances.values().all(|web| web.pending.restore.is_some()), "the disk was restored");
+    assert!(world.state().instances.values().all(|web| web.pending.last_restore.is_some()), "the disk was restored");
 
     admin.done(admin.put(url, json!({"restore": "s"})).await).await;
     assert_eq!(admin.get(url).await.ok()["devices"], json!({}));
@@ -167,7 +167,7 @@ async fn a_restored_instance_gets_its_address_back_if_it_is_free() {
     let address = || {
         let state = world.state();
         let web = state.instances.values().find(|instance| instance.name.as_str() == "web").unwrap();
-        state.addresses.get(&(web.id, "eth0".to_owned())).unwrap().ipv4.unwrap()
+        state.nic_addresses.get(&(web.id, "eth0".to_owned())).unwrap().ipv4.unwrap()
     };
     create(client, "web", json!({"eth0": interface(&[])}), &["default"]).await;
     let saved = address();
@@ -195,7 +195,7 @@ async fn an_interface_that_was_set_aside_gets_its_address_back() {
     let address = |name: &str| {
         let state = world.state();
         let found = state.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
-        state.addresses.get(&(found.id, "eth0".to_owned())).unwrap().ipv4.unwrap()
+        state.nic_addresses.get(&(found.id, "eth0".to_owned())).unwrap().ipv4.unwrap()
     };
     let start = async |name: &str| {
         let started = client.put(&format!("{INSTANCES}/{name}/state"), json!({"action": "start"})).await;

@@ -23,7 +23,7 @@ fn found(world: &World) -> Instance {
 /// Changes the VM's state. Returns what happens to its memory.
 async fn change(world: &World, body: Value) -> Memory {
     world.client().done(world.client().put(&format!("{URL}/state"), body).await).await;
-    found(world).run.memory
+    found(world).desired_run.memory_action
 }
 
 #[tokio::test]
@@ -57,15 +57,15 @@ async fn a_vm_goes_on_with_its_memory_if_clients_say_so() {
     let id = found(&world).id;
     let epoch = found(&world).placement.owner().unwrap().1;
     let set = [(key.to_owned(), Some(name.to_owned()))].into();
-    world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set })).await;
+    world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, changes: set })).await;
     let shown = client.get(URL).await.ok();
     assert_eq!((&shown["stateful"], shown["config"].get(key)), (&json!(true), None));
-    for (stateful, memory) in [(true, Memory::Usual), (false, Memory::Forget)] {
+    for (stateful, memory) in [(true, Memory::Usual), (false, Memory::DiscardSaved)] {
         assert_eq!(change(&world, json!({"action": "start", "stateful": stateful})).await, memory);
         assert_eq!(change(&world, json!({"action": "stop"})).await, Memory::Usual);
     }
     client.done(client.put("/1.0/instances", json!({"state": {"action": "start"}})).await).await;
-    assert_eq!(found(&world).run.memory, Memory::Usual, "whoever starts all of them has not looked");
+    assert_eq!(found(&world).desired_run.memory_action, Memory::Usual, "whoever starts all of them has not looked");
 }
 
 #[tokio::test]
@@ -81,10 +81,10 @@ async fn a_vm_that_gets_the_memory_of_a_snapshot_runs() {
         assert_eq!(answer.header("warning").contains("saved memory is not included"), !alone, "{answer:?}");
         client.done(answer).await;
     }
-    let taken = world.state().snapshots_of(found(&world).id).next().unwrap().id;
+    let taken = world.state().snapshots_of_instance(found(&world).id).next().unwrap().id;
     for (stateful, memory) in [(true, Some(taken.0)), (false, None)] {
         client.done(client.put(URL, json!({"restore": "s0", "stateful": stateful})).await).await;
         assert_eq!(client.get(URL).await.ok()["status"], "Running");
-        assert_eq!(found(&world).spec.saved_memory(), memory);
+        assert_eq!(found(&world).spec.saved_memory_id(), memory);
     }
 }

@@ -126,7 +126,7 @@ async fn a_restore_brings_the_configuration_back_and_the_guest_up_again() {
         .patch("/1.0/instances/c1", json!({"config": {"user.a": "now", "user.b": "new"}, "description": "x"}))
         .await
         .ok();
-    let started = world.state().instances.values().next().unwrap().run.start;
+    let started = world.state().instances.values().next().unwrap().desired_run.start_number;
     // lxc sends the full name, incus the short one.
     for given in ["c1/s0", "s0"] {
         client.done(client.put("/1.0/instances/c1", json!({"restore": given, "stateful": false})).await).await;
@@ -135,7 +135,7 @@ async fn a_restore_brings_the_configuration_back_and_the_guest_up_again() {
         assert_eq!((&one["config"]["user.b"], &one["description"]), (&Value::Null, &json!("")));
         assert_eq!(one["config"]["volatile.eth0.hwaddr"], mac);
     }
-    assert_eq!(world.state().instances.values().next().unwrap().run.start, started + 2);
+    assert_eq!(world.state().instances.values().next().unwrap().desired_run.start_number, started + 2);
     let stop = json!({"action": "stop", "force": true});
     client.done(client.put("/1.0/instances/c1/state", stop).await).await;
     client.done(client.put("/1.0/instances/c1", json!({"restore": "s0"})).await).await;
@@ -205,7 +205,11 @@ async fn a_launch_with_a_snapshot_at_each_start_is_a_creation_and_a_start() {
         client.done(client.post("/1.0/instances", body).await).await;
         let state = world.state();
         let found = state.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
-        assert_eq!((found.runs(), found.last_used_at != found.created_at), (true, starts_later), "{schedule}");
+        assert_eq!(
+            (found.is_running_or_frozen(), found.last_used_at != found.created_at),
+            (true, starts_later),
+            "{schedule}"
+        );
     }
 }
 

@@ -42,7 +42,7 @@ async fn no_stored_value_blocks_an_edit() {
     let client = world.client();
     world.create("c1", false).await;
     for object in OBJECTS {
-        let strict: Vec<_> = object.keys.iter().filter(|key| key.checked_since > EARLIER).collect();
+        let strict: Vec<_> = object.keys.iter().filter(|key| key.checked_since_level > EARLIER).collect();
         if strict.is_empty() {
             continue;
         }

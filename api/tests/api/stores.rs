@@ -39,7 +39,7 @@ fn of_volume(volume: &CustomVolume) -> Option<Report> {
         (Stage::Pending, _) => Some(Report::Ready),
         (Stage::Ready, Some(Work::Receive)) => None,
         (Stage::Ready, Some(_)) => {
-            Some(Report::Ended { job: volume.job.number, failed: fails.then(|| "no space".into()) })
+            Some(Report::JobEnded { job_number: volume.job.number, failure: fails.then(|| "no space".into()) })
         }
         (Stage::Deleting, _) => Some(Report::Gone),
         (Stage::Ready | Stage::Failed { .. }, _) => None,
@@ -50,14 +50,14 @@ fn of_snapshot(snapshot: &Snapshot<VolumeSpec>) -> Option<Report> {
     let id = snapshot.id;
     match snapshot.stage {
         snapshot::Stage::Pending if snapshot.name.as_str().starts_with("full") => {
-            Some(Report::NotTaken { snapshot: id, reason: "no space".into() })
+            Some(Report::SnapshotFailed { snapshot: id, reason: "no space".into() })
         }
-        snapshot::Stage::Pending => Some(Report::Taken { snapshot: id, size: 4096 }),
-        snapshot::Stage::Deleting => Some(Report::Removed(id)),
+        snapshot::Stage::Pending => Some(Report::SnapshotTaken { snapshot: id, size: 4096 }),
+        snapshot::Stage::Deleting => Some(Report::SnapshotRemoved(id)),
         snapshot::Stage::Ready
         | snapshot::Stage::Failed { .. }
         | snapshot::Stage::Receiving
-        | snapshot::Stage::Former => None,
+        | snapshot::Stage::Obsolete => None,
     }
 }
 
@@ -82,7 +82,7 @@ impl FakeVolumes {
 impl Volumes for FakeVolumes {
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError> {
         let size = self.uploads.lock().get(&id).map(|length| *length as u64);
-        Ok(Some(VolumeUsage { used: 4096, size }))
+        Ok(Some(VolumeUsage { used_bytes: 4096, size }))
     }
 
     async fn bytes_to_move(&self, _: VolumeId, _: basalt_model::NodeId, _: &PoolName) -> Option<u64> {

@@ -36,10 +36,11 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
         let backup = view.backups.get(&(volume, id)).filter(|backup| backup.is_ready())?;
         let failed = backup_target.as_str().starts_with("crowded").then(|| "no space".to_owned());
         if failed.is_none() {
-            let mut index = basalt_service::backup::describe(view, backup).unwrap();
+            let mut index = basalt_service::backup::index_of_backup(view, backup).unwrap();
             // The id of an attached volume is its whole file.
-            for (part, listed) in view.group_volumes(volume, id).iter().zip(&mut index.volumes) {
-                let described = basalt_service::backup::describe(view, view.backups.get(&part.key()).unwrap()).unwrap();
+            for (part, listed) in view.snapshot_group_volumes(volume, id).iter().zip(&mut index.volumes) {
+                let described =
+                    basalt_service::backup::index_of_backup(view, view.backups.get(&part.key()).unwrap()).unwrap();
                 let end = if listed.name.starts_with("damaged") { "" } else { "\n" };
                 listed.id = format!("{}\n{end}", serde_json::to_string(&described).unwrap());
             }
@@ -50,10 +51,10 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
             volume,
             id,
             at: basalt_port::clock::now(),
-            failed,
+            failure: failed,
         }))
     };
-    let current = view.series.iter().filter_map(|(key, series)| Some((key.clone(), series.current?)));
+    let current = view.backup_series.iter().filter_map(|(key, series)| Some((key.clone(), series.running_backup_id?)));
     current.filter_map(report).collect()
 }
 

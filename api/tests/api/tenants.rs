@@ -183,7 +183,7 @@ async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
     let client = world.client();
     let policy = || {
         let policy = std::mem::take(&mut *world.remotes.policy.lock());
-        (policy.allowed_servers == Some(["far".to_owned()].into()), policy.public_only)
+        (policy.allowed_servers == Some(["far".to_owned()].into()), policy.requires_public_addresses)
     };
     world.remotes.images.lock().insert("tiny".into(), b"first");
     let body = json!({"source": {"type": "image", "server": "https://far", "alias": "tiny"}, "auto_update": true});
@@ -204,7 +204,7 @@ async fn the_policy_of_a_tenant_holds_for_pushes_and_copies() {
     client.done(upload(&tenant, "/1.0/images", b"first".to_vec()).await).await;
     let export = format!("/1.0/images/{}/export?project=lab", basalt_port::secret::sha256(b"first"));
     client.done(tenant.post(&export, json!({"target": "https://far", "secret": "s"})).await).await;
-    assert!(world.remotes.policy.lock().public_only);
+    assert!(world.remotes.policy.lock().requires_public_addresses);
 
     world.create_on("a", false, "?project=lab").await;
     tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "a"})).await.ok();

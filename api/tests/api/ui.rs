@@ -13,9 +13,9 @@ use tower::ServiceExt;
 use crate::client::Answer;
 use crate::world::World;
 
-/// Returns the router of the public listener, with the console in `web` of the world's directory.
+/// Returns the router of the public listener, with the console in `web_certificate` of the world's directory.
 fn router(world: &World) -> Router {
-    basalt_api::ui::with_console(basalt_api::router(&world.nodes[0].api), world.directory.path().join("web"))
+    basalt_api::ui::with_web_console(basalt_api::router(&world.nodes[0].api), world.directory.path().join("web"))
 }
 
 /// Sends a request without a credential.
@@ -113,9 +113,9 @@ async fn a_web_certificate_is_checked_and_leaves_that_of_the_api_alone() {
     client.patch("/1.0", json!({"config": {"acme.domain": "cloud.example.org"}})).await.ok();
     assert!(put(good.clone()).await.error(400).contains("unset acme.domain"));
     client.patch("/1.0", json!({"config": {"acme.domain": ""}})).await.ok();
-    assert_eq!(world.state().secrets.web, None);
+    assert_eq!(world.state().secrets.web_certificate, None);
 
     put(good).await.ok();
     let secrets = world.state().secrets.clone();
-    assert_eq!((secrets.web.unwrap().certificate, secrets.api_certificate), (new.cert.pem(), before));
+    assert_eq!((secrets.web_certificate.unwrap().certificate, secrets.api_certificate), (new.cert.pem(), before));
 }

@@ -28,7 +28,7 @@ async fn config(client: &Client, path: &str) -> Value {
 async fn set<'a>(world: &World, name: &str, key: &str, value: impl Into<Option<&'a str>>) {
     let id = world.state().instances.values().find(|i| i.name.as_str() == name).unwrap().id;
     let set = [(key.to_owned(), value.into().map(str::to_owned))].into();
-    world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch: Epoch(1), set })).await;
+    world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch: Epoch(1), changes: set })).await;
 }
 
 fn with(read: &Answer, key: &str, value: &str) -> Value {

@@ -63,8 +63,8 @@ fn id(world: &World, name: &str) -> InstanceId {
 fn sample(world: &World, name: &str, cpu: f32) {
     let addresses = ["fd42::2", "fe80::1", "10.99.0.2"].map(|ip| (ip.parse().unwrap(), 24)).into();
     let interfaces = vec![LiveInterface { addresses, ..LiveInterface::default() }];
-    let rates = Some(Rates { cpu, sent: 500.0, ..Rates::default() });
-    let live = LiveState { memory: 4096, interfaces, rates, ..LiveState::default() };
+    let rates = Some(Rates { busy_cpus: cpu, network_send_rate: 500.0, ..Rates::default() });
+    let live = LiveState { memory_used_bytes: 4096, interfaces, rates, ..LiveState::default() };
     world.telemetry.0.lock().insert(id(world, name), live);
 }
 

@@ -115,15 +115,15 @@ impl Cluster for LocalCluster {
         let view = self.view();
         let stale = self.shared.stale.load(Ordering::SeqCst);
         RaftStatus {
-            me: if view.is_initialised() { self.me } else { NodeId(0) },
+            local_id: if view.is_initialised() { self.me } else { NodeId(0) },
             leader: (!stale).then(|| NodeId(self.shared.leader.load(Ordering::SeqCst))),
             term: 1,
             voters: view.members.keys().copied().collect(),
             learners: Vec::new(),
-            last_contact: Some(Duration::from_secs(self.shared.silence.load(Ordering::SeqCst))),
-            stale,
-            last_log: view.version.0,
-            applied: view.version,
+            since_leader_contact: Some(Duration::from_secs(self.shared.silence.load(Ordering::SeqCst))),
+            is_view_stale: stale,
+            last_log_index: view.version.0,
+            applied_index: view.version,
         }
     }
 }
@@ -164,13 +164,13 @@ fn announcement(number: u64) -> Announcement {
         feature_level: basalt_model::level::FEATURE_LEVEL,
         architecture: "x86_64".into(),
         cpus: 4,
-        memory: 8 << 30,
-        drivers: [("container".to_owned(), "1".to_owned())].into_iter().collect(),
+        memory_bytes: 8 << 30,
+        engine_versions: [("container".to_owned(), "1".to_owned())].into_iter().collect(),
         storage_drivers: [("dir".to_owned(), "1".to_owned())].into_iter().collect(),
-        chassis: None,
-        emulates: false,
-        offer: None,
-        cpu: None,
+        ovn_chassis: None,
+        emulates_vms: false,
+        vm_capabilities: None,
+        best_vm_cpu: None,
     }
 }
 
@@ -201,10 +201,10 @@ impl World {
         for number in 2..=members {
             // As if the member had joined; joining is tested elsewhere.
             state.members.insert(NodeId(number), member(number));
-            state.next_node = number + 1;
+            state.next_node_id = number + 1;
         }
         let pool = PoolName::new("default").unwrap();
-        let ready = |id: NodeId| (id, PoolStatus::Ready { total: 1 << 40 });
+        let ready = |id: NodeId| (id, PoolStatus::Ready { total_bytes: 1 << 40 });
         let status = state.members.keys().copied().map(ready).collect();
         state.pools.insert(pool.clone(), Pool { status, ..testing::pool(pool.as_str()) });
         let network = NetworkName::new("basaltbr0").unwrap();
@@ -260,14 +260,14 @@ impl World {
                 migrations: Arc::new(FakeMigrations(cluster.clone())),
                 backup_targets: Arc::new(FakeBackupTargets::new(cluster.clone(), held.clone())),
                 telemetry: telemetry.clone(),
-                diagnostics: diagnostics.clone(),
+                network_diagnostics: diagnostics.clone(),
                 doctor: Arc::new(FakeDoctor { telemetry: telemetry.clone() }),
                 membership: Arc::new(Facts(cluster.clone())),
                 https: remotes.clone(),
                 peers: Arc::new(peers.of(NodeId(number))),
                 version: "0.1.0".into(),
-                listen,
-                cluster_listen: "0.0.0.0:8444".parse().unwrap(),
+                api_listen_address: listen,
+                cluster_listen_address: "0.0.0.0:8444".parse().unwrap(),
                 state_dir,
             };
             let api = Api::new(tasks, ports, prometheus::Registry::new());
@@ -373,7 +373,7 @@ fn opened(view: &StateView) -> Vec<Command> {
         if is_broken(pool, node) {
             PoolStatus::Failed { reason: "no such device".into() }
         } else {
-            PoolStatus::Ready { total: 1 << 40 }
+            PoolStatus::Ready { total_bytes: 1 << 40 }
         }
     };
     let report = |pool: &Pool, node: NodeId| {
@@ -389,13 +389,13 @@ fn opened(view: &StateView) -> Vec<Command> {
 fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     let id = instance.id;
     let epoch = match &instance.placement {
-        Placement::Unplaced { refused: Some(_) } => return None,
-        Placement::Unplaced { refused: None } if instance.name.as_str().starts_with("nowhere") => {
+        Placement::Unplaced { refusal: Some(_) } => return None,
+        Placement::Unplaced { refusal: None } if instance.name.as_str().starts_with("nowhere") => {
             let reason = "node1: not enough memory: 0 B free of 2 GiB, 1 GiB needed".to_owned();
             return Some(Command::Instance(InstanceCommand::RefusePlacement { id, reason }));
         }
-        Placement::Unplaced { refused: None } => {
-            let node = match &instance.target {
+        Placement::Unplaced { refusal: None } => {
+            let node = match &instance.placement_target {
                 Target::Member(name) => view.member_named(name)?.id,
                 Target::Any | Target::Group(_) => *view.members.keys().next()?,
             };
@@ -404,7 +404,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         Placement::On { epoch, .. } => *epoch,
         Placement::Moving(on_its_way) => return on_the_way(view, id, on_its_way),
     };
-    if instance.run.intent == Intent::Deleted {
+    if instance.desired_run.intent == Intent::Deleted {
         let is_up = instance.placement.owner().is_some_and(|(owner, _)| view.is_online(owner));
         return is_up.then_some(Command::Instance(InstanceCommand::Forget { id, epoch }));
     }
@@ -425,7 +425,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         let phase = Phase::Stopped;
         let at = basalt_port::clock::now();
         let reason = instance.name.as_str().starts_with("full").then(|| "no space".into());
-        let report = Report { phase, request: restore.request, reason, at, ..held };
+        let report = Report { phase, request_number: restore.request_number, reason, at, ..held };
         return Some(Command::Instance(InstanceCommand::Report { id, report }));
     }
     if !instance.has_root_volume() && instance.name.as_str().starts_with("stalled") {
@@ -436,8 +436,8 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         epoch,
         generation: instance.generation,
         phase,
-        made,
-        request: instance.run.request,
+        is_root_created: made,
+        request_number: instance.desired_run.request_number,
         reason: reason.map(Into::into),
         at: basalt_port::clock::now(),
     };
@@ -448,7 +448,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     Some(Command::Instance(InstanceCommand::Report { id, report }))
 }
 
-/// Applies a new configuration to a running guest. Those called `rigid…` and `contested…` cannot have `limits.cpu`, and
+/// Applies a new configuration to a running guest. Those called `rigid…` and `contested…` cannot have `limits.best_vm_cpu`, and
 /// another client changes the latter at the same time; `absent…` do not answer.
 fn followed(instance: &Instance) -> Option<Command> {
     let held = instance.current_report().filter(|report| matches!(report.phase, Phase::Running | Phase::Frozen))?;
@@ -461,7 +461,7 @@ fn followed(instance: &Instance) -> Option<Command> {
     let limited = instance.spec.config.contains_key("limits.cpu");
     if limited && name.starts_with("contested") && instance.spec.description.is_empty() {
         let spec = Box::new(Spec { description: "of another client".into(), ..instance.spec.clone() });
-        return Some(Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec }));
+        return Some(Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec }));
     }
     let refuses = limited && (name.starts_with("rigid") || name.starts_with("contested"));
     let reason = refuses.then(|| "no such CPU".into());
@@ -474,18 +474,23 @@ fn followed(instance: &Instance) -> Option<Command> {
 fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Command> {
     let landing = on_its_way.target_epoch;
     if on_its_way.stage() == Some(LiveStage::Lost) && !on_its_way.plan.name.as_str().starts_with("full") {
-        let snapshots = view.snapshots_of(id).map(|s| s.id).collect();
+        let snapshots = view.snapshots_of_instance(id).map(|s| s.id).collect();
         let at = basalt_port::clock::now();
-        return Some(Command::Failover(FailoverCommand::Complete { id, target_epoch: landing, snapshots, at }));
+        return Some(Command::Failover(FailoverCommand::Complete {
+            id,
+            target_epoch: landing,
+            kept_snapshots: snapshots,
+            at,
+        }));
     }
     Some(Command::Instance(match on_its_way.to {
-        None => match &on_its_way.plan.target {
+        None => match &on_its_way.plan.placement_target {
             Target::Member(name) => {
                 InstanceCommand::AssignMove { id, target_epoch: landing, node: view.member_named(name)?.id }
             }
             Target::Any | Target::Group(_) => {
                 let node = *view.members.keys().find(|node| **node != on_its_way.from)?;
-                InstanceCommand::Choose { id, epoch: landing, node, why: "it is the first".into() }
+                InstanceCommand::ChooseMember { id, epoch: landing, node, why: "it is the first".into() }
             }
         },
         Some(_) if on_its_way.plan.name.as_str().starts_with("full") => {
@@ -513,7 +518,7 @@ fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
         }
         Stage::Pending => SnapshotCommand::Taken { instance, id, epoch, size: 4096 },
         Stage::Deleting => SnapshotCommand::Forget { instance, id, epoch },
-        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => return None,
+        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Obsolete => return None,
     }))
 }
 
@@ -523,7 +528,7 @@ fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
 fn fate(instance: &Instance) -> (Phase, bool, Option<&'static str>) {
     let name = instance.name.as_str();
     let is_moved = instance.placement.owner().is_some_and(|(_, epoch)| epoch > Epoch(1));
-    match instance.run.intent {
+    match instance.desired_run.intent {
         _ if name.starts_with("broken") => (Phase::Failed, false, Some("the image is corrupt")),
         _ if name.starts_with("full") && instance.pending.refresh.is_some() => (Phase::Stopped, true, Some("no space")),
         Intent::Running if name.starts_with("unstartable") => (Phase::Stopped, true, Some("no such init")),

@@ -33,7 +33,7 @@ impl InstanceTable {
     /// # Errors
     /// The caller may not see the project.
     pub fn listen(&self, call: &Call) -> Result<Listener, Error> {
-        let projects = call.projects()?;
+        let projects = call.listed_projects()?;
         let project = if call.parameters.all_projects { None } else { projects.into_iter().next() };
         let mut shared_frames = self.0.lock();
         // `has_changed` fails once the feed has ended.

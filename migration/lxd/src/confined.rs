@@ -53,7 +53,8 @@ pub(super) struct Job {
     /// for `/volume` itself.
     pub(super) parts: Vec<(String, PathBuf)>,
     /// Whether this rsync is the sender.
-    pub(super) sends: bool,
+    #[serde(rename = "sends")]
+    pub(super) is_sender: bool,
     pub(super) arguments: Vec<String>,
 }
 
@@ -77,7 +78,7 @@ impl Rsync {
         let invocation = Invocation::new(self.program.to_string_lossy())
             .args([COMMAND.to_owned(), self.root_directory.to_string_lossy().into_owned(), job])
             .directory("/")
-            .deadline(DEADLINE);
+            .time_limit(DEADLINE);
         self.runner.stream(invocation).await
     }
 }
@@ -91,7 +92,7 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
     let job: Job = serde_json::from_str(job)?;
     // rsync must not inherit these descriptors, and they may occupy the numbers that `files::REMOTE_SHELL` needs.
     basalt_runtime::inherited::close_files()?;
-    if job.sends {
+    if job.is_sender {
         duplicate_connection()?;
     }
     confine(Path::new(root_directory), &job)?;
@@ -133,7 +134,7 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
     bind(Path::new("/dev/null"), &root.join("dev/null"), MsFlags::MS_NOSUID)?;
     let volume = root.join(VOLUME_PATH.trim_matches('/'));
     std::fs::create_dir(&volume)?;
-    let access_flags = if job.sends { MsFlags::MS_RDONLY } else { MsFlags::empty() };
+    let access_flags = if job.is_sender { MsFlags::MS_RDONLY } else { MsFlags::empty() };
     for (name, from) in &job.parts {
         bind(from, &volume.join(name), restricted_flags | MsFlags::MS_NOEXEC | access_flags)?;
     }

@@ -15,13 +15,13 @@ pub(super) struct OfferedVolume {
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,
     /// The snapshot that is offered as the volume's content. `None` for the current content.
-    pub(super) point: Option<SnapshotId>,
+    pub(super) content_snapshot: Option<SnapshotId>,
     pub(super) snapshots: Vec<SnapshotId>,
 }
 
 impl OfferedVolume {
     fn permits(&self, request: &Request) -> bool {
-        (request.source, request.epoch, request.point) == (self.volume, self.epoch, self.point)
+        (request.source_volume, request.epoch, request.content_snapshot) == (self.volume, self.epoch, self.content_snapshot)
             // Only a move within the cluster has a target epoch.
             && request.target_epoch.is_none()
             && request.snapshots.iter().all(|(snapshot, _)| self.snapshots.contains(snapshot))
@@ -35,7 +35,7 @@ impl VolumeProvider for OfferedVolume {
             self.sender.export_volume(request).await
         } else {
             // `passes: false` says that the refusal is permanent, so the receiver does not retry.
-            Err(Refusal { why: "this was not offered".into(), passes: false })
+            Err(Refusal { why: "this was not offered".into(), is_temporary: false })
         }
     }
 

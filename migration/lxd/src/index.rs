@@ -34,7 +34,7 @@ impl Default for Receipt {
 
 impl Receipt {
     /// Serializes a receipt that accepts the index. `refresh` says whether the target updates an existing copy.
-    pub(super) fn write(refresh: bool) -> Vec<u8> {
+    pub(super) fn serialize_acceptance(refresh: bool) -> Vec<u8> {
         // Serializing strings and numbers cannot fail.
         serde_json::to_vec(&Receipt { refresh: Some(refresh), ..Receipt::default() }).unwrap_or_default()
     }
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_receipt_may_be_a_refusal() {
-        assert_eq!(Receipt::write(true), br#"{"StatusCode":200,"Error":"","Refresh":true}"#);
+        assert_eq!(Receipt::serialize_acceptance(true), br#"{"StatusCode":200,"Error":"","Refresh":true}"#);
         Receipt::check(br#"{"StatusCode":200,"Error":"","Refresh":false}"#).unwrap();
         let refused = Receipt::check(br#"{"StatusCode":400,"Error":"no room","Refresh":null}"#).unwrap_err();
         assert!(refused.to_string().contains("no room"));

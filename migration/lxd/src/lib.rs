@@ -33,7 +33,7 @@ use basalt_port::migration::{
 use basalt_port::remote::ProgressCallback;
 use basalt_remote::NodeRemotes;
 use basalt_remote::meter::Meter;
-use basalt_runtime::{ExecError, chain};
+use basalt_runtime::{ExecError, error_chain};
 use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::VolumeSender;
 use parking_lot::Mutex;
@@ -91,7 +91,7 @@ fn add_to_meter(meter: &Mutex<Meter<'_>>, bytes: u64) {
 /// Builds an error message from the stderr of a failed rsync.
 fn rsync_error_text(error: &ExecError) -> String {
     let stderr_lines: Vec<&str> = error.stderr().lines().filter(|line| !line.trim().is_empty()).collect();
-    if stderr_lines.is_empty() { chain(error) } else { format!("rsync failed: {}", stderr_lines.join("; ")) }
+    if stderr_lines.is_empty() { error_chain(error) } else { format!("rsync failed: {}", stderr_lines.join("; ")) }
 }
 
 /// The error for a lost connection or a protocol violation by the other server.

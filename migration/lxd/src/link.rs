@@ -44,7 +44,7 @@ impl NodeMigrations {
     /// Connects to the other server, or waits until it has connected.
     pub(super) async fn connect(&self, transport: Transport) -> Result<Sockets, PortError> {
         match transport {
-            Transport::Awaited { control, files } => {
+            Transport::Incoming { control, files } => {
                 let both_sockets = async { Some((control.await.ok()?, files.await.ok()?)) };
                 let (control, files) = tokio::time::timeout(CONNECT_TIMEOUT, both_sockets)
                     .await
@@ -53,7 +53,7 @@ impl NodeMigrations {
                     .ok_or_else(|| PortError::Unavailable("the other server did not connect in time".into()))?;
                 Ok(Sockets { control: from_accepted(control), files: from_accepted(files) })
             }
-            Transport::Dialled(peer) => {
+            Transport::Outgoing(peer) => {
                 // The connection settings that accept the other server's certificate.
                 let connection_settings = self.remotes.access(&peer.certificate, &peer.policy).await?;
                 let open_socket = |secret: String| {

@@ -11,7 +11,7 @@ use basalt_storage::confined::{NodeKind, Tree, Visit, acl};
 pub(super) const VM_OMISSIONS: &str = "the UEFI variables and the TPM state";
 
 /// Describes the first property of the files below `root` that rsync does not transfer. Blocks.
-pub(super) fn find(root: &Path, sends_xattrs: bool) -> Option<String> {
+pub(super) fn describe_first_omission(root: &Path, sends_xattrs: bool) -> Option<String> {
     let mut omission = None;
     let search_result = search(root, sends_xattrs, &mut omission);
     omission.or_else(|| {
@@ -21,8 +21,8 @@ pub(super) fn find(root: &Path, sends_xattrs: bool) -> Option<String> {
 
 fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io::Result<()> {
     let tree = Tree::open(root)?;
-    // `identity` is a file's device and inode number. A Btrfs subvolume has a device number of its own.
-    let (device, _) = tree.stat("")?.identity;
+    // `device_and_inode` is a file's device and inode number. A Btrfs subvolume has a device number of its own.
+    let (device, _) = tree.stat("")?.device_and_inode;
     let mut seen_inodes = HashSet::new();
     tree.walk(&mut |path, node, visit| {
         if visit == Visit::Leave {
@@ -30,10 +30,11 @@ fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io:
         }
         let attributes = node.attributes();
         let is_directory = attributes.kind == NodeKind::Dir;
-        let xattrs = node.xattrs()?;
-        let property = if !is_directory && attributes.links > 1 && !seen_inodes.insert(attributes.identity) {
+        let xattrs = node.xattr_names()?;
+        let property = if !is_directory && attributes.link_count > 1 && !seen_inodes.insert(attributes.device_and_inode)
+        {
             "hard links"
-        } else if is_directory && attributes.identity.0 != device {
+        } else if is_directory && attributes.device_and_inode.0 != device {
             "Btrfs subvolumes"
         } else if node.flags()?.intersects(PROTECTION) {
             "immutable and append-only flags"
@@ -63,16 +64,16 @@ mod tests {
         std::fs::hard_link(root.join("a"), directory.path().join("outside")).unwrap();
         let file = Tree::open(&root).unwrap().node("a").unwrap();
         file.set_xattr("user.note", b"x").unwrap();
-        assert_eq!(find(&root, true), None);
-        assert!(find(&root, false).unwrap().starts_with("extended attributes"));
+        assert_eq!(describe_first_omission(&root, true), None);
+        assert!(describe_first_omission(&root, false).unwrap().starts_with("extended attributes"));
 
         std::fs::hard_link(root.join("a"), root.join("b")).unwrap();
-        assert_eq!(find(&root, true).unwrap(), "hard links, as of \"/b\"");
+        assert_eq!(describe_first_omission(&root, true).unwrap(), "hard links, as of \"/b\"");
 
         // The owner, the user 5, the group, the mask and others, each as tag, permissions and ID.
         let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 6, 0, 5, 0, 0, 0]);
         file.set_xattr(acl::XATTR_NAMES[0], &[[2, 0, 0, 0].as_slice(), entries.as_flattened()].concat()).unwrap();
-        assert_eq!(find(&root, true).unwrap(), "ACLs, as of \"/a\"");
-        assert!(find(&root.join("missing"), true).unwrap().contains("could not be checked"));
+        assert_eq!(describe_first_omission(&root, true).unwrap(), "ACLs, as of \"/a\"");
+        assert!(describe_first_omission(&root.join("missing"), true).unwrap().contains("could not be checked"));
     }
 }

@@ -70,7 +70,7 @@ pub(super) async fn open(
         progress: Progress::new(),
         incoming_volumes: node.incoming_volumes.clone(),
         rsync: node.rsync.clone(),
-        scratch: node.sender.scratch(),
+        temporary_snapshots: node.sender.temporary_snapshots(),
     }))
 }
 
@@ -110,7 +110,7 @@ struct Transfer {
     incoming_volumes: Arc<IncomingVolumes>,
     rsync: Rsync,
     /// Records temporary snapshots, so that they are removed even after a crash.
-    scratch: TemporarySnapshots,
+    temporary_snapshots: TemporarySnapshots,
 }
 
 #[async_trait]
@@ -137,7 +137,7 @@ impl IncomingCopy for Transfer {
             let text = tokio::time::timeout(TIMEOUT, files.receive_text(index::MAX_SIZE)).await;
             let text = text.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(connection_error)?;
             self.config = index::read(&text)?;
-            files.send_text(index::Receipt::write(refresh)).await.map_err(connection_error)?;
+            files.send_text(index::Receipt::serialize_acceptance(refresh)).await.map_err(connection_error)?;
         }
         Ok(self.config.clone())
     }
@@ -222,13 +222,13 @@ impl Fill for IncomingContent {
 impl IncomingContent {
     async fn receive(&self, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
-        let scratch = self.transfer.scratch.clone();
+        let scratch = self.transfer.temporary_snapshots.clone();
         let target = Target {
             store,
             error_context: DESTINATION_NAME,
-            to: new_volume,
-            refresh,
-            scratch: &scratch,
+            new_volume,
+            is_refresh: refresh,
+            temporary_snapshots: &scratch,
             format: StreamFormat::Any,
         };
         if let Some(session) = self.transfer.answer.session.clone() {
@@ -262,14 +262,14 @@ impl IncomingContent {
             id => Point::Snapshot(id.parse().map_err(invalid_offer_error)?),
         };
         let options = FetchOptions {
-            source: offer.volume.parse().map_err(invalid_offer_error)?,
+            source_volume: offer.volume.parse().map_err(invalid_offer_error)?,
             epoch: Epoch(offer.epoch),
             target_epoch: None,
             selection: Selection {
-                point,
+                content_point: point,
                 snapshots: source_snapshots.into_iter().zip(self.snapshots.iter().copied()).collect(),
             },
-            rate: None,
+            rate_limit: None,
         };
         let (socket_end, session_end) = tokio::io::duplex(BUFFER_SIZE);
         let (reader, writer) = tokio::io::split(socket_end);

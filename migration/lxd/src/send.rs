@@ -47,7 +47,8 @@ pub(super) async fn send(
     record_omission: OmissionSink<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let result = Source { node, payload, on_progress, record_omission }.send(&mut control, &mut files).await;
+    let result =
+        Source { migrations: node, payload, on_progress, record_omission }.send(&mut control, &mut files).await;
     if let Err(error) = &result {
         // The other side may have disconnected.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
@@ -58,7 +59,7 @@ pub(super) async fn send(
 
 /// The sending side of one copy.
 struct Source<'a> {
-    node: &'a NodeMigrations,
+    migrations: &'a NodeMigrations,
     payload: &'a Payload,
     on_progress: ProgressCallback<'a>,
     /// Called with a description of data that the protocol cannot transfer.
@@ -69,7 +70,7 @@ impl Source<'_> {
     async fn send(&self, control: &mut Socket, files: &mut Socket) -> Result<(), PortError> {
         let Payload { payload_kind, volume, source_snapshot: point, .. } = self.payload;
         let (epoch, store, volume_lock) =
-            self.node.sender.start_export(*volume, *point).await.map_err(from_step_error)?;
+            self.migrations.sender.start_export(*volume, *point).await.map_err(from_step_error)?;
         // The form is either a tree of files, sent with rsync, or a raw disk image.
         let form = transfer_form(*payload_kind);
         let offer = self.build_offer(&store, form, epoch).await?;
@@ -121,15 +122,15 @@ impl Source<'_> {
     /// Lets the other cluster fetch the volume.
     async fn serve_session(&self, epoch: Epoch, files: &mut Socket) -> Result<(), PortError> {
         let Payload { volume, source_snapshot: point, snapshots, .. } = self.payload;
-        let sender = &self.node.sender;
+        let sender = &self.migrations.sender;
         let offered_volume = OfferedVolume {
             sender: sender.clone(),
             volume: *volume,
             epoch,
-            point: *point,
+            content_snapshot: *point,
             snapshots: snapshots.clone(),
         };
-        let sessions = Sessions::new(Arc::new(offered_volume), sender.scratch(), sender.supervisor.clone());
+        let sessions = Sessions::new(Arc::new(offered_volume), sender.temporary_snapshots(), sender.supervisor.clone());
         let (socket_end, session_end) = tokio::io::duplex(BUFFER_SIZE);
         sessions.accept_once(Box::new(session_end));
         let (reader, writer) = tokio::io::split(socket_end);
@@ -161,7 +162,10 @@ impl Source<'_> {
         let requested_snapshots = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
         let temporary_snapshot = match point {
             None => {
-                self.node.sender.snapshot_if_written(store, self.payload.volume, basalt_storage::Recurrence::Once).await
+                self.migrations
+                    .sender
+                    .snapshot_if_written(store, self.payload.volume, basalt_storage::Recurrence::Once)
+                    .await
             }
             Some(_) => Ok(None),
         };
@@ -210,7 +214,7 @@ impl Source<'_> {
             PayloadKind::Disk => Ok(None),
             PayloadKind::Container | PayloadKind::Files => {
                 let view = self.open_view(store, point).await?;
-                let find = move || omission::find(&view.root(), features.xattrs == Some(true));
+                let find = move || omission::describe_first_omission(&view.root(), features.xattrs == Some(true));
                 spawn_blocking("look for hard links", find)
                     .await
                     .map_err(|error| PortError::Internal(error.to_string()))
@@ -226,7 +230,7 @@ impl Source<'_> {
         features: Features,
         files: &mut Socket,
     ) -> Result<(), PortError> {
-        let directory = view.volume();
+        let directory = view.volume_directory();
         let metadata_files = METADATA_FILES.map(|name| (name.to_owned(), directory.join(name)));
         let parts: Vec<(String, PathBuf)> = match self.payload.payload_kind {
             PayloadKind::Container => metadata_files.into_iter().chain([("rootfs".to_owned(), view.root())]).collect(),
@@ -257,13 +261,14 @@ impl Source<'_> {
         // An instance without an image lacks some of these files.
         parts.retain(|(_, path)| fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_symlink()));
         let mut arguments = files::sender_arguments(features, VOLUME_PATH);
-        let view = self.node.sender.cluster.view();
+        let view = self.migrations.sender.cluster.view();
         if let Some(rate) = view.pools.get(&self.payload.pool).and_then(|pool| transfer_rate(&pool.config)) {
             arguments.insert(0, format!("--bwlimit={}", rate.div_ceil(1024)));
         }
-        let job = Job { parts, sends: true, arguments };
+        let job = Job { parts, is_sender: true, arguments };
         let internal_error = |message: String| PortError::Internal(message);
-        let mut rsync = self.node.rsync.start(&job).await.map_err(|error| internal_error(rsync_error_text(&error)))?;
+        let mut rsync =
+            self.migrations.rsync.start(&job).await.map_err(|error| internal_error(rsync_error_text(&error)))?;
         let pipes = rsync.stdout.take().zip(rsync.stdin.take());
         let (stdout, stdin) = pipes.ok_or_else(|| internal_error("rsync has no input or output".into()))?;
         let meter = Mutex::new(Meter::new("files", None, self.on_progress));
@@ -314,7 +319,7 @@ fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortEr
     }
 }
 
-/// Length of the disk in bytes, as a value for `Header::size`.
+/// Length of the disk in bytes, as a value for `Header::virtual_size`.
 fn disk_length(view: &TreeView) -> io::Result<Option<i64>> {
     use std::io::{Seek, SeekFrom};
     let Some(disk) = disk_of(view)? else { return Ok(None) };
@@ -329,9 +334,9 @@ fn id_mapping_of(view: &TreeView) -> Vec<IdMapRange> {
     let id_range = |is_for_users| IdMapRange {
         users: is_for_users,
         groups: !is_for_users,
-        disk: to_i32(map.base),
+        disk: to_i32(map.first_host_id),
         guest: 0,
-        count: to_i32(map.size),
+        count: to_i32(map.id_count),
     };
     vec![id_range(true), id_range(false)]
 }
@@ -355,7 +360,7 @@ fn from_instance_snapshot(snapshot: &instance::Snapshot) -> Snapshot {
         devices: devices
             .map(|(name, config)| header::Device { name: name.clone(), config: config_entries(config) })
             .collect(),
-        architecture: basalt_model::architecture::number(&snapshot.architecture).unwrap_or_default(),
+        architecture: basalt_model::architecture::lxd_number(&snapshot.architecture).unwrap_or_default(),
         stateful: false,
         created: Some(parse_micros(&snapshot.created_at) / 1_000_000),
         created_micros: Some(parse_micros(&snapshot.created_at)),

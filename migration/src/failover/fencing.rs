@@ -31,8 +31,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 impl GuardedGuests {
     /// Records that the agent has a quorum and has begun to manage its instances.
-    pub fn begin(&self) {
-        self.has_begun.store(true, Ordering::SeqCst);
+    pub fn mark_managing_instances(&self) {
+        self.is_managing_instances.store(true, Ordering::SeqCst);
     }
 
     fn contains(&self, id: InstanceId) -> bool {
@@ -47,9 +47,9 @@ impl GuardedGuests {
 /// Whether the instance is configured for failover and another member could take it over. Otherwise, killing its guest
 /// would only do harm.
 fn is_failover_candidate(view: &ClusterState, instance: &Instance) -> bool {
-    let is_deleted = instance.run.intent == Intent::Deleted;
+    let is_deleted = instance.desired_run.intent == Intent::Deleted;
     // Checked first: this runs for every instance, and is much cheaper than reading the configuration.
-    let has_data_elsewhere = view.standbys.contains_key(&instance.id) || view.is_shared_volume(instance.id);
+    let has_data_elsewhere = view.standby_members.contains_key(&instance.id) || view.is_shared_volume(instance.id);
     has_data_elsewhere
         && !is_deleted
         && view.wants_failover(instance)
@@ -63,24 +63,26 @@ fn needs_lease(view: &ClusterState, instance: &Instance) -> bool {
 
 /// Whether the leader takes over the instance when the lease ends.
 fn may_be_taken_over(view: &ClusterState, instance: &Instance) -> bool {
-    instance.is_guarded() || view.is_owner_fenced(instance)
+    instance.is_lease_guarded() || view.is_owner_fenced(instance)
 }
 
 /// Whether the cluster may rely on a lease guard that does not exist any more. After a clean stop of the agent it does
 /// not, and the guests keep running for as long as it takes to get a lease.
 async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
-    match ctx.guard.presence().await {
+    match ctx.lease_guard.process_state().await {
         Presence::Alive => false,
         Presence::Dead => true,
         // `Dismissed`: no lease guard was started, or an agent has stopped it on purpose.
-        Presence::Dismissed => view.assigned_to(ctx.me).any(|instance| may_be_taken_over(view, instance)),
+        Presence::Dismissed => {
+            view.instances_owned_by(ctx.local_member).any(|instance| may_be_taken_over(view, instance))
+        }
     }
 }
 
 /// The volumes of `guests` that are in shared pools which use file locks.
 fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> LockedSharedVolumes {
     let instances = guests.iter().filter(|id| view.is_shared_volume(**id)).filter_map(|id| view.instances.get(id));
-    let volumes = instances.flat_map(|instance| view.group_of(instance).volume_ids().collect::<Vec<_>>());
+    let volumes = instances.flat_map(|instance| view.instance_group_of(instance).volume_ids().collect::<Vec<_>>());
     let volumes = volumes.filter_map(|id| Some((view.volume(id)?.pool()?, id)));
     volumes.filter(|(pool, _)| pool.kind.holds_file_locks()).map(|(pool, id)| (pool.name.clone(), id)).collect()
 }
@@ -104,11 +106,12 @@ pub async fn run(agent: Arc<dyn Agent>) {
         let view = ctx.cluster.view();
         if last_version != Some(view.version) {
             last_version = Some(view.version);
-            leased_guests = view.assigned_to(ctx.me).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
+            leased_guests =
+                view.instances_owned_by(ctx.local_member).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
             locked_shared_volumes = locked_volumes(&view, &leased_guests);
         }
         // Whether the agent has begun to manage instances, for which it first waits for a quorum.
-        let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
+        let has_begun = ctx.guarded_guests.is_managing_instances.load(Ordering::SeqCst);
         if !leased_guests.is_empty() && ctx.leases.kill_deadline().is_none() && lacks_guard(ctx, &view).await {
             ctx.leases.assume_short_lease(GRACE_PERIOD);
         }
@@ -116,9 +119,9 @@ pub async fn run(agent: Arc<dyn Agent>) {
         if let Some(kill_deadline) = ctx.leases.kill_deadline()
             && (has_begun || !leased_guests.is_empty())
         {
-            match ctx.guard.send_order(kill_deadline, &leased_guests, &locked_shared_volumes).await {
+            match ctx.lease_guard.send_order(kill_deadline, &leased_guests, &locked_shared_volumes).await {
                 Ok(()) => {
-                    ctx.guarded.set(leased_guests.clone());
+                    ctx.guarded_guests.set(leased_guests.clone());
                     last_error = None;
                 }
                 Err(error) => {
@@ -163,22 +166,23 @@ pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
         if reported_version == Some(view.version) {
             continue;
         }
-        let changes = view.assigned_to(ctx.me).filter_map(|instance| {
+        let changes = view.instances_owned_by(ctx.local_member).filter_map(|instance| {
             let should_be_guarded = is_failover_candidate(&view, instance);
             let (_, epoch) = instance.placement.owner()?;
-            (should_be_guarded != instance.is_guarded()).then_some((instance.id, epoch, should_be_guarded))
+            (should_be_guarded != instance.is_lease_guarded()).then_some((instance.id, epoch, should_be_guarded))
         });
         let changes: Vec<_> = changes.collect();
         reported_version = changes.is_empty().then_some(view.version);
         // A guest is recorded as guarded only after the lease guard has received an order that names it.
-        for (id, epoch, should_be_guarded) in
-            changes.into_iter().filter(|(id, _, should_be_guarded)| !should_be_guarded || ctx.guarded.contains(*id))
+        for (id, epoch, should_be_guarded) in changes
+            .into_iter()
+            .filter(|(id, _, should_be_guarded)| !should_be_guarded || ctx.guarded_guests.contains(*id))
         {
             if ctx.supervisor.shutdown().is_cancelled() {
                 // The lease guard is about to exit.
                 return;
             }
-            let change = FailoverCommand::Guard { id, epoch, on: should_be_guarded };
+            let change = FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: should_be_guarded };
             if let Err(error) = ctx.cluster.propose(Command::Failover(change)).await {
                 tracing::debug!(%error, "cannot record whether other members may take over an instance; trying again");
             }
@@ -192,7 +196,7 @@ pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
         _ if !needs_lease(view, instance) => true,
         // After a boot, the lease arrives before the lease guard runs. If the agent hung at that point, nothing would
         // stop the guest.
-        Permission::Run(_) if instance.is_guarded() && !ctx.guarded.contains(instance.id) => false,
+        Permission::Run(_) if instance.is_lease_guarded() && !ctx.guarded_guests.contains(instance.id) => false,
         Permission::Run(version) => view.version >= version,
         Permission::Unknown | Permission::Stop | Permission::Kill => false,
     }
@@ -221,7 +225,9 @@ pub async fn enforce_lease(ctx: &Context, view: &StateView, instance: &Instance)
     let stop_result = match permission {
         Permission::Run(version) if view.version >= version => return LeaseVerdict::Leased,
         Permission::Run(_) => {
-            return LeaseVerdict::MustNotRun(Pass::Later(StepError::Busy("this member is still catching up".into())));
+            return LeaseVerdict::MustNotRun(Pass::RetryLater(StepError::Busy(
+                "this member is still catching up".into(),
+            )));
         }
         // The task is woken when the permission changes.
         Permission::Unknown => return LeaseVerdict::MustNotRun(Pass::Done),
@@ -237,7 +243,7 @@ pub async fn enforce_lease(ctx: &Context, view: &StateView, instance: &Instance)
     };
     LeaseVerdict::MustNotRun(match stop_result {
         Ok(()) | Err(Error::NotFound { .. }) => Pass::Done,
-        Err(error) => Pass::Later(error.into()),
+        Err(error) => Pass::RetryLater(error.into()),
     })
 }
 
@@ -262,7 +268,7 @@ mod tests {
         let mut web = testing::instance("web");
         web.spec.config = testing::map(&[("replication.failover", "true")]);
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
-        state.standbys.insert(web.id, [KEEPER].into());
+        state.standby_members.insert(web.id, [KEEPER].into());
         (state, web)
     }
 
@@ -276,7 +282,7 @@ mod tests {
             needs_lease(&changed, &web)
         };
         assert!(!is_bound_after(&|state| {
-            state.standbys.remove(&web.id);
+            state.standby_members.remove(&web.id);
         }));
         assert!(!is_bound_after(&|state| {
             state.members.remove(&NodeId(3));
@@ -299,11 +305,11 @@ mod tests {
             };
             state.apply(&Command::Warning(late)).unwrap();
         }));
-        web.run.intent = Intent::Frozen;
+        web.desired_run.intent = Intent::Frozen;
         assert!(needs_lease(&state, &web), "it runs after that");
         web.spec.config.clear();
         assert!(!needs_lease(&state, &web));
-        web.pending.guarded = Some(Epoch(1));
+        web.pending.lease_guard_epoch = Some(Epoch(1));
         assert!(needs_lease(&state, &web), "the cluster still relies on it");
     }
 }

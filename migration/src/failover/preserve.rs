@@ -23,10 +23,10 @@ use crate::context::Context;
 /// Preserves the root volumes that this member has of the instance, if they were lost with it.
 pub async fn preserve_root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     // `abandoned` has the epochs of the root volumes that were lost with former owners.
-    if instance.pending.abandoned.is_empty() {
+    if instance.pending.abandoned_epochs.is_empty() {
         return Ok(());
     }
-    let _lock = ctx.pools.lock(instance.id).write().await;
+    let _lock = ctx.pools.volume_lock(instance.id).write().await;
     for (pool, store) in ctx.pools.ready_pools() {
         // A pool error must fail the call: otherwise the caller could remove a volume that was not preserved.
         let Some(volume) = store.volumes.find(instance.id.into()).await? else { continue };
@@ -44,11 +44,11 @@ pub async fn preserve_volume(
     volume: &FoundVolume,
 ) -> Result<(), StepError> {
     // A volume is abandoned if it was lost with its owner under this epoch.
-    if !volume.complete || !view.was_abandoned(volume.id, volume.epoch) {
+    if !volume.is_complete || !view.was_abandoned(volume.id, volume.epoch) {
         return Ok(());
     }
     let Some(lost_volume) = LostVolume::new(view, volume.id, volume.epoch) else { return Ok(()) };
-    let _lock = ctx.pools.lock(lost_volume.id).write().await;
+    let _lock = ctx.pools.volume_lock(lost_volume.id).write().await;
     let snapshots = snapshots::select_to_keep(view, store, volume.id, lost_volume.id).await?;
     store
         .streams
@@ -67,7 +67,7 @@ pub async fn register_unrecorded(ctx: &Context, volumes: &BTreeSet<(VolumeId, Po
         {
             continue;
         }
-        let Some(_lock) = ctx.pools.lock(*id).try_write() else { continue };
+        let Some(_lock) = ctx.pools.volume_lock(*id).try_write() else { continue };
         let register_volume = async {
             let latest_view =
                 ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
@@ -90,7 +90,7 @@ struct LostVolume<'a> {
     /// The new id under which the volume is preserved.
     id: VolumeId,
     /// The id that the volume had when this member was lost.
-    original: VolumeId,
+    original_id: VolumeId,
     epoch: Epoch,
     name: &'a str,
     project: &'a ProjectName,
@@ -106,7 +106,7 @@ impl<'a> LostVolume<'a> {
             Some(old_volume) if old_volume.content == Content::Iso => return None,
             Some(old_volume) => LostVolume {
                 id: VolumeId::abandoned(scrambled(original), epoch),
-                original,
+                original_id: original,
                 epoch,
                 name: old_volume.name.as_str(),
                 project: &old_volume.project,
@@ -117,7 +117,15 @@ impl<'a> LostVolume<'a> {
                 let Instance { name, project, spec, .. } = view.instances.get(&InstanceId(original.0))?;
                 let size = layout::root_disk_for_spec(view, project, spec).ok().and_then(|root| root.size);
                 let id = VolumeId::abandoned(original, epoch);
-                LostVolume { id, original, epoch, name: name.as_str(), project, content: spec.kind.into(), size }
+                LostVolume {
+                    id,
+                    original_id: original,
+                    epoch,
+                    name: name.as_str(),
+                    project,
+                    content: spec.kind.into(),
+                    size,
+                }
             }
         };
         let is_known =
@@ -128,8 +136,8 @@ impl<'a> LostVolume<'a> {
     /// Finds the lost volume that is preserved under this id.
     fn find(view: &'a ClusterState, id: VolumeId) -> Option<Self> {
         let root_volumes =
-            view.instances.values().map(|instance| (VolumeId::from(instance.id), &instance.pending.abandoned));
-        let storage_volumes = view.abandoned_volumes.iter().map(|(volume, epochs)| (*volume, epochs));
+            view.instances.values().map(|instance| (VolumeId::from(instance.id), &instance.pending.abandoned_epochs));
+        let storage_volumes = view.abandoned_volume_epochs.iter().map(|(volume, epochs)| (*volume, epochs));
         let abandoned_volumes = root_volumes
             .chain(storage_volumes)
             .flat_map(|(volume, epochs)| epochs.iter().map(move |epoch| (volume, *epoch)));
@@ -147,14 +155,14 @@ async fn register(
     pool: &PoolName,
     lost_volume: &LostVolume<'_>,
 ) -> Result<(), StepError> {
-    let LostVolume { id, original, epoch, name: old_name, project, content, size } = *lost_volume;
-    let member = view.members.get(&ctx.me).map(|member| member.name.to_string()).unwrap_or_default();
+    let LostVolume { id, original_id: original, epoch, name: old_name, project, content, size } = *lost_volume;
+    let member = view.members.get(&ctx.local_member).map(|member| member.name.to_string()).unwrap_or_default();
     let volume = CustomVolume {
         id,
         pool: pool.clone(),
         project: view.volume_project(project),
-        name: free_name(view, pool, ctx.me, project, old_name, epoch)?,
-        owner: ctx.me,
+        name: free_name(view, pool, ctx.local_member, project, old_name, epoch)?,
+        owner: ctx.local_member,
         epoch: Epoch(1),
         content,
         origin: Origin::Abandoned,

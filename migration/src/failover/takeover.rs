@@ -25,5 +25,10 @@ pub(crate) async fn completion_command(
     let id = instance.id;
     let target_epoch = current_move.target_epoch;
     let completed_at = ctx.clock.now();
-    Ok(FailoverCommand::Complete { id, target_epoch, snapshots: snapshots.into_iter().collect(), at: completed_at })
+    Ok(FailoverCommand::Complete {
+        id,
+        target_epoch,
+        kept_snapshots: snapshots.into_iter().collect(),
+        at: completed_at,
+    })
 }

@@ -66,9 +66,11 @@ type Orders = Lines<BufReader<pipe::Receiver>>;
 #[derive(Debug, Serialize, Deserialize)]
 struct Order {
     /// Host uptime at which the guests are killed, in milliseconds.
-    kill_at: u64,
+    #[serde(rename = "kill_at")]
+    kill_at_uptime_ms: u64,
     guests: BTreeSet<InstanceId>,
-    locked: LockedSharedVolumes,
+    #[serde(rename = "locked")]
+    locked_volumes: LockedSharedVolumes,
 }
 
 /// The guests' volumes in shared directories. The processes that export them outlive the guests, and their locks would
@@ -90,8 +92,8 @@ impl Guard {
     }
 
     /// Returns the state of the guard process that this agent or an earlier one started.
-    pub(crate) async fn presence(&self) -> Presence {
-        presence(&self.settings.state_dir).await
+    pub(crate) async fn process_state(&self) -> Presence {
+        process_state(&self.settings.state_dir).await
     }
 
     /// Sends the guard the deadline for these guests, and starts the guard if necessary. `kill_at` is a host uptime. If
@@ -103,7 +105,11 @@ impl Guard {
         locked_volumes: &LockedSharedVolumes,
     ) -> io::Result<()> {
         let kill_at = u64::try_from(kill_at.as_millis()).unwrap_or(u64::MAX);
-        let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone(), locked: locked_volumes.clone() })?;
+        let mut order = serde_json::to_vec(&Order {
+            kill_at_uptime_ms: kill_at,
+            guests: guests.clone(),
+            locked_volumes: locked_volumes.clone(),
+        })?;
         order.push(b'\n');
         let mut orders = self.orders.lock().await;
         if let Some(sender) = &mut *orders
@@ -154,7 +160,7 @@ pub enum Presence {
 }
 
 /// Returns the state of the guard process that belongs to this state directory.
-pub async fn presence(state_dir: &Path) -> Presence {
+pub async fn process_state(state_dir: &Path) -> Presence {
     let record = state_dir.join(PROCESS_RECORD_FILE);
     let lookup = spawn_blocking("find the guard", move || match read_process_record(&record) {
         Some(process) if process.is_alive() => Presence::Alive,
@@ -180,7 +186,7 @@ fn read_process_record(record: &Path) -> Option<Process> {
 }
 
 /// Main function of the guard process: executes the orders on stdin until there is nothing left to guard.
-pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
+pub async fn run_guard(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     let stdin = io::stdin().as_fd().try_clone_to_owned()?;
     let mut orders = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
     let Some(first_line) = orders.next_line().await? else { return Ok(()) };
@@ -215,7 +221,7 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
             },
             () = sleep(TICK) => {}
         }
-        if host_info::uptime().as_millis() < u128::from(order.kill_at) {
+        if host_info::uptime().as_millis() < u128::from(order.kill_at_uptime_ms) {
             killing = None;
             continue;
         }
@@ -241,7 +247,7 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
         }
         if next_attempt <= Instant::now() {
             kill(drivers, &order.guests, KILL_TIMEOUT).await;
-            end_exports(state_dir, &order.locked).await;
+            end_exports(state_dir, &order.locked_volumes).await;
             next_attempt =
                 Instant::now() + (killing_started_at.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
         }

@@ -7,7 +7,7 @@
 //!   counts from its request <------ Grant --- counts from the time of the grant
 //!   stops its guests before the lease ends    starts a failover after the lease has ended
 //! ```
-//! **Invariant.** When [`Grants::close_if_ended`] reports that a lease has ended, the member has stopped its guests, and starts
+//! **Invariant.** When [`Grants::block_renewal_if_ended`] reports that a lease has ended, the member has stopped its guests, and starts
 //! none until it has applied the decisions made meanwhile. Clocks are never compared: both sides measure a duration,
 //! which begins earlier on the member. The cluster state records the longest lease that the leader may grant. A new
 //! leader waits that long before any failover.
@@ -32,7 +32,7 @@ const SAFETY_MARGIN: Duration = Duration::from_millis(500);
 const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
 /// Returns how long leases last in a cluster that declares a member offline after `threshold`.
-pub fn length(threshold: Duration) -> Duration {
+pub fn lease_length(threshold: Duration) -> Duration {
     threshold.min(MAX_LEASE_LENGTH)
 }
 
@@ -40,11 +40,13 @@ pub fn length(threshold: Duration) -> Duration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// Remaining time, counted from the member's request.
-    pub lease_ms: u64,
+    #[serde(rename = "lease_ms")]
+    pub remaining_ms: u64,
     /// The current full length of a lease. It determines how long before the end the guests are stopped.
     pub length_ms: u64,
     /// The member starts no guest under the lease until it has applied this state version.
-    pub version: Version,
+    #[serde(rename = "version")]
+    pub required_version: Version,
 }
 
 /// The leader's side: the leases that it has granted. Every member has this value, but only the leader grants leases.
@@ -72,15 +74,15 @@ struct Term {
     /// Longest lease that this leader may grant, as recorded in the cluster state. The next leader waits that long.
     recorded_length: Duration,
     /// The state version that members must apply before they start guests under a new lease.
-    version: Version,
-    members: BTreeMap<NodeId, GrantedLease>,
+    required_version: Version,
+    granted_leases: BTreeMap<NodeId, GrantedLease>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct GrantedLease {
     expires_at: Instant,
     /// Whether instances are being taken over from the member, so that it gets no new lease.
-    is_closed: bool,
+    is_renewal_blocked: bool,
 }
 
 impl Grants {
@@ -131,12 +133,12 @@ impl Grants {
 
     /// Starts or continues granting leases of at most `recorded_length`, the length in the cluster state. The caller
     /// ensures that each earlier failover decision is either included in `version` or refused.
-    pub fn begin(&mut self, term: u64, recorded_length: Duration, version: Version, now: Instant) {
+    pub fn begin_granting(&mut self, term: u64, recorded_length: Duration, version: Version, now: Instant) {
         match self.term.as_mut().filter(|current_term| current_term.number == term) {
             Some(current_term) => {
                 current_term.recorded_length = recorded_length;
-                current_term.version = current_term.version.max(version);
-                current_term.members.values_mut().for_each(|member| member.is_closed = false);
+                current_term.required_version = current_term.required_version.max(version);
+                current_term.granted_leases.values_mut().for_each(|member| member.is_renewal_blocked = false);
             }
             None => {
                 let members = BTreeMap::new();
@@ -146,15 +148,15 @@ impl Grants {
                     resumed_at: now,
                     former_leader_length: recorded_length,
                     recorded_length,
-                    version,
-                    members,
+                    required_version: version,
+                    granted_leases: members,
                 });
             }
         }
     }
 
     /// Stops granting leases, because this member is no longer the leader.
-    pub fn end(&mut self) {
+    pub fn stop_granting(&mut self) {
         self.term = None;
     }
 
@@ -164,48 +166,54 @@ impl Grants {
         let current_term = self.term.as_mut().filter(|current_term| current_term.number == term)?;
         let length = self.length.min(current_term.recorded_length);
         let remaining = length.checked_sub(quorum_age)?;
-        let member = current_term.members.entry(node).or_insert(GrantedLease { expires_at: now, is_closed: false });
-        if member.is_closed {
+        let member = current_term
+            .granted_leases
+            .entry(node)
+            .or_insert(GrantedLease { expires_at: now, is_renewal_blocked: false });
+        if member.is_renewal_blocked {
             return None;
         }
         member.expires_at = member.expires_at.max(now + remaining);
         let [lease_ms, length_ms] = [remaining, length].map(millis);
-        Some(Grant { lease_ms, length_ms, version: current_term.version })
+        Some(Grant { remaining_ms: lease_ms, length_ms, required_version: current_term.required_version })
     }
 
     /// Whether the member's last lease has ended. The member may get another lease at any time, so a failover decision
-    /// must use [`Grants::close_if_ended`].
-    pub fn has_ended(&self, node: NodeId, now: Instant) -> bool {
+    /// must use [`Grants::block_renewal_if_ended`].
+    pub fn has_lease_ended(&self, node: NodeId, now: Instant) -> bool {
         if self.was_stalled(now) {
             return false;
         }
         self.term.as_ref().is_some_and(|current_term| {
             let earliest_end = (current_term.started_at + current_term.former_leader_length)
                 .max(current_term.resumed_at + self.length.min(current_term.recorded_length));
-            now > current_term.members.get(&node).map_or(earliest_end, |member| member.expires_at.max(earliest_end))
+            now > current_term
+                .granted_leases
+                .get(&node)
+                .map_or(earliest_end, |member| member.expires_at.max(earliest_end))
                 + SAFETY_MARGIN
         })
     }
 
-    /// Whether the member's last lease has ended. If so, it gets no new lease until [`Grants::reopen`].
-    pub fn close_if_ended(&mut self, node: NodeId, now: Instant) -> bool {
-        let has_ended = self.has_ended(node, now);
+    /// Whether the member's last lease has ended. If so, it gets no new lease until [`Grants::allow_renewal`].
+    pub fn block_renewal_if_ended(&mut self, node: NodeId, now: Instant) -> bool {
+        let has_ended = self.has_lease_ended(node, now);
         if has_ended && let Some(current_term) = &mut self.term {
             current_term
-                .members
+                .granted_leases
                 .entry(node)
-                .or_insert(GrantedLease { expires_at: current_term.started_at, is_closed: true })
-                .is_closed = true;
+                .or_insert(GrantedLease { expires_at: current_term.started_at, is_renewal_blocked: true })
+                .is_renewal_blocked = true;
         }
         has_ended
     }
 
     /// Allows leases for the member again. `version` includes the decisions about its instances.
-    pub fn reopen(&mut self, node: NodeId, version: Version) {
+    pub fn allow_renewal(&mut self, node: NodeId, version: Version) {
         let Some(current_term) = &mut self.term else { return };
-        current_term.version = current_term.version.max(version);
-        if let Some(member) = current_term.members.get_mut(&node) {
-            member.is_closed = false;
+        current_term.required_version = current_term.required_version.max(version);
+        if let Some(member) = current_term.granted_leases.get_mut(&node) {
+            member.is_renewal_blocked = false;
         }
     }
 }
@@ -233,15 +241,19 @@ pub enum Permission {
 pub struct Lease {
     expires_at: Option<Duration>,
     length: Duration,
-    version: Version,
+    required_version: Version,
 }
 
 impl Lease {
     /// Applies a grant that the member requested at uptime `requested_at`.
     pub fn renew(&mut self, grant: Grant, requested_at: Duration) {
-        let expires_at = requested_at + Duration::from_millis(grant.lease_ms);
+        let expires_at = requested_at + Duration::from_millis(grant.remaining_ms);
         let length = Duration::from_millis(grant.length_ms);
-        *self = Lease { expires_at: self.expires_at.max(Some(expires_at)), length, version: grant.version };
+        *self = Lease {
+            expires_at: self.expires_at.max(Some(expires_at)),
+            length,
+            required_version: grant.required_version,
+        };
     }
 
     /// Returns the uptime at which guests must be dead, if it is known.
@@ -256,7 +268,7 @@ impl Lease {
         match now {
             now if now >= kill_deadline => Permission::Kill,
             now if now + self.length / 3 >= expires_at => Permission::Stop,
-            _ => Permission::Run(self.version),
+            _ => Permission::Run(self.required_version),
         }
     }
 }
@@ -275,26 +287,26 @@ mod tests {
         let mut grants = Grants::new(now);
         grants.set_length(LENGTH, now);
         assert_eq!(grants.length_to_record(1, now), Some(LENGTH));
-        grants.begin(1, LENGTH, Version(7), now);
+        grants.begin_granting(1, LENGTH, Version(7), now);
         (grants, now)
     }
 
     #[test]
     fn a_member_is_lost_once_its_last_lease_has_ended() {
         let (mut grants, now) = leader();
-        assert!(!grants.close_if_ended(NODE, now + LENGTH), "the former leader may have granted one");
+        assert!(!grants.block_renewal_if_ended(NODE, now + LENGTH), "the former leader may have granted one");
         let granted = grants.grant(NODE, 1, SECOND, now + LENGTH).unwrap();
-        assert_eq!(granted, Grant { lease_ms: 9000, length_ms: 10_000, version: Version(7) });
+        assert_eq!(granted, Grant { remaining_ms: 9000, length_ms: 10_000, required_version: Version(7) });
         let end = now + LENGTH + Duration::from_secs(9);
-        assert!(!grants.close_if_ended(NODE, end + SAFETY_MARGIN));
+        assert!(!grants.block_renewal_if_ended(NODE, end + SAFETY_MARGIN));
         assert!(grants.grant(NODE, 1, LENGTH * 2, end).is_none(), "nobody has confirmed this leader");
         assert!(grants.grant(NODE, 2, Duration::ZERO, end).is_none(), "it has not begun in that term");
-        assert!(grants.close_if_ended(NODE, end + SAFETY_MARGIN + SECOND));
+        assert!(grants.block_renewal_if_ended(NODE, end + SAFETY_MARGIN + SECOND));
         assert!(grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).is_none(), "its instances are being taken over");
-        grants.reopen(NODE, Version(9));
+        grants.allow_renewal(NODE, Version(9));
         let granted = grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).unwrap();
-        assert_eq!(granted.version, Version(9), "it must know of that");
-        assert!(!grants.close_if_ended(NODE, end + LENGTH * 2));
+        assert_eq!(granted.required_version, Version(9), "it must know of that");
+        assert!(!grants.block_renewal_if_ended(NODE, end + LENGTH * 2));
     }
 
     #[test]
@@ -303,22 +315,22 @@ mod tests {
         grants.record_running(now);
         grants.grant(NODE, 1, Duration::ZERO, now).unwrap();
         let resumed = now + LENGTH * 3;
-        assert!(!grants.close_if_ended(NODE, resumed), "it has not noticed the stall yet");
+        assert!(!grants.block_renewal_if_ended(NODE, resumed), "it has not noticed the stall yet");
         for seconds in 0..=11 {
             grants.record_running(resumed + SECOND * seconds);
-            assert_eq!(grants.close_if_ended(NODE, resumed + SECOND * seconds), seconds == 11);
+            assert_eq!(grants.block_renewal_if_ended(NODE, resumed + SECOND * seconds), seconds == 11);
         }
     }
 
     #[test]
     fn the_next_leader_knows_how_long_leases_may_last() {
         let (mut grants, now) = leader();
-        let lease = |grants: &mut Grants, at: Instant| grants.grant(NODE, 1, Duration::ZERO, at).unwrap().lease_ms;
+        let lease = |grants: &mut Grants, at: Instant| grants.grant(NODE, 1, Duration::ZERO, at).unwrap().remaining_ms;
         assert_eq!(grants.length_to_record(1, now + SECOND), None);
         grants.set_length(LENGTH * 2, now + SECOND);
         assert_eq!(lease(&mut grants, now + SECOND), 10_000, "longer ones are not recorded yet");
         assert_eq!(grants.length_to_record(1, now + SECOND), Some(LENGTH * 2));
-        grants.begin(1, LENGTH * 2, Version(8), now + SECOND);
+        grants.begin_granting(1, LENGTH * 2, Version(8), now + SECOND);
         assert_eq!(lease(&mut grants, now + SECOND), 20_000);
         grants.set_length(SECOND, now + SECOND * 2);
         assert_eq!(lease(&mut grants, now + SECOND * 2), 1000);
@@ -328,14 +340,17 @@ mod tests {
         assert_eq!(lease(&mut grants, now + SECOND * 23), 1000, "the short one may be recorded");
         let mut next = Grants::new(now);
         next.set_length(SECOND, now);
-        next.begin(2, LENGTH * 2, Version(9), now);
-        assert!(!next.close_if_ended(NODE, now + LENGTH * 2) && next.close_if_ended(NODE, now + LENGTH * 2 + SECOND));
+        next.begin_granting(2, LENGTH * 2, Version(9), now);
+        assert!(
+            !next.block_renewal_if_ended(NODE, now + LENGTH * 2)
+                && next.block_renewal_if_ended(NODE, now + LENGTH * 2 + SECOND)
+        );
     }
 
     #[test]
     fn guests_are_down_before_the_lease_ends() {
         let asked = SECOND * 100;
-        let grant = Grant { lease_ms: 9000, length_ms: 10_000, version: Version(3) };
+        let grant = Grant { remaining_ms: 9000, length_ms: 10_000, required_version: Version(3) };
         let mut lease = Lease::default();
         assert_eq!(lease.permission(asked), Permission::Unknown);
         lease.renew(grant, asked);
@@ -343,7 +358,7 @@ mod tests {
         assert_eq!([at(0), at(5600)], [Permission::Run(Version(3)); 2]);
         assert_eq!([at(5700), at(7900)], [Permission::Stop; 2]);
         assert_eq!([at(8000), at(60_000)], [Permission::Kill; 2]);
-        lease.renew(Grant { lease_ms: 1000, ..grant }, asked);
+        lease.renew(Grant { remaining_ms: 1000, ..grant }, asked);
         assert_eq!(lease.permission(asked + SECOND), Permission::Run(Version(3)), "the leader counts the longest one");
     }
 

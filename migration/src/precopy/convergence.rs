@@ -19,7 +19,7 @@ const MAX_STUCK_ROUNDS: usize = 4;
 #[derive(Debug, Clone)]
 pub(crate) struct Rounds {
     /// The downtime budget: how long copying the last changes may take.
-    budget: Option<Duration>,
+    downtime_budget: Option<Duration>,
     durations: Vec<Duration>,
     /// Rounds in a row that did not become shorter.
     stuck_count: usize,
@@ -31,7 +31,7 @@ pub(crate) enum NextStep {
     /// Another round.
     Round,
     /// The guest can be stopped: the last changes take about as long as the last round.
-    Stop,
+    StopGuest,
     /// The move is refused: the last changes would take about this long, which exceeds the budget.
     Refuse(Duration),
 }
@@ -39,11 +39,11 @@ pub(crate) enum NextStep {
 impl Rounds {
     /// Without a `budget`, rounds continue until they stop getting shorter.
     pub(crate) fn new(budget: Option<Duration>) -> Self {
-        Rounds { budget, durations: Vec::new(), stuck_count: 0 }
+        Rounds { downtime_budget: budget, durations: Vec::new(), stuck_count: 0 }
     }
 
     /// Decides what follows a round of this duration.
-    pub(crate) fn next(&mut self, duration: Duration) -> NextStep {
+    pub(crate) fn next_step(&mut self, duration: Duration) -> NextStep {
         // The first round copies everything, so it gives no information about the changes.
         let previous_duration = self.durations.get(1..).and_then(<[Duration]>::last).copied();
         self.durations.push(duration);
@@ -53,13 +53,13 @@ impl Rounds {
         let is_shorter =
             previous_duration.is_none_or(|previous_duration| duration < previous_duration.mul_f64(SHRINK_RATIO));
         self.stuck_count = if is_shorter { 0 } else { self.stuck_count + 1 };
-        match self.budget {
-            Some(budget) if duration <= budget => NextStep::Stop,
+        match self.downtime_budget {
+            Some(budget) if duration <= budget => NextStep::StopGuest,
             Some(_) if self.stuck_count >= MAX_STUCK_ROUNDS || self.durations.len() >= 2 * MAX_ROUNDS => {
                 NextStep::Refuse(duration)
             }
             Some(_) => NextStep::Round,
-            None if self.stuck_count > 0 || self.durations.len() >= MAX_ROUNDS => NextStep::Stop,
+            None if self.stuck_count > 0 || self.durations.len() >= MAX_ROUNDS => NextStep::StopGuest,
             None => NextStep::Round,
         }
     }
@@ -73,20 +73,20 @@ mod tests {
 
     fn run(budget: Option<u64>, rounds: &[u64]) -> Vec<NextStep> {
         let mut all = Rounds::new(budget.map(Duration::from_millis));
-        rounds.iter().map(|took| all.next(Duration::from_millis(*took))).collect()
+        rounds.iter().map(|took| all.next_step(Duration::from_millis(*took))).collect()
     }
 
     #[test]
     fn the_guest_stops_when_rounds_are_short_enough() {
-        use NextStep::{Refuse, Round, Stop};
-        assert_eq!(run(Some(500), &[60_000, 3_000, 400]), [Round, Round, Stop]);
+        use NextStep::{Refuse, Round, StopGuest};
+        assert_eq!(run(Some(500), &[60_000, 3_000, 400]), [Round, Round, StopGuest]);
         // Even if the first one was short: it says nothing of what the guest writes.
-        assert_eq!(run(Some(500), &[100, 100]), [Round, Stop]);
-        assert_eq!(run(None, &[60_000, 3_000, 400, 390]), [Round, Round, Round, Stop]);
+        assert_eq!(run(Some(500), &[100, 100]), [Round, StopGuest]);
+        assert_eq!(run(None, &[60_000, 3_000, 400, 390]), [Round, Round, Round, StopGuest]);
         // A guest that writes all the time is not stopped for longer than its user allows.
         let expected = Refuse(Duration::from_millis(900));
         assert_eq!(run(Some(500), &[60_000, 900, 900, 900, 900, 900]), [Round, Round, Round, Round, Round, expected]);
-        assert_eq!(run(Some(500), &[60_000, 900, 900, 900, 900, 450]), [Round, Round, Round, Round, Round, Stop]);
+        assert_eq!(run(Some(500), &[60_000, 900, 900, 900, 900, 450]), [Round, Round, Round, Round, Round, StopGuest]);
     }
 
     proptest! {
@@ -99,7 +99,7 @@ mod tests {
             let end = decisions.iter().position(|next| *next != NextStep::Round);
             prop_assert!(end.is_some_and(|end| end > 0), "{decisions:?}");
             if let (Some(end), Some(budget)) = (end, budget) {
-                prop_assert_eq!(decisions[end] == NextStep::Stop, times[end] <= budget);
+                prop_assert_eq!(decisions[end] == NextStep::StopGuest, times[end] <= budget);
             }
         }
     }

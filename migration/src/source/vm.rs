@@ -58,30 +58,28 @@ fn assemble_streams(
 ) -> Option<MigrationStreams> {
     let channel_settings = chosen_channels(&connections)?;
     let memory = connections.remove(&Line::Memory(channel_settings))?;
-    let disk = connections.remove(&Line::Disk);
+    let disk = connections.remove(&Line::RootDisk);
     let channels =
         (0..channel_settings.count).map(|number| connections.remove(&Line::Channel(number))).collect::<Option<_>>()?;
     let take_volume_connection =
         |(number, device): (usize, String)| Some((device, connections.remove(&Line::Volume(number))?));
     let volumes = volumes.into_iter().enumerate().map(take_volume_connection).collect::<Option<_>>()?;
     (disk.is_some() == copies_root).then_some(MigrationStreams {
-        memory,
-        channels,
+        memory_stream: memory,
+        memory_channels: channels,
         compress: channel_settings.compress,
-        disk,
-        volumes,
+        root_disk_stream: disk,
+        volume_streams: volumes,
     })
 }
 
 /// Finds a VM of this member that is being moved while it runs.
 fn outgoing_move(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<(Instance, Move), StepError> {
     let instance = view.instances.get(&migration_id.id);
-    let current_move = instance.and_then(|instance| instance.placement.moving());
-    match instance.zip(
-        current_move.filter(|current_move| {
-            current_move.from == ctx.me && current_move.target_epoch == migration_id.target_epoch
-        }),
-    ) {
+    let current_move = instance.and_then(|instance| instance.placement.current_move());
+    match instance.zip(current_move.filter(|current_move| {
+        current_move.from == ctx.local_member && current_move.target_epoch == migration_id.target_epoch
+    })) {
         Some((instance, current_move)) => Ok((instance.clone(), current_move.clone())),
         None => Err(StepError::Superseded),
     }
@@ -100,9 +98,9 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
     // The target is about to read the VM's firmware state files from the pool.
-    ctx.pools.flush(&view, &instance).await?;
+    ctx.pools.flush_shared_volumes(&view, &instance).await?;
     let migratable_driver = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
-    if instance.run.intent == Intent::Frozen {
+    if instance.desired_run.intent == Intent::Frozen {
         migratable_driver.check_paused(instance.id).await?;
     }
     Ok(migratable_driver.describe(instance.id).await?)
@@ -110,7 +108,7 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
 
 /// Returns the record of the virtual hardware that a VM keeps across restarts, for the target. `None` if the VM has no
 /// such record.
-pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
+pub async fn hardware_record(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
     let ctx = agent.migration_context();
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
@@ -155,7 +153,7 @@ pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: 
 async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, streams: MigrationStreams) {
     let ctx = agent.migration_context();
     // The lock makes the instance's own task skip the VM, so that the pause is not reported.
-    let pause_lock = ctx.paused.lock(migration_id.id).await;
+    let pause_lock = ctx.pause_locks.lock(migration_id.id).await;
     let result = tokio::select! {
         result = send(ctx, migration_id, streams) => result,
         () = until_move_ends(ctx, migration_id.id, migration_id.target_epoch) => Err(SendError::MoveEnded),
@@ -206,7 +204,7 @@ async fn send(ctx: &Context, migration_id: OutgoingId, streams: MigrationStreams
     if current_move.stage() != Some(LiveStage::Copying) {
         return Err(SendError::MoveEnded);
     }
-    let downtime_budget = current_move.live.and_then(|live| live.budget_ms).map(Duration::from_millis);
+    let downtime_budget = current_move.live.and_then(|live| live.cutover_budget_ms).map(Duration::from_millis);
     let disk_budget = downtime_budget.map(|downtime_budget| downtime_budget.max(MIN_DISK_BUDGET));
     let migratable_driver = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
     let vm = migratable_driver.send(instance.id, streams, downtime_budget).await?;
@@ -311,7 +309,7 @@ async fn resume_here(ctx: &Context, id: InstanceId) {
     let instance = view.instances.get(&id);
     let driver = instance.and_then(|instance| ctx.drivers.for_instance(instance));
     let Some(migratable_driver) = driver.and_then(|driver| driver.migratable()) else { return };
-    let is_paused = instance.is_some_and(|instance| instance.run.intent == Intent::Frozen);
+    let is_paused = instance.is_some_and(|instance| instance.desired_run.intent == Intent::Frozen);
     for _ in 0..RESUME_ATTEMPTS {
         let result = if is_paused {
             migratable_driver.abort_migration_paused(id).await
@@ -341,7 +339,7 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
     let supervised_instance =
         view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_supervised());
     let owner = supervised_instance.and_then(|instance| instance.placement.owner());
-    if owner.is_some_and(|(owner, epoch)| owner == ctx.me && epoch < migration_id.target_epoch) {
+    if owner.is_some_and(|(owner, epoch)| owner == ctx.local_member && epoch < migration_id.target_epoch) {
         resume_here(ctx, migration_id.id).await;
     }
 }
@@ -350,7 +348,7 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
 pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, message: &str) {
     let OutgoingId { id, target_epoch } = migration_id;
     loop {
-        let reason = redact_for_record(&ctx.cluster.view(), id, ctx.me, message).into();
+        let reason = redact_for_record(&ctx.cluster.view(), id, ctx.local_member, message).into();
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason };
         match ctx.cluster.propose(Command::Instance(abort)).await {
             Ok(_) | Err(ProposeError::Rejected(_)) => return,
@@ -366,23 +364,23 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, message: &str
 pub async fn resume_all(ctx: &Context, view: &StateView) {
     let should_run_here = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
-            && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
+            && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.local_member)
             // No move is in progress, or it is still in its precopy.
             && instance.placement.is_supervised()
             && matches!(
-                (instance.run.intent, instance.phase()),
+                (instance.desired_run.intent, instance.phase()),
                 (Intent::Running, Some(Phase::Running)) | (Intent::Frozen, Some(Phase::Frozen))
             )
     };
-    for instance in view.instances_on_or_moving_to(ctx.me).filter(should_run_here) {
+    for instance in view.instances_on_or_moving_to(ctx.local_member).filter(should_run_here) {
         let Some(driver) = ctx.drivers.for_instance(instance) else { continue };
         let Ok(Some(guest)) = driver.inspect(instance.id).await else { continue };
         let has_leftover_migration = match guest.state {
-            State::Frozen if instance.run.intent == Intent::Frozen => {
-                instance.placement.moving().is_some() || instance.pending.move_failed.is_some()
+            State::Frozen if instance.desired_run.intent == Intent::Frozen => {
+                instance.placement.current_move().is_some() || instance.pending.move_failure.is_some()
             }
             State::Frozen => guest.failure.is_none(),
-            State::Running => instance.placement.moving().is_none() && instance.pending.move_failed.is_some(),
+            State::Running => instance.placement.current_move().is_none() && instance.pending.move_failure.is_some(),
             State::Stopped => false,
         };
         if has_leftover_migration {

@@ -15,31 +15,31 @@ use crate::pause::PreparedSnapshots;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes the requested snapshots. Must not be cancelled, because the guests would stay paused.
-pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
+pub async fn take_round_snapshots(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
     let ctx = agent.migration_context();
     // Readers such as backups may hold the volumes for hours, so they are not excluded.
-    let lock_result = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfers, request)).await;
+    let lock_result = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfer_context, request)).await;
     let (stores, _locks) = lock_result.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     // The keeper is the member that keeps the standby copies.
-    let instance_and_owner = copyable_instance(&view, request.keeper, request.instance)
-        .filter(|(_, owner)| *owner == (ctx.me, request.epoch));
+    let instance_and_owner = copyable_instance(&view, request.standby_member, request.instance)
+        .filter(|(_, owner)| *owner == (ctx.local_member, request.epoch));
     let (instance, _) = instance_and_owner.ok_or("the instance is being moved, or its disk is being replaced")?;
-    // Each of the `states` requests one snapshot: `volume` is its volume, and `state` the id for the snapshot.
+    // Each of the `states` requests one snapshot: `volume` is its volume, and `new_snapshot` the id for the snapshot.
     if request.states.is_empty() {
         return Ok(());
     }
-    let mut guests = view.group_of(instance).instances;
+    let mut guests = view.instance_group_of(instance).instances;
     for requested_snapshot in &request.states {
         // A VM may still write to a volume that was detached from it.
-        guests.extend(ctx.transfers.volume_sender.writing_vms(&view, requested_snapshot.volume).await?);
+        guests.extend(ctx.transfer_context.volume_sender.writing_vms(&view, requested_snapshot.volume).await?);
     }
     guests.sort_by_key(|guest| guest.id);
     guests.dedup_by_key(|guest| guest.id);
     let snapshots = stores.into_iter().zip(&request.states);
     let snapshots = snapshots
-        .map(|(store, requested_snapshot)| (store, requested_snapshot.volume, requested_snapshot.state))
+        .map(|(store, requested_snapshot)| (store, requested_snapshot.volume, requested_snapshot.new_snapshot))
         .collect();
-    // `Regular` lets a pool keep the snapshot's files for a while, so that the next update copies only changes.
-    PreparedSnapshots::new(ctx, &guests, snapshots, Recurrence::Regular).await?.take(agent, &guests).await
+    // `Periodic` lets a pool keep the snapshot's files for a while, so that the next update copies only changes.
+    PreparedSnapshots::new(ctx, &guests, snapshots, Recurrence::Periodic).await?.take(agent, &guests).await
 }

@@ -27,9 +27,9 @@ pub(super) struct Contact {
 #[derive(Debug, Default)]
 struct Outages {
     /// Start of the current outage.
-    since: Option<Instant>,
+    current_started_at: Option<Instant>,
     /// Total length of the earlier outages.
-    total: Duration,
+    earlier_total: Duration,
 }
 
 impl Contact {
@@ -38,13 +38,13 @@ impl Contact {
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.outages.lock().since.is_some()
+        self.outages.lock().current_started_at.is_some()
     }
 
     /// Total time for which the owner was unreachable during the round.
     pub(super) fn outage_time(&self) -> Duration {
         let outages = self.outages.lock();
-        outages.total + outages.since.map_or(Duration::ZERO, |since| since.elapsed())
+        outages.earlier_total + outages.current_started_at.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Records the result of a probe that began at `probe_started_at`. Returns the length of the outage that the probe
@@ -52,19 +52,19 @@ impl Contact {
     pub(super) fn record_probe(&self, has_answered: bool, probe_started_at: Instant) -> Duration {
         let mut outages = self.outages.lock();
         if !has_answered {
-            outages.since.get_or_insert(probe_started_at);
+            outages.current_started_at.get_or_insert(probe_started_at);
             return Duration::ZERO;
         }
-        let outage_length = outages.since.take().map_or(Duration::ZERO, |since| since.elapsed());
-        outages.total += outage_length;
+        let outage_length = outages.current_started_at.take().map_or(Duration::ZERO, |since| since.elapsed());
+        outages.earlier_total += outage_length;
         outage_length
     }
 
     async fn probe(&self, ctx: &Context) -> Duration {
         let started_at = Instant::now();
-        let link = ctx.transfers.transport.link(self.owner);
+        let link = ctx.transfer_context.transport.link(self.owner);
         // Without a leader, the owner counts as unreachable, because it sends nothing that a quorum has not confirmed.
-        let has_leader = !ctx.cluster.raft_status().stale;
+        let has_leader = !ctx.cluster.raft_status().is_view_stale;
         let has_answered = has_leader && matches!(timeout(PROBE_INTERVAL, link.open()).await, Ok(Ok(_)));
         self.record_probe(has_answered, started_at)
     }

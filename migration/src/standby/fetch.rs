@@ -38,11 +38,11 @@ pub(super) struct IncomingState<'a> {
     pub(super) source: &'a Source,
     pub(super) store_and_pool: (&'a Store, &'a PoolName),
     /// The standby copy, with the epoch that it has or will get.
-    pub(super) to: &'a NewVolume,
+    pub(super) new_volume: &'a NewVolume,
     /// The existing copy that this state updates.
     pub(super) existing_copy: Option<&'a FoundVolume>,
     /// The snapshots that the copy should have afterwards.
-    pub(super) snapshots: &'a BTreeSet<SnapshotId>,
+    pub(super) wanted_snapshots: &'a BTreeSet<SnapshotId>,
 }
 
 /// Returns the attempts to transfer ZFS streams, in order. Each is the epoch of the copy, and whether the existing copy
@@ -69,42 +69,51 @@ enum StreamKind {
 
 impl IncomingState<'_> {
     /// Fetches the state. `last_failure` and the returned value record when ZFS streams last could not be applied, and
-    /// whether files were then compared (`is_compared`) or the whole copy was resent.
+    /// whether files were then compared (`fell_back_to_comparing`) or the whole copy was resent.
     pub(super) async fn receive(
         &self,
         ctx: &Context,
         last_failure: Option<NativeStreamFailure>,
     ) -> Result<Option<NativeStreamFailure>, StepError> {
         let (store, pool) = self.store_and_pool;
-        let epoch = self.to.epoch;
+        let epoch = self.new_volume.epoch;
         let refresh = self.existing_copy.is_some();
         let needs_linear_history =
             ctx.cluster.view().pools.get(pool).is_some_and(|pool| pool.kind.streams_need_linear_history());
-        if !needs_linear_history || store.native.is_none() {
+        if !needs_linear_history || store.native_streams.is_none() {
             self.fetch(ctx, epoch, refresh, StreamFormat::Any).await?;
             return Ok(None);
         }
         let now = ctx.clock.now();
-        let last_failure = last_failure.filter(|last_failure| last_failure.is_likely_to_recur(now, self.snapshots));
-        if last_failure.as_ref().is_some_and(|last_failure| last_failure.is_compared) {
+        let last_failure =
+            last_failure.filter(|last_failure| last_failure.is_likely_to_recur(now, self.wanted_snapshots));
+        if last_failure.as_ref().is_some_and(|last_failure| last_failure.fell_back_to_comparing) {
             self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
             return Ok(last_failure);
         }
         match self.fetch_zfs_streams(ctx, last_failure.is_none()).await? {
             Some(StreamKind::Changes) => Ok(last_failure),
-            Some(StreamKind::Full) => {
-                Ok(Some(NativeStreamFailure { since: now, is_compared: false, snapshots: BTreeSet::new() }))
-            }
+            Some(StreamKind::Full) => Ok(Some(NativeStreamFailure {
+                failed_at: now,
+                fell_back_to_comparing: false,
+                suspect_snapshots: BTreeSet::new(),
+            })),
             None => {
                 self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
-                Ok(Some(NativeStreamFailure { since: now, is_compared: true, snapshots: self.snapshots.clone() }))
+                Ok(Some(NativeStreamFailure {
+                    failed_at: now,
+                    fell_back_to_comparing: true,
+                    suspect_snapshots: self.wanted_snapshots.clone(),
+                }))
             }
         }
     }
 
     /// Fetches the state as ZFS streams. Returns `None` if they cannot be applied. `may_resend` allows a full resend.
     async fn fetch_zfs_streams(&self, ctx: &Context, may_resend: bool) -> Result<Option<StreamKind>, StepError> {
-        for (epoch, refresh) in stream_attempts(self.existing_copy.map(|copy| copy.epoch), self.to.epoch, may_resend) {
+        for (epoch, refresh) in
+            stream_attempts(self.existing_copy.map(|copy| copy.epoch), self.new_volume.epoch, may_resend)
+        {
             let stream_kind =
                 if self.existing_copy.is_some() && !refresh { StreamKind::Full } else { StreamKind::Changes };
             if stream_kind == StreamKind::Full && !self.has_space_for_resend().await? {
@@ -123,14 +132,15 @@ impl IncomingState<'_> {
 
     async fn fetch(&self, ctx: &Context, epoch: Epoch, refresh: bool, format: StreamFormat) -> Result<(), Error> {
         let (store, pool) = self.store_and_pool;
-        let new_volume = NewVolume { epoch, ..*self.to };
+        let new_volume = NewVolume { epoch, ..*self.new_volume };
         let store = match format {
             // This store also records when receiving a stream rolls the copy back.
             StreamFormat::Native => with_rewind_recorder(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };
-        let destination = volume::Destination { store: &store, pool, to: &new_volume, refresh, format };
-        volume::fetch(&ctx.transfers, self.source, destination, &Progress::new()).await.map(drop)
+        let destination =
+            volume::Destination { store: &store, pool, new_volume: &new_volume, is_refresh: refresh, format };
+        volume::fetch(&ctx.transfer_context, self.source, destination, &Progress::new()).await.map(drop)
     }
 
     /// Whether the pool can hold a second copy, and then still has at least the copy's size free.

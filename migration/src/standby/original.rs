@@ -14,12 +14,12 @@ pub(super) struct Original {
     /// `None` for a root volume.
     pub(super) name: Option<VolumeName>,
     /// The member that owns the volume, and the volume's epoch.
-    pub(super) owner: (NodeId, Epoch),
+    pub(super) owner_and_epoch: (NodeId, Epoch),
     pub(super) pool: PoolName,
-    pub(super) kind: PoolKind,
+    pub(super) pool_kind: PoolKind,
     pub(super) content: Content,
     /// Changes when the volume's disk is replaced.
-    pub(super) disk: DiskGeneration,
+    pub(super) disk_generation: DiskGeneration,
     /// Grows with each restore under this owner.
     restore_count: u64,
 }
@@ -27,7 +27,11 @@ pub(super) struct Original {
 impl Original {
     /// Returns all volumes of a group in the order of their ids, unless one of them cannot be copied to
     /// `standby_member` now.
-    pub(super) fn all(view: &ClusterState, standby_member: NodeId, group: &InstanceGroup<'_>) -> Option<Vec<Self>> {
+    pub(super) fn all_of_group(
+        view: &ClusterState,
+        standby_member: NodeId,
+        group: &InstanceGroup<'_>,
+    ) -> Option<Vec<Self>> {
         let root_volumes = group.instances.iter().map(|instance| {
             let (instance, owner) = copyable_instance(view, standby_member, instance.id)?;
             Self::root(view, instance, owner)
@@ -43,12 +47,12 @@ impl Original {
         Some(Original {
             id: instance.id.into(),
             name: None,
-            owner,
-            kind: view.pools.get(&pool)?.kind,
+            owner_and_epoch: owner,
+            pool_kind: view.pools.get(&pool)?.kind,
             pool,
             content: instance.spec.kind.into(),
-            disk: DiskGeneration::of(instance),
-            restore_count: instance.pending.restore.map_or(0, |restore| restore.request),
+            disk_generation: DiskGeneration::of_root_disk(instance),
+            restore_count: instance.pending.last_restore.map_or(0, |restore| restore.request_number),
         })
     }
 
@@ -57,11 +61,11 @@ impl Original {
         view.volume_change_blocker(volume).is_none().then(|| Original {
             id: volume.id,
             name: Some(volume.name.clone()),
-            owner: (volume.owner, volume.epoch),
+            owner_and_epoch: (volume.owner, volume.epoch),
             pool: volume.pool.clone(),
-            kind,
+            pool_kind: kind,
             content: volume.content,
-            disk: DiskGeneration::of_volume(volume),
+            disk_generation: DiskGeneration::of_volume(volume),
             restore_count: volume.job.number,
         })
     }
@@ -70,13 +74,13 @@ impl Original {
     /// new history begins with each change of owner, rebuild and restore, and an incremental stream cannot continue
     /// from a snapshot of another history. The low 8 bits are left zero: [`super::fetch`] counts full resends in them.
     pub(super) fn history_epoch(&self) -> Epoch {
-        Epoch((self.owner.1.0 << 32) + (self.restore_count << 8))
+        Epoch((self.owner_and_epoch.1.0 << 32) + (self.restore_count << 8))
     }
 }
 
 /// Returns the ids of all snapshots of a volume in the cluster state, whether or not they are ready.
 pub(super) fn recorded_snapshots(view: &ClusterState, id: VolumeId) -> impl Iterator<Item = SnapshotId> {
-    view.snapshots_of_any(id).map(|snapshot| snapshot.id)
+    view.snapshots_of_any_volume(id).map(|snapshot| snapshot.id)
 }
 
 #[cfg(test)]

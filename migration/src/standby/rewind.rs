@@ -31,13 +31,13 @@ pub(super) fn with_rewind_recorder(ctx: &Context, instance: InstanceId, store: &
     let view = ctx.cluster.view();
     let now = Moment::now(&ctx.clock);
     let pools = ctx.pools.clone();
-    let snapshot_times = view.snapshots_of(instance).filter_map(|snapshot| {
+    let snapshot_times = view.snapshots_of_instance(instance).filter_map(|snapshot| {
         let disk = DiskGeneration::of_snapshot(view.instances.get(&instance)?, snapshot);
-        Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
+        Some((snapshot.id, (disk, now.at_earlier_time(snapshot.created_at))))
     });
     let snapshot_times = snapshot_times.collect();
     let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, snapshot_times }) as Arc<dyn Native>;
-    Store { native: store.native.clone().map(wrap), ..store.clone() }
+    Store { native_streams: store.native_streams.clone().map(wrap), ..store.clone() }
 }
 
 #[async_trait]
@@ -60,7 +60,7 @@ impl Native for RewindRecorder {
     async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         // The base may be the temporary snapshot of the last update, which is not a snapshot of the instance.
         if let Some(&(disk_generation, taken_at)) = base.and_then(|base| self.snapshot_times.get(&base)) {
-            self.pools.copies.record_rollback(self.instance, disk_generation, taken_at).await;
+            self.pools.standby_copies.record_rollback(self.instance, disk_generation, taken_at).await;
         }
         self.native.build(new_volume, base).await
     }
@@ -81,7 +81,7 @@ mod tests {
     struct Broken;
 
     fn broken() -> Error {
-        Error::Unsupported { what: "stream".into(), why: "the pool is broken".into() }
+        Error::Unsupported { feature: "stream".into(), why: "the pool is broken".into() }
     }
 
     #[async_trait]
@@ -111,14 +111,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().to_owned();
         let member = MemberName::new("node1").unwrap();
-        let pools = Arc::new(Pools::new(StorageHost { state_dir, runner: Arc::new(HostRunner), member, engine: None }));
+        let pools = Arc::new(Pools::new(StorageHost {
+            state_dir,
+            runner: Arc::new(HostRunner),
+            member_name: member,
+            engine: None,
+        }));
         let web = testing::instance("web");
         let now = Moment::now(&Clock::default());
         let instance = web.id;
-        let disk = DiskGeneration::of(&web);
+        let disk = DiskGeneration::of_root_disk(&web);
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
-        let taken = now.earlier(Timestamp(7));
-        pools.copies.record_rollback(instance, disk, now).await;
+        let taken = now.at_earlier_time(Timestamp(7));
+        pools.standby_copies.record_rollback(instance, disk, now).await;
         let native = RewindRecorder {
             native: Arc::new(Broken),
             pools: pools.clone(),
@@ -126,9 +131,9 @@ mod tests {
             snapshot_times: [(old, (disk, taken))].into(),
         };
         let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);
-        for (base, at) in [(last, now.at), (old, taken.at)] {
+        for (base, at) in [(last, now.wall_time), (old, taken.wall_time)] {
             assert!(native.build(&to, Some(base)).await.is_err());
-            assert_eq!(pools.copies.recovery_point(&web), Some(at));
+            assert_eq!(pools.standby_copies.recovery_point(&web), Some(at));
         }
     }
 }

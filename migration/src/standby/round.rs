@@ -22,7 +22,7 @@ use crate::context::Context;
 pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_first: bool) -> Result<(), StepError> {
     let view = ctx.cluster.view();
     // The originals are the group's volumes on their owner.
-    let (group, originals) = updatable_group(&view, ctx.me, id).ok_or(StepError::Superseded)?;
+    let (group, originals) = updatable_group(&view, ctx.local_member, id).ok_or(StepError::Superseded)?;
     let transfer = async {
         let result = tokio::select! {
             biased;
@@ -41,11 +41,11 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     };
     // This step is not cancelled, and runs under the locks: in a failover, all volumes must use the same recorded
     // round, even across a restart.
-    // Root volumes have no name. `moment` is the point in time that an update has copied.
+    // Root volumes have no name. `captured_at` is the point in time that an update has copied.
     let root_updates = updates.iter().filter(|update| update.original.name.is_none());
-    let capture_times: Vec<_> = root_updates.map(|root| (InstanceId(root.original.id.0), root.moment)).collect();
+    let capture_times: Vec<_> = root_updates.map(|root| (InstanceId(root.original.id.0), root.captured_at)).collect();
     let volumes = updates.iter().map(|update| (update.original.id, update.next_record.clone())).collect();
-    let record_result = ctx.pools.copies.record_round(&capture_times, &volumes).await;
+    let record_result = ctx.pools.standby_copies.record_round(&capture_times, &volumes).await;
     record_result
         .map_err(|error| StepError::Host(format!("cannot record the copy in the state directory: {error}")))?;
     for update in &updates {
@@ -57,8 +57,13 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
 /// Waits until the volumes to copy have changed. An unreachable owner alone does not end a transfer, which would have
 /// to restart.
 async fn until_originals_change(ctx: &Context, id: InstanceId, originals: &[Original]) {
-    let current_originals =
-        |view: &ClusterState| Original::all(view, ctx.me, &view.copied_group(ctx.me, view.instances.get(&id)?));
+    let current_originals = |view: &ClusterState| {
+        Original::all_of_group(
+            view,
+            ctx.local_member,
+            &view.standby_group_on(ctx.local_member, view.instances.get(&id)?),
+        )
+    };
     let mut view = ctx.cluster.view();
     while current_originals(&view).as_deref() == Some(originals) {
         view = ctx.cluster.changed_since(view.version).await;
@@ -80,12 +85,12 @@ async fn fetch<'a>(
     if group.needs_atomic_copy() {
         let (owner, epoch) = group.first().placement.owner().ok_or(StepError::Superseded)?;
         let states = updates.iter().filter_map(Update::state_to_capture).collect();
-        let request = RoundRequest { keeper: ctx.me, instance: group.first().id, epoch, states };
-        ctx.transfers.transport.capture(owner, &request).await?;
+        let request = RoundRequest { standby_member: ctx.local_member, instance: group.first().id, epoch, states };
+        ctx.transfer_context.transport.capture(owner, &request).await?;
     }
     for update in &mut updates {
         match (update.fetch(view).await, &update.original.name) {
-            (Err(error), Some(name)) => return Err(error.of_volume(name)),
+            (Err(error), Some(name)) => return Err(error.with_volume_name(name)),
             (result, _) => result?,
         }
     }

@@ -43,7 +43,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
             _ = tick.tick() => {
                 let view = ctx.cluster.view();
                 scheduler.update_copies(ctx, &view);
-                for StartedRound { id, contact, is_first } in scheduler.start_due_rounds(ctx, &view) {
+                for StartedRound { id, owner_contact: contact, is_first } in scheduler.start_due_rounds(ctx, &view) {
                     rounds.push(async move { (id, round::run(ctx, id, &contact, is_first).await) });
                 }
                 scheduler.publish_ages(ctx, &view);
@@ -56,7 +56,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
 #[derive(Debug)]
 struct StartedRound {
     id: InstanceId,
-    contact: Arc<Contact>,
+    owner_contact: Arc<Contact>,
     /// Whether this is the initial copy.
     is_first: bool,
 }
@@ -70,9 +70,9 @@ struct CopySchedule {
     last_started_at: Option<Instant>,
     is_running: bool,
     /// Reachability of the owner during the running round.
-    contact: Option<Arc<Contact>>,
+    owner_contact: Option<Arc<Contact>>,
     /// Whether a complete copy exists.
-    exists: bool,
+    has_complete_copy: bool,
     /// Free bytes in the pool before the last round.
     free_bytes_before: u64,
     /// Shortest time from the start of the last round to the next one.
@@ -87,8 +87,8 @@ impl CopySchedule {
             known_since,
             last_started_at,
             is_running: false,
-            contact: None,
-            exists: false,
+            owner_contact: None,
+            has_complete_copy: false,
             free_bytes_before: 0,
             min_interval: Duration::ZERO,
             last_error: None,
@@ -98,7 +98,7 @@ impl CopySchedule {
     /// Records whether the copy exists. A copy that has disappeared, as after a move to another pool or a rebuild, is
     /// due at once.
     fn set_exists(&mut self, exists: bool) {
-        self.exists = exists;
+        self.has_complete_copy = exists;
         if !exists && !self.is_running && self.last_error.is_none() {
             self.last_started_at = None;
         }
@@ -106,7 +106,7 @@ impl CopySchedule {
 
     /// Returns the owner of the instance, if the running round is waiting because that member is unreachable.
     fn awaited_owner(&self) -> Option<NodeId> {
-        self.contact.as_ref().filter(|contact| contact.is_lost()).map(|contact| contact.owner)
+        self.owner_contact.as_ref().filter(|contact| contact.is_lost()).map(|contact| contact.owner)
     }
 
     fn is_due(&self, now: Instant, interval: Duration) -> bool {
@@ -126,7 +126,7 @@ impl CopySchedule {
 
     fn finish_round(&mut self, now: Instant, result: Result<(), StepError>) {
         let duration = self.last_started_at.map_or(Duration::ZERO, |started_at| now.duration_since(started_at));
-        let outage_time = self.contact.take().map_or(Duration::ZERO, |contact| contact.outage_time());
+        let outage_time = self.owner_contact.take().map_or(Duration::ZERO, |contact| contact.outage_time());
         self.is_running = false;
         self.min_interval = duration + duration.saturating_sub(outage_time);
         match result {
@@ -149,12 +149,15 @@ impl Scheduler {
     /// Updates the set of copies that this member must keep.
     fn update_copies(&mut self, ctx: &Context, view: &ClusterState) {
         let now = Instant::now();
-        let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
+        let ages = ctx.pools.standby_copies.ages(view, ctx.local_member, Moment::now(&ctx.clock));
         let mut previous_schedules = std::mem::take(&mut self.0);
-        for id in view.standbys_on(ctx.me) {
+        for id in view.standby_instances_on(ctx.local_member) {
             // A copy is due at once unless it is known to be a copy of the instance's current disk.
-            let is_of_current_disk =
-                || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.recovery_point(instance).is_some());
+            let is_of_current_disk = || {
+                view.instances
+                    .get(&id)
+                    .is_some_and(|instance| ctx.pools.standby_copies.recovery_point(instance).is_some())
+            };
             let new_schedule = || match ages.get(&id) {
                 Some(age) if is_of_current_disk() => CopySchedule::new(now, now.checked_sub(*age)),
                 Some(_) | None => CopySchedule::new(now, None),
@@ -165,21 +168,22 @@ impl Scheduler {
         }
         // A round that is still running ends soon.
         self.0.extend(previous_schedules.into_iter().filter(|(_, copy)| copy.is_running));
-        ctx.pools.copies.retain(|id| self.0.contains_key(&id));
+        ctx.pools.standby_copies.retain(|id| self.0.contains_key(&id));
     }
 
     /// Begins the rounds that are due, starting with the copies that have waited longest.
     fn start_due_rounds(&mut self, ctx: &Context, view: &ClusterState) -> Vec<StartedRound> {
         let now = Instant::now();
-        let space_by_pool = ctx.pools.space();
+        let space_by_pool = ctx.pools.free_and_total_bytes();
         let pool_space = |id: InstanceId| {
             let pool = view.pool_of(id.into());
             pool.and_then(|pool| space_by_pool.get(pool.as_str()).copied()).unwrap_or_default()
         };
         let due_entry = |(id, copy): (&InstanceId, &CopySchedule)| {
             // The rounds of a group are scheduled under its first instance, and only while its copies can be updated.
-            let (group, _) = updatable_group(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
-            let interval = group.instances.iter().map(|instance| view.copy_interval(instance)).min()?;
+            let (group, _) =
+                updatable_group(view, ctx.local_member, *id).filter(|(group, _)| group.first().id == *id)?;
+            let interval = group.instances.iter().map(|instance| view.standby_copy_interval(instance)).min()?;
             let is_due = copy.is_due(now, interval) || copy.has_more_space(|| pool_space(*id));
             let (owner, _) = group.first().placement.owner()?;
             is_due.then_some((copy.last_started_at, *id, owner))
@@ -206,17 +210,19 @@ impl Scheduler {
         }
         let running_rounds = || self.0.values().filter(|copy| copy.is_running && copy.awaited_owner().is_none());
         let running_count = running_rounds().count();
-        let first_copy_count = running_rounds().filter(|copy| !copy.exists).count();
+        let first_copy_count = running_rounds().filter(|copy| !copy.has_complete_copy).count();
         let copy = self.0.get_mut(&id)?;
-        if running_count >= MAX_CONCURRENT_ROUNDS || !copy.exists && first_copy_count + 1 >= MAX_CONCURRENT_ROUNDS {
+        if running_count >= MAX_CONCURRENT_ROUNDS
+            || !copy.has_complete_copy && first_copy_count + 1 >= MAX_CONCURRENT_ROUNDS
+        {
             return None;
         }
         let contact = Arc::new(Contact::new(owner));
         copy.is_running = true;
-        copy.contact = Some(contact.clone());
+        copy.owner_contact = Some(contact.clone());
         copy.last_started_at = Some(now);
         copy.free_bytes_before = free_bytes();
-        Some(StartedRound { id, contact, is_first: !copy.exists })
+        Some(StartedRound { id, owner_contact: contact, is_first: !copy.has_complete_copy })
     }
 
     fn finish_round(&mut self, id: InstanceId, result: Result<(), StepError>) {
@@ -230,12 +236,12 @@ impl Scheduler {
 
     /// Publishes the ages of the copies, and reports those that are overdue.
     fn publish_ages(&self, ctx: &Context, view: &ClusterState) {
-        let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
+        let ages = ctx.pools.standby_copies.ages(view, ctx.local_member, Moment::now(&ctx.clock));
         let mut overdue_copies = BTreeMap::new();
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
             let Some(instance) = view.instances.get(id) else { continue };
-            let max_age = view.max_copy_age(instance);
+            let max_age = view.max_standby_copy_age(instance);
             let (age, problem) = match ages.get(id) {
                 Some(age) => (*age, format!("The copy on this member is older than {} s", max_age.as_secs())),
                 None => (copy.known_since.elapsed(), "There is no copy on this member yet".to_owned()),
@@ -244,10 +250,11 @@ impl Scheduler {
                 continue;
             }
             // The rounds of a group are scheduled under its first instance.
-            let group_schedule = self.0.get(&view.copied_group(ctx.me, instance).first().id).unwrap_or(copy);
+            let group_schedule =
+                self.0.get(&view.standby_group_on(ctx.local_member, instance).first().id).unwrap_or(copy);
             let reason = match &group_schedule.last_error {
                 Some(reason) => reason.to_string(),
-                None if updatable_group(view, ctx.me, *id).is_none() => {
+                None if updatable_group(view, ctx.local_member, *id).is_none() => {
                     "its member is offline or replacing a disk".into()
                 }
                 None if group_schedule.awaited_owner().is_some() => "its member or the leader cannot be reached".into(),
@@ -255,7 +262,7 @@ impl Scheduler {
             };
             overdue_copies.insert(*id, format!("{problem}: {reason}"));
         }
-        ctx.pools.copies.report_overdue(overdue_copies);
+        ctx.pools.standby_copies.report_overdue(overdue_copies);
     }
 }
 
@@ -323,20 +330,21 @@ mod tests {
     async fn a_round_that_waits_for_its_owner_takes_no_place_and_no_rest() {
         let now = Instant::now();
         let ids = [1, 2, 3, 4].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
-        let mut scheduler =
-            Scheduler(ids.map(|id| (id, CopySchedule { exists: true, ..CopySchedule::new(now, None) })).into());
+        let mut scheduler = Scheduler(
+            ids.map(|id| (id, CopySchedule { has_complete_copy: true, ..CopySchedule::new(now, None) })).into(),
+        );
         let [cut_off, healthy] = [1, 2].map(NodeId);
         let rounds: Vec<StartedRound> = ids[..MAX_CONCURRENT_ROUNDS]
             .iter()
             .map(|id| scheduler.try_start_round(*id, cut_off, now, || 0).unwrap())
             .collect();
         assert!(scheduler.try_start_round(ids[3], healthy, now, || 0).is_none());
-        rounds[0].contact.record_probe(false, tokio::time::Instant::now());
+        rounds[0].owner_contact.record_probe(false, tokio::time::Instant::now());
         assert!(scheduler.try_start_round(ids[3], cut_off, now, || 0).is_none());
         assert!(scheduler.try_start_round(ids[3], healthy, now, || 0).is_some());
 
         tokio::time::advance(MINUTE).await;
-        rounds[0].contact.record_probe(true, tokio::time::Instant::now());
+        rounds[0].owner_contact.record_probe(true, tokio::time::Instant::now());
         let copy = scheduler.0.get_mut(&ids[0]).unwrap();
         copy.finish_round(now + MINUTE + TICK, Ok(()));
         assert!(copy.is_due(now + MINUTE + TICK * 2, TICK * 5));

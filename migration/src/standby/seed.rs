@@ -3,7 +3,7 @@
 use basalt_model::instance::{Instance, LiveStage};
 use basalt_model::{ClusterState, PoolName, SnapshotId, VolumeId};
 use basalt_pools::standby_copies::DiskGeneration;
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_step::StepError;
 use basalt_storage::{Error, NewVolume, Point, Progress, Selection, Store};
 
@@ -23,28 +23,28 @@ pub(crate) async fn seed_from_copy(
     new_volume: &NewVolume,
 ) -> Result<bool, StepError> {
     // A running update of the standby copy ends when the move begins, and releases this lock.
-    let _lock = ctx.pools.lock(VolumeId::standby(new_volume.id, ctx.me)).read().await;
+    let _lock = ctx.pools.volume_lock(VolumeId::standby(new_volume.id, ctx.local_member)).read().await;
     let is_owner_lost =
-        instance.placement.moving().and_then(|current_move| current_move.stage()) == Some(LiveStage::Lost);
-    if is_owner_lost && ctx.pools.copies.is_replaced(instance) {
+        instance.placement.current_move().and_then(|current_move| current_move.stage()) == Some(LiveStage::Lost);
+    if is_owner_lost && ctx.pools.standby_copies.is_of_replaced_disk(instance) {
         return Err("its disk was replaced after the standby copy on this member was made".into());
     }
     // The instances and storage volumes that move together with this instance.
     let group = view.moving_group(instance);
-    let copies = &ctx.pools.copies;
+    let copies = &ctx.pools.standby_copies;
     let mut round_snapshot = None;
     if is_owner_lost && !group.volumes.is_empty() {
         // The last complete update of all standby copies of the group.
         let round = copies.valid_round(&group);
         let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
         if group.needs_atomic_copy() {
-            // `state` is the snapshot of this copy that is consistent with the copies of the other volumes.
-            round_snapshot = round.get(&new_volume.id).and_then(|copied_volume| copied_volume.state);
+            // `consistent_snapshot` is the snapshot of this copy that is consistent with the copies of the other volumes.
+            round_snapshot = round.get(&new_volume.id).and_then(|copied_volume| copied_volume.consistent_snapshot);
         }
     } else if let Some(volume) = view.volumes.get(&new_volume.id)
         && copies
             .last_copied(new_volume.id)
-            .is_none_or(|copied_volume| copied_volume.disk != DiskGeneration::of_volume(volume))
+            .is_none_or(|copied_volume| copied_volume.disk_generation != DiskGeneration::of_volume(volume))
     {
         // The storage volume has no copy, or a refresh or restore has replaced its content since the copy was made.
         return Ok(false);
@@ -56,7 +56,7 @@ pub(crate) async fn seed_from_copy(
     if is_owner_lost {
         return Err(error.into());
     }
-    let error = chain(&error);
+    let error = error_chain(&error);
     tracing::warn!(instance = %instance.name, error, "cannot seed from the standby copy; fetching everything");
     Ok(false)
 }
@@ -72,8 +72,8 @@ async fn copy_state(
     pool: &PoolName,
     new_volume: &NewVolume,
 ) -> Result<bool, Error> {
-    let id = VolumeId::standby(new_volume.id, ctx.me);
-    if store.volumes.find(id).await?.is_none_or(|volume| !volume.complete) {
+    let id = VolumeId::standby(new_volume.id, ctx.local_member);
+    if store.volumes.find(id).await?.is_none_or(|volume| !volume.is_complete) {
         return Ok(false);
     }
     let mut existing_snapshots = store.snapshots.list(id).await?;
@@ -91,7 +91,7 @@ async fn copy_state(
     };
     let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, new_volume.id);
     snapshots.retain(|(snapshot, _)| existing_snapshots.contains(snapshot));
-    let selection = Selection { point, snapshots };
+    let selection = Selection { content_point: point, snapshots };
     if is_owner_lost {
         store.copy_for_recovery(id, &selection, new_volume).await?;
     } else {

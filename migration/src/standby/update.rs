@@ -37,10 +37,10 @@ pub(super) struct Update<'a> {
     /// The record of this round.
     pub(super) next_record: CopiedVolume,
     /// The time of the data that this round captures.
-    pub(super) moment: Moment,
+    pub(super) captured_at: Moment,
     /// Whether the owner captures the round's state by copying the files, at the same point in time as the group's
     /// other volumes.
-    owner_copies: bool,
+    owner_copies_files: bool,
     _lock: VolumeGuard,
 }
 
@@ -48,38 +48,45 @@ impl<'a> Update<'a> {
     /// Locks and inspects a copy. With `is_atomic`, the copy is only usable together with the group's other copies from
     /// the same round.
     pub(super) async fn begin(ctx: &'a Context, original: &'a Original, is_atomic: bool) -> Result<Self, StepError> {
-        let id = VolumeId::standby(original.id, ctx.me);
+        let id = VolumeId::standby(original.id, ctx.local_member);
         let store = ctx.pools.get(&original.pool)?;
-        let _lock = ctx.pools.lock(id).write().await;
-        let existing_copy = store.volumes.find(id).await?.filter(|existing_copy| existing_copy.complete);
+        let _lock = ctx.pools.volume_lock(id).write().await;
+        let existing_copy = store.volumes.find(id).await?.filter(|existing_copy| existing_copy.is_complete);
         if existing_copy.is_none() {
             // The recorded age belongs to a copy that no longer exists, for example after a disk was lost.
-            ctx.pools.copies.forget(original.id).await;
+            ctx.pools.standby_copies.forget(original.id).await;
         }
-        // `original.disk` is the disk generation, which changes when the disk is replaced. `original.kind` is the kind
+        // `original.disk_generation` is the disk generation, which changes when the disk is replaced. `original.kind` is the kind
         // of its pool.
-        let previous_record =
-            ctx.pools.copies.last_copied(original.id).filter(|previous_record| previous_record.disk == original.disk);
-        let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_id);
+        let previous_record = ctx
+            .pools
+            .standby_copies
+            .last_copied(original.id)
+            .filter(|previous_record| previous_record.disk_generation == original.disk_generation);
+        let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_snapshot_id);
         // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
         let holds_complete_round =
-            state.is_some() && previous_record.is_some() && !original.kind.streams_need_linear_history();
+            state.is_some() && previous_record.is_some() && !original.pool_kind.streams_need_linear_history();
         // Files can be compared with those of any earlier state.
-        let can_continue = holds_complete_round || !original.kind.has_instant_clones();
+        let can_continue = holds_complete_round || !original.pool_kind.has_instant_clones();
         let existing_copy = existing_copy
             .filter(|existing_copy| can_continue || is_same_history(existing_copy.epoch, original.history_epoch()));
-        // `unfit` is the last failure to apply a native stream to this copy.
+        // `native_stream_failure` is the last failure to apply a native stream to this copy.
         let stream_failure = if existing_copy.is_some() {
-            previous_record.as_ref().and_then(|previous_record| previous_record.unfit.clone())
+            previous_record.as_ref().and_then(|previous_record| previous_record.native_stream_failure.clone())
         } else {
             None
         };
         let old_snapshots = store.snapshots.list(id).await?;
-        let next_record = CopiedVolume { disk: original.disk, state, unfit: stream_failure };
+        let next_record = CopiedVolume {
+            disk_generation: original.disk_generation,
+            consistent_snapshot: state,
+            native_stream_failure: stream_failure,
+        };
         let kept_snapshots = BTreeSet::new();
         let moment = Moment::now(&ctx.clock);
         // An earlier release would keep the guests paused for the whole copy.
-        let owner_copies = !original.kind.has_atomic_file_snapshots()
+        let owner_copies = !original.pool_kind.has_atomic_file_snapshots()
             && original.content == Content::Files
             && ctx.cluster.view().feature_level >= LEVEL_11;
         let mut update = Update {
@@ -92,8 +99,8 @@ impl<'a> Update<'a> {
             kept_snapshots,
             previous_record,
             next_record,
-            moment,
-            owner_copies,
+            captured_at: moment,
+            owner_copies_files: owner_copies,
             _lock,
         };
         if state.is_some() {
@@ -103,7 +110,7 @@ impl<'a> Update<'a> {
     }
 
     fn previous_state(&self) -> Option<SnapshotId> {
-        self.previous_record.as_ref()?.state
+        self.previous_record.as_ref()?.consistent_snapshot
     }
 
     /// Removes the states of rounds that were not completed, except for the newest, on which the next changes are based.
@@ -120,16 +127,20 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Returns the snapshot that the owner has to take before the transfers of the round begin. Its field `have` lists
+    /// Returns the snapshot that the owner has to take before the transfers of the round begin. Its field `standby_snapshots` lists
     /// the snapshots that the copy already has.
     pub(super) fn state_to_capture(&self) -> Option<RoundState> {
-        let state = self.next_record.state?;
+        let state = self.next_record.consistent_snapshot?;
         let volume = self.original.id;
-        if self.owner_copies {
+        if self.owner_copies_files {
             // Files are compared by their checksums, so the owner needs no earlier state.
-            return Some(RoundState { volume, state, have: Vec::new() });
+            return Some(RoundState { volume, new_snapshot: state, standby_snapshots: Vec::new() });
         }
-        self.original.kind.has_instant_clones().then(|| RoundState { volume, state, have: self.old_snapshots.clone() })
+        self.original.pool_kind.has_instant_clones().then(|| RoundState {
+            volume,
+            new_snapshot: state,
+            standby_snapshots: self.old_snapshots.clone(),
+        })
     }
 
     /// Fetches what the copy is missing.
@@ -139,15 +150,17 @@ impl<'a> Update<'a> {
         let selection = self.select(view)?;
         let root = view.instances.get(&InstanceId(original.id.0));
         let is_current = original.content == Content::Iso && self.previous_record.is_some()
-            || self.next_record.state.is_none()
-                && root.and_then(|root| ctx.pools.copies.recovery_point(root)) == Some(self.moment.at);
+            || self.next_record.consistent_snapshot.is_none()
+                && root.and_then(|root| ctx.pools.standby_copies.recovery_point(root))
+                    == Some(self.captured_at.wall_time);
         if self.existing_copy.is_some() && is_current {
             self.kept_snapshots.extend(&self.old_snapshots);
             return Ok(());
         }
-        self.kept_snapshots
-            .extend(selection.snapshots.iter().map(|(_, snapshot)| *snapshot).chain(self.next_record.state));
-        let (node, epoch) = original.owner;
+        self.kept_snapshots.extend(
+            selection.snapshots.iter().map(|(_, snapshot)| *snapshot).chain(self.next_record.consistent_snapshot),
+        );
+        let (node, epoch) = original.owner_and_epoch;
         let pool = &original.pool;
         let source =
             Source { node, pool: pool.clone(), volume: original.id, epoch, selection, is_guest_running: false };
@@ -160,21 +173,21 @@ impl<'a> Update<'a> {
         let incoming = IncomingState {
             source: &source,
             store_and_pool: (&self.store, pool),
-            to: &new_volume,
+            new_volume: &new_volume,
             existing_copy: self.existing_copy.as_ref(),
-            snapshots: &self.kept_snapshots,
+            wanted_snapshots: &self.kept_snapshots,
         };
-        let result = incoming.receive(ctx, self.next_record.unfit.clone()).await;
+        let result = incoming.receive(ctx, self.next_record.native_stream_failure.clone()).await;
         // ZFS drops snapshots when a copy is rolled back or resent in full.
-        if self.next_record.state.is_some()
+        if self.next_record.consistent_snapshot.is_some()
             && let Some(previous_state) = self.previous_state()
             && !self.store.snapshots.list(self.id).await?.contains(&previous_state)
         {
-            ctx.pools.copies.forget(original.id).await;
+            ctx.pools.standby_copies.forget(original.id).await;
         }
-        self.next_record.unfit = result?;
-        if let Some(state) = self.next_record.state
-            && !original.kind.has_instant_clones()
+        self.next_record.native_stream_failure = result?;
+        if let Some(state) = self.next_record.consistent_snapshot
+            && !original.pool_kind.has_instant_clones()
         {
             // Keep this state as a snapshot, because the next round changes this copy before the group's other volumes
             // have arrived.
@@ -183,30 +196,31 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Selects the states to copy, and moves `moment` back if the copy is of an earlier snapshot.
+    /// Selects the states to copy, and moves `captured_at` back if the copy is of an earlier snapshot.
     fn select(&mut self, view: &ClusterState) -> Result<Selection, StepError> {
         let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, self.original.id);
         let root = view.instances.get(&InstanceId(self.original.id.0));
-        if self.original.kind.has_instant_clones() {
+        if self.original.pool_kind.has_instant_clones() {
             // The owner takes this snapshot for this copy, and the next copy is based on it.
-            let state = self.next_record.state.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
+            let state = self.next_record.consistent_snapshot.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
             snapshots.push((state, state));
-        } else if self.owner_copies
-            && let Some(state) = self.next_record.state
+        } else if self.owner_copies_files
+            && let Some(state) = self.next_record.consistent_snapshot
         {
-            return Ok(Selection { point: Point::Snapshot(state), snapshots });
+            return Ok(Selection { content_point: Point::Snapshot(state), snapshots });
         } else if let Some(vm) = root.filter(|root| root.spec.kind == Kind::VirtualMachine) {
             // In a pool where a snapshot takes as long as a copy, the VM would be paused for that long in every round.
             // So its latest user snapshot is copied instead.
-            let newest_snapshot = view.snapshots_of(vm.id).filter(|snapshot| snapshot.is_ready()).last();
-            let newest_snapshot = newest_snapshot
-                .filter(|newest_snapshot| DiskGeneration::of_snapshot(vm, newest_snapshot) == DiskGeneration::of(vm));
+            let newest_snapshot = view.snapshots_of_instance(vm.id).filter(|snapshot| snapshot.is_ready()).last();
+            let newest_snapshot = newest_snapshot.filter(|newest_snapshot| {
+                DiskGeneration::of_snapshot(vm, newest_snapshot) == DiskGeneration::of_root_disk(vm)
+            });
             let newest_snapshot = newest_snapshot
                 .ok_or("in this storage pool, only the latest snapshot of a VM's current disk is copied: take one")?;
-            self.moment = self.moment.earlier(newest_snapshot.created_at);
-            return Ok(Selection { point: Point::Snapshot(newest_snapshot.id), snapshots });
+            self.captured_at = self.captured_at.at_earlier_time(newest_snapshot.created_at);
+            return Ok(Selection { content_point: Point::Snapshot(newest_snapshot.id), snapshots });
         }
-        Ok(Selection { point: Point::Now, snapshots })
+        Ok(Selection { content_point: Point::Now, snapshots })
     }
 
     /// Removes earlier states, once the round is complete.
@@ -216,7 +230,7 @@ impl<'a> Update<'a> {
         let lacks_any = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id)
             .any(|id| !self.kept_snapshots.contains(&id));
         let previous_snapshot =
-            if lacks_any && self.original.kind.has_instant_clones() { self.old_snapshots.last() } else { None };
+            if lacks_any && self.original.pool_kind.has_instant_clones() { self.old_snapshots.last() } else { None };
         for snapshot in self.store.snapshots.list(self.id).await? {
             if !self.kept_snapshots.contains(&snapshot) && previous_snapshot != Some(&snapshot) {
                 self.store.snapshots.remove(self.id, snapshot).await?;

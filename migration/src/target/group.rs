@@ -14,7 +14,7 @@ impl ArrivedInstances {
 
     /// Records that an instance has arrived, and returns whether all instances that move with it have arrived too.
     pub(super) fn record_and_check_group(&self, view: &ClusterState, instance: &Instance, target_epoch: Epoch) -> bool {
-        let other_instances = &instance.pending.moves_with;
+        let other_instances = &instance.pending.instances_moving_along;
         if other_instances.is_empty() {
             return true;
         }
@@ -23,7 +23,7 @@ impl ArrivedInstances {
         // have a tombstone), because the view may be older than another group's move.
         arrived_epochs.retain(|id, epoch| {
             let owner = view.instances.get(id).and_then(|arrived_instance| arrived_instance.placement.owner());
-            owner.is_none_or(|(_, owner_epoch)| owner_epoch < *epoch) && !view.tombstones.contains_key(id)
+            owner.is_none_or(|(_, owner_epoch)| owner_epoch < *epoch) && !view.instance_tombstones.contains_key(id)
         });
         arrived_epochs.insert(instance.id, target_epoch);
         other_instances.iter().all(|id| arrived_epochs.get(id) == Some(&target_epoch))

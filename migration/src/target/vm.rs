@@ -1,5 +1,5 @@
 //! The target side of a VM's live migration: checks that the VM can run here, and receives its memory state. The target
-//! opens one connection to the source, called a line, for each stream. `ctx.vms` sends the requests to the source.
+//! opens one connection to the source, called a line, for each stream. `ctx.vm_transport` sends the requests to the source.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const HARDWARE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks whether the VM can start here with the virtual hardware that it keeps across restarts.
 pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, current_move: &Move) -> Result<(), StepError> {
-    let query = ctx.vms.hardware(current_move.from, migration_id(instance, current_move));
+    let query = ctx.vm_transport.hardware(current_move.from, migration_id(instance, current_move));
     let timeout_error = |_| Err(StepError::PeerGone("the source member is not responding".into()));
     match tokio::time::timeout(HARDWARE_QUERY_TIMEOUT, query).await.unwrap_or_else(timeout_error) {
         Ok(Some(hardware)) => {
@@ -60,7 +60,7 @@ pub(super) async fn fetch_checked_description(
     if let Some(reason) = ctx.cluster.view().volume_live_migration_blocker(instance, &plan.project, &plan.spec) {
         return Err(StepError::Refused(reason));
     }
-    let description = ctx.vms.describe(current_move.from, migration_id(instance, current_move)).await?;
+    let description = ctx.vm_transport.describe(current_move.from, migration_id(instance, current_move)).await?;
     migratable(ctx.drivers.for_description(&description))?.check_description(&description).await?;
     Ok(description)
 }
@@ -93,12 +93,12 @@ pub(super) async fn receive_vm(
     let description = fetch_checked_description(ctx, instance, current_move).await?;
     let view = &ctx.cluster.view();
     let instance = view.instances.get(&instance.id).ok_or(StepError::Superseded)?;
-    let placement = Placement::On { node: ctx.me, epoch: current_move.target_epoch };
+    let placement = Placement::On { node: ctx.local_member, epoch: current_move.target_epoch };
     let plan = &current_move.plan;
     let spec =
         Spec { devices: plan.spec.devices.clone(), profiles: plan.spec.profiles.clone(), ..instance.spec.clone() };
     // A bound device depends on the instance's current member.
-    if let Some(device) = view.bound_device(&plan.project, &spec) {
+    if let Some(device) = view.first_member_bound_device(&plan.project, &spec) {
         // This member may have another disk under the same name.
         return Err(StepError::Refused(format!("device {device} exists only on the source member")));
     }
@@ -113,7 +113,7 @@ pub(super) async fn receive_vm(
     }
     let migratable_driver = migratable(source_driver)?;
     migratable_driver.prepare_incoming(&spec, &description).await?;
-    let open_connection = |line| ctx.vms.open(current_move.from, migration_id(instance, current_move), line);
+    let open_connection = |line| ctx.vm_transport.open(current_move.from, migration_id(instance, current_move), line);
     let connect_error =
         |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
     let compress = TRANSFER_COMPRESSION.of(&view.config);
@@ -128,15 +128,20 @@ pub(super) async fn receive_vm(
     let disk = if view.keeps_shared_root(instance, current_move) {
         None
     } else {
-        Some(open_connection(Line::Disk).await.map_err(connect_error)?)
+        Some(open_connection(Line::RootDisk).await.map_err(connect_error)?)
     };
-    let mut streams =
-        MigrationStreams { memory, channels: Vec::new(), compress: channels.compress, disk, volumes: Vec::new() };
+    let mut streams = MigrationStreams {
+        memory_stream: memory,
+        memory_channels: Vec::new(),
+        compress: channels.compress,
+        root_disk_stream: disk,
+        volume_streams: Vec::new(),
+    };
     for number in 0..channels.count {
-        streams.channels.push(open_connection(Line::Channel(number)).await.map_err(connect_error)?);
+        streams.memory_channels.push(open_connection(Line::Channel(number)).await.map_err(connect_error)?);
     }
     for (number, device) in written_volumes(view, instance, current_move).into_iter().enumerate() {
-        streams.volumes.push((device, open_connection(Line::Volume(number)).await.map_err(connect_error)?));
+        streams.volume_streams.push((device, open_connection(Line::Volume(number)).await.map_err(connect_error)?));
     }
     let result = tokio::select! {
         result = migratable_driver.receive(instance.id, streams) => result.map_err(StepError::from),
@@ -179,6 +184,6 @@ pub(super) async fn buffer_packets(ctx: &Context, id: InstanceId) {
 
 /// Ensures that the VM has been received completely and is on disk. Call it once the source has reported that it sent
 /// everything.
-pub(super) async fn settle(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
+pub(super) async fn verify_and_flush_vm(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
     Ok(migratable(ctx.drivers.for_instance(instance))?.verify_and_flush(instance.id).await?)
 }

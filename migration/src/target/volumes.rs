@@ -10,7 +10,7 @@ use basalt_model::instance::{Instance, Move};
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ClusterState, InstanceId, PoolName};
 use basalt_pools::layout;
-use basalt_port::speed::size;
+use basalt_port::speed::format_bytes;
 use basalt_step::StepError;
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{Source, copy_or_fetch};
@@ -56,18 +56,22 @@ impl<'a> MovingVolumes<'a> {
                 continue;
             }
             let result = MovingVolume::find(ctx, view, record, current_move).await;
-            volumes.push(result.map_err(|error| error.of_volume(&record.name))?);
+            volumes.push(result.map_err(|error| error.with_volume_name(&record.name))?);
         }
         Ok(MovingVolumes { ctx, instance: instance.id, volumes })
     }
 
     /// Creates the missing volumes from this member's standby copies, where it has any.
-    pub(super) async fn seed(&mut self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+    pub(super) async fn seed_from_standby_copies(
+        &mut self,
+        view: &ClusterState,
+        instance: &Instance,
+    ) -> Result<(), StepError> {
         for MovingVolume { record, store, new_volume, has_copy, .. } in &mut self.volumes {
             if !*has_copy {
-                let _lock = self.ctx.pools.lock(record.id).write().await;
+                let _lock = self.ctx.pools.volume_lock(record.id).write().await;
                 let result = standby::seed_from_copy(self.ctx, view, instance, store, &record.pool, new_volume).await;
-                *has_copy = result.map_err(|error| error.of_volume(&record.name))?;
+                *has_copy = result.map_err(|error| error.with_volume_name(&record.name))?;
             }
         }
         Ok(())
@@ -85,7 +89,7 @@ impl<'a> MovingVolumes<'a> {
         for MovingVolume { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has_copy) {
             let CustomVolume { id, name, pool, owner, .. } = *record;
             // The transfer itself fails if the pool gets full.
-            let Some(bytes) = self.ctx.transfers.transport.usage(*owner, *id).await else {
+            let Some(bytes) = self.ctx.transfer_context.transport.usage(*owner, *id).await else {
                 tracing::warn!(volume = %name, "cannot query the usage of a storage volume");
                 continue;
             };
@@ -93,8 +97,8 @@ impl<'a> MovingVolumes<'a> {
             let reserved_bytes = reserved_by_pool.entry(pool).or_default();
             let free_bytes = space.total.saturating_sub(space.used).saturating_sub(*reserved_bytes);
             if bytes > free_bytes {
-                let bytes = size(bytes as f64);
-                let free_bytes = size(free_bytes as f64);
+                let bytes = format_bytes(bytes as f64);
+                let free_bytes = format_bytes(free_bytes as f64);
                 let message =
                     format!("storage volume {name} holds {bytes}, and storage pool {pool} has room for {free_bytes}");
                 return Err(StepError::NoSpace(message));
@@ -116,10 +120,11 @@ impl<'a> MovingVolumes<'a> {
             let progress = Progress::new();
             // Users query the progress of the instance, not of the volume.
             let _published_progress = ctx.pools.transfers.publish_progress(self.instance.into(), &progress);
-            let _lock = ctx.pools.lock(record.id).write().await;
+            let _lock = ctx.pools.volume_lock(record.id).write().await;
             let result =
-                copy_or_fetch(&ctx.transfers, &source, store, &record.pool, new_volume, *has_copy, &progress).await;
-            result.map_err(|error| error.of_volume(&record.name))?;
+                copy_or_fetch(&ctx.transfer_context, &source, store, &record.pool, new_volume, *has_copy, &progress)
+                    .await;
+            result.map_err(|error| error.with_volume_name(&record.name))?;
             *has_copy = true;
         }
         Ok(())
@@ -137,9 +142,9 @@ impl<'a> MovingVolume<'a> {
         let epoch = current_move.target_epoch;
         let store = ctx.pools.get(&record.pool)?;
         // The volume's own task may be removing the leftovers of an earlier move.
-        let _lock = ctx.pools.lock(id).write().await;
+        let _lock = ctx.pools.volume_lock(id).write().await;
         let has_copy = match store.volumes.find(id).await? {
-            Some(volume) if volume.complete && volume.epoch == epoch => true,
+            Some(volume) if volume.is_complete && volume.epoch == epoch => true,
             Some(volume) if volume.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
             Some(volume) => {
                 // Keep the old copy's data if the volume was lost with this member in a failover.
@@ -150,15 +155,19 @@ impl<'a> MovingVolume<'a> {
             None => false,
         };
         let snapshots = basalt_transfer::volume::snapshots_to_copy(view, id);
-        // `is_idle` allows an in-place update. An interrupted one loses the volume and orphans its snapshots, so it is
+        // `may_refresh_in_place` allows an in-place update. An interrupted one loses the volume and orphans its snapshots, so it is
         // allowed only without snapshots.
-        let new_volume = NewVolume { epoch, is_idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
+        let new_volume = NewVolume {
+            epoch,
+            may_refresh_in_place: snapshots.is_empty(),
+            ..layout::new_custom_volume(&store, record)
+        };
         let source = Source {
             node: record.owner,
             pool: record.pool.clone(),
             volume: id,
             epoch: record.epoch,
-            selection: Selection { point: Point::Now, snapshots },
+            selection: Selection { content_point: Point::Now, snapshots },
             is_guest_running: false,
         };
         Ok(MovingVolume { record, store, source, new_volume, has_copy })

@@ -264,7 +264,7 @@ impl Cluster {
             (member.leader, member.applied) = (Some(leader), newest);
             member.has_caught_up = true;
             if leader.1 != at {
-                member.grants.end();
+                member.grants.stop_granting();
             }
         }
     }
@@ -359,20 +359,20 @@ impl Cluster {
                 let recorded = if term > last.round.0 { lease.max(last.recorded) } else { lease };
                 self.log.push(State { round: member.round, recorded, ..last });
                 member.applied = self.log.len() - 1;
-                member.grants.begin(term, recorded, version(member.applied), here);
+                member.grants.begin_granting(term, recorded, version(member.applied), here);
             }
             return;
         }
         let applied = member.applied;
         let known = self.log[member.applied];
-        if !known.is_guarded || !member.grants.close_if_ended(node(known.owner), here) {
+        if !known.is_guarded || !member.grants.block_renewal_if_ended(node(known.owner), here) {
             return;
         }
         let round = member.round;
         let heirs = (0..self.members.len()).filter(|heir| *heir != known.owner && self.reaches(now, at, *heir));
         let heirs: Vec<usize> = heirs.collect();
         if heirs.is_empty() {
-            self.members[at].grants.reopen(node(known.owner), version(applied));
+            self.members[at].grants.allow_renewal(node(known.owner), version(applied));
             return;
         }
         let to = heirs[self.random.random_range(0..heirs.len())];
@@ -400,7 +400,7 @@ impl Cluster {
         (member.decides, member.has_begun) = (None, is_known);
         if is_known {
             member.applied = newest;
-            member.grants.reopen(node(decision.from), version(newest));
+            member.grants.allow_renewal(node(decision.from), version(newest));
         }
     }
 }

@@ -23,7 +23,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(crate) enum SessionLoss {
     /// The other end no longer knows the session, because it was restarted.
-    Session,
+    SessionUnknown,
     /// The other end cannot be reached.
     Peer(io::Error),
 }
@@ -54,13 +54,13 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
                     "has a version that the other member does not know",
                 )));
             }
-            Ok(None) => return Err(SessionLoss::Session),
+            Ok(None) => return Err(SessionLoss::SessionUnknown),
             // Retry even the first connection: the other end may be about to start.
             Err(error) => error,
         };
         // A long-lived connection counts as progress, because the sender may have been waiting for the volume's lock.
-        if session.window.position() > position || connected_at.elapsed() > STABLE_CONNECTION_AGE {
-            position = session.window.position();
+        if session.window.progress_count() > position || connected_at.elapsed() > STABLE_CONNECTION_AGE {
+            position = session.window.progress_count();
             last_progress = Instant::now();
             backoff.reset();
         }
@@ -79,8 +79,8 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
 async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result<Option<(Box<dyn Connection>, Hello)>> {
     let greet = async {
         let mut connection = link.open().await?;
-        // `unpacks` tells the sender whether this end accepts compressed chunks.
-        let hello = Hello { is_new, unpacks: link.may_compress(), ..session.hello() };
+        // `accepts_compression` tells the sender whether this end accepts compressed chunks.
+        let hello = Hello { is_first_connection: is_new, accepts_compression: link.may_compress(), ..session.hello() };
         frame::write(&mut *connection, &Frame::Hello(hello)).await?;
         connection.flush().await?;
         let answer = frame::read(&mut *connection).await?;
@@ -90,7 +90,7 @@ async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result
     let (connection, answer) = timeout(GREETING_TIMEOUT, greet).await.map_err(timeout_error)??;
     match answer {
         Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello))),
-        Frame::Unknown => Ok(None),
+        Frame::UnknownSession => Ok(None),
         Frame::Hello(_) | Frame::Chunk { .. } | Frame::Compressed { .. } | Frame::Acknowledged(_) | Frame::Done => {
             Err(invalid_frame_error("is no greeting"))
         }

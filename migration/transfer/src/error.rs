@@ -2,7 +2,7 @@
 
 use std::io;
 
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_step::StepError;
 
 use crate::request::Refusal;
@@ -35,11 +35,11 @@ impl From<io::Error> for Error {
 
 impl From<Error> for StepError {
     fn from(error: Error) -> Self {
-        let message = chain(&error);
+        let message = error_chain(&error);
         match error {
             Error::Store(error) => error.into(),
-            // `passes` means that the cause of the refusal is temporary.
-            Error::Refused(refusal) if refusal.passes => StepError::Busy(message),
+            // `is_temporary` means that the cause of the refusal is temporary.
+            Error::Refused(refusal) if refusal.is_temporary => StepError::Busy(message),
             Error::Refused(_) | Error::IncompatibleStream | Error::Protocol(_) => StepError::Refused(message),
             Error::PeerUnreachable(_) => StepError::PeerGone(message),
         }

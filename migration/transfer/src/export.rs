@@ -7,7 +7,7 @@ use std::fmt::Debug;
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::delta::{self, ReceiverContent, State};
 use basalt_storage::{Native, Point, Progress, Store};
 
@@ -17,7 +17,7 @@ use crate::pack::CompressionSwitch;
 use crate::pipe::{Input, Output, SectionWriter};
 use crate::request::{Refusal, Request, Response, StateHeader};
 use crate::scratch::TemporarySnapshots;
-use plan::{Plan, StateToSend, is_described};
+use plan::{Plan, StateToSend, needs_receiver_description};
 pub(crate) use plan::{common_native_format, open_state, store_checksums, update_checksums};
 
 /// The volumes that this member sends.
@@ -46,9 +46,9 @@ pub struct VolumeExport {
     /// The pool that holds the volume.
     pub store: Store,
     /// Whether a snapshot is sent instead of the live volume.
-    pub freeze: Freeze,
+    pub snapshot_policy: Freeze,
     /// Rate limit in bytes per second on the wire.
-    pub rate: Option<u64>,
+    pub rate_limit: Option<u64>,
     /// Whether the data is compressed for receivers that accept compression.
     pub compress: bool,
     /// The lock that prevents the volume from being replaced or removed.
@@ -89,7 +89,7 @@ pub(crate) async fn send(
         tokio::select! {
             () = window.until_ended() => {}
             () = provider.until_recalled(request) => {
-                tracing::info!(volume = %request.source, "it is not sent any more");
+                tracing::info!(volume = %request.source_volume, "it is not sent any more");
                 // A connected receiver would wait forever. Ending the session makes it request the rest again.
                 window.end();
             }
@@ -104,27 +104,29 @@ pub(crate) async fn send(
         Ok(locked_volume) => locked_volume,
         Err(refusal) => return Ok(output.write_message(&Response::Refused(refusal)).await?),
     };
-    limit.set([request.rate, export.rate].into_iter().flatten().filter(|rate| *rate > 0).min());
+    limit.set([request.rate_limit, export.rate_limit].into_iter().flatten().filter(|rate| *rate > 0).min());
     compression.set(export.compress);
-    let frozen_snapshot = match (request.point, export.freeze) {
+    let frozen_snapshot = match (request.content_snapshot, export.snapshot_policy) {
         (Some(_), _) | (None, Freeze::Never) => None,
         (None, Freeze::Taken(snapshot)) => Some(snapshot),
-        (None, freeze) => match snapshot_present_state(&export.store, scratch, request.source, freeze).await {
+        (None, freeze) => match snapshot_present_state(&export.store, scratch, request.source_volume, freeze).await {
             Ok(snapshot) => Some(snapshot),
             Err(error) if freeze == Freeze::Always => {
-                let message = format!("cannot take a snapshot: {}", chain(&error));
-                return Ok(output.write_message(&Response::Refused(Refusal { why: message, passes: false })).await?);
+                let message = format!("cannot take a snapshot: {}", error_chain(&error));
+                return Ok(output
+                    .write_message(&Response::Refused(Refusal { why: message, is_temporary: false }))
+                    .await?);
             }
             Err(error) => {
-                let volume = request.source;
-                let error = chain(&error);
+                let volume = request.source_volume;
+                let error = error_chain(&error);
                 tracing::warn!(%volume, error, "cannot take a snapshot: sending the volume while it may change");
                 None
             }
         },
     };
-    let keeps_snapshot = frozen_snapshot.map(Freeze::Keep) == Some(export.freeze);
-    let source = Source { store: &export.store, request, is_described, keeps_snapshot };
+    let keeps_snapshot = frozen_snapshot.map(Freeze::Keep) == Some(export.snapshot_policy);
+    let source = Source { store: &export.store, request, compares_with_description: is_described, keeps_snapshot };
     let report_stall = async {
         window.until_stalled(STALL_LIMIT).await;
         provider.report_stall(request);
@@ -138,9 +140,9 @@ pub(crate) async fn send(
     };
     if let Some(frozen_snapshot) = frozen_snapshot
         && !keeps_snapshot
-        && export.freeze != Freeze::Taken(frozen_snapshot)
+        && export.snapshot_policy != Freeze::Taken(frozen_snapshot)
     {
-        scratch.remove_snapshot(&export.store, request.source, frozen_snapshot).await;
+        scratch.remove_snapshot(&export.store, request.source_volume, frozen_snapshot).await;
     }
     result
 }
@@ -149,11 +151,11 @@ pub(crate) async fn send(
 /// the volume's own checksums.
 async fn export_volume(provider: &dyn VolumeProvider, request: &Request) -> Result<(VolumeExport, bool), Refusal> {
     let export = provider.export_volume(request).await?;
-    let to_refusal = |error: basalt_storage::Error| Refusal { why: chain(&error), passes: false };
-    let is_described = is_described(&export, request).await.map_err(to_refusal)?;
-    if is_described && request.point.is_none() {
+    let to_refusal = |error: basalt_storage::Error| Refusal { why: error_chain(&error), is_temporary: false };
+    let is_described = needs_receiver_description(&export, request).await.map_err(to_refusal)?;
+    if is_described && request.content_snapshot.is_none() {
         // Do this before a snapshot is taken, so that the snapshot contains the checksums too.
-        update_checksums(&export.store, request.source).await;
+        update_checksums(&export.store, request.source_volume).await;
     }
     Ok((export, is_described))
 }
@@ -184,7 +186,7 @@ struct Source<'a> {
     store: &'a Store,
     request: &'a Request,
     /// Whether the first state is compared with the receiver's description of its files.
-    is_described: bool,
+    compares_with_description: bool,
     /// Whether the snapshot of the current content is kept for the next precopy round.
     keeps_snapshot: bool,
 }
@@ -196,15 +198,15 @@ impl Source<'_> {
         input: &mut Input,
         output: &mut Output,
     ) -> Result<(), Error> {
-        let plan = match Plan::make(self.store, self.request, frozen_snapshot, self.is_described).await {
+        let plan = match Plan::make(self.store, self.request, frozen_snapshot, self.compares_with_description).await {
             Ok(plan) => plan,
             Err(error) => {
-                let refusal = Refusal { why: chain(&error), passes: false };
+                let refusal = Refusal { why: error_chain(&error), is_temporary: false };
                 return Ok(output.write_message(&Response::Refused(refusal)).await?);
             }
         };
-        output.write_message(&Response::Offer(plan.offer(self.request.source, self.keeps_snapshot))).await?;
-        match &plan.native {
+        output.write_message(&Response::Offer(plan.offer(self.request.source_volume, self.keeps_snapshot))).await?;
+        match &plan.native_streams {
             Some(native) => self.send_native(&**native, &plan, output).await,
             None => self.send_changes(&plan, input, output).await,
         }
@@ -216,12 +218,12 @@ impl Source<'_> {
         for StateToSend { point, snapshot, guid } in &plan.states {
             let Point::Snapshot(source_snapshot) = *point else { continue };
             // A native stream needs a snapshot id even for the last state. The receiver has chosen one in
-            // `request.last`.
-            let snapshot = Some(snapshot.unwrap_or(self.request.last));
-            output.write_message(&StateHeader { snapshot, guid: *guid, disk: None }).await?;
+            // `request.last_state_snapshot`.
+            let snapshot = Some(snapshot.unwrap_or(self.request.last_state_snapshot));
+            output.write_message(&StateHeader { snapshot, guid: *guid, disk_size: None }).await?;
             let mut section = output.section();
             let result = native
-                .send(self.request.source, previous_snapshot, source_snapshot, &mut section, &Progress::new())
+                .send(self.request.source_volume, previous_snapshot, source_snapshot, &mut section, &Progress::new())
                 .await;
             finish_section(section, result).await?;
             previous_snapshot = Some(source_snapshot);
@@ -231,7 +233,7 @@ impl Source<'_> {
 
     /// Sends the changes from each state to the next one.
     async fn send_changes(&self, plan: &Plan, input: &mut Input, output: &mut Output) -> Result<(), Error> {
-        let mut receiver_content = match (&plan.base_tree, plan.is_described) {
+        let mut receiver_content = match (&plan.base_tree, plan.compares_with_description) {
             (Some(state), _) => ReceiverContent::Tree(state.clone()),
             (None, true) => ReceiverContent::Described(input),
             (None, false) => ReceiverContent::Nothing,
@@ -239,7 +241,7 @@ impl Source<'_> {
         for StateToSend { point, snapshot, guid } in &plan.states {
             let open_result = self.open(*point).await;
             let disk_size = open_result.as_ref().ok().and_then(|(_, disk_size)| *disk_size);
-            output.write_message(&StateHeader { snapshot: *snapshot, guid: *guid, disk: disk_size }).await?;
+            output.write_message(&StateHeader { snapshot: *snapshot, guid: *guid, disk_size }).await?;
             let mut section = output.section();
             let (result, sent_state) = match open_result {
                 Ok((sent_state, _)) => {
@@ -255,7 +257,7 @@ impl Source<'_> {
 
     /// Opens a state for reading. Also returns the size of its disk, if it has one.
     async fn open(&self, point: Point) -> Result<(State, Option<u64>), basalt_storage::Error> {
-        let state = open_state(self.store, self.request.source, point).await?;
+        let state = open_state(self.store, self.request.source_volume, point).await?;
         let disk_size = delta::disk_size(state.clone()).await?;
         Ok((state, disk_size))
     }
@@ -269,7 +271,7 @@ async fn finish_section(
     match send_result {
         Ok(()) => Ok(section.finish().await?),
         Err(error) => {
-            section.fail(&chain(&error)).await?;
+            section.fail(&error_chain(&error)).await?;
             Err(error.into())
         }
     }

@@ -44,7 +44,7 @@ pub struct IncomingVolumes {
     cluster: Arc<dyn Cluster>,
     offers: Mutex<BTreeMap<VolumeId, Offer>>,
     /// For each volume, the request number of the last refresh (update from its source) that has received its content.
-    last_refresh: Mutex<BTreeMap<VolumeId, u64>>,
+    last_refresh_number: Mutex<BTreeMap<VolumeId, u64>>,
     /// Signals a new offer.
     offer_signal: watch::Sender<()>,
 }
@@ -71,7 +71,7 @@ impl IncomingVolumes {
         IncomingVolumes {
             cluster,
             offers: Mutex::default(),
-            last_refresh: Mutex::default(),
+            last_refresh_number: Mutex::default(),
             offer_signal: watch::channel(()).0,
         }
     }
@@ -111,7 +111,7 @@ impl IncomingVolumes {
     /// Refreshes a volume like [`accept`](Self::accept). The agent repeats a refresh if it could not report the result
     /// to the cluster. The content is sent only once, so a repeated `request_number` succeeds without doing anything.
     pub async fn refresh(&self, store: &Store, to: &NewVolume, request_number: u64) -> Result<(), StepError> {
-        let completed_refreshes = || self.last_refresh.lock();
+        let completed_refreshes = || self.last_refresh_number.lock();
         if completed_refreshes().get(&to.id) == Some(&request_number) {
             return Ok(());
         }
@@ -219,7 +219,7 @@ mod tests {
 
     /// A member with a volume that waits for its content.
     fn bed() -> Bed {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
         let volume = CustomVolume { origin: Origin::External, ..testing::volume("default", "mail") };
         let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);

@@ -15,7 +15,7 @@ mod incoming;
 
 use std::time::Duration;
 
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::{Attached, NewVolume, Progress, Store};
 
 use crate::dial::{self, SessionLoss};
@@ -40,11 +40,11 @@ pub struct Target<'a> {
     /// How error messages name the pool.
     pub error_context: &'a str,
     /// The volume.
-    pub to: &'a NewVolume,
+    pub new_volume: &'a NewVolume,
     /// Whether an existing volume is updated to match the source. It keeps its own snapshots.
-    pub refresh: bool,
+    pub is_refresh: bool,
     /// Records the temporary snapshots that the transfer takes.
-    pub scratch: &'a TemporarySnapshots,
+    pub temporary_snapshots: &'a TemporarySnapshots,
     /// The accepted stream formats.
     pub format: StreamFormat,
 }
@@ -80,12 +80,12 @@ pub async fn fetch(
 
 /// Returns the volume if it is already complete with the requested epoch.
 async fn open_if_complete(target: Target<'_>) -> Result<Option<Attached>, Error> {
-    let Target { store, to, .. } = target;
-    let existing_volume = store.volumes.find(to.id).await?.filter(|volume| volume.complete && !target.refresh);
+    let Target { store, new_volume: to, .. } = target;
+    let existing_volume = store.volumes.find(to.id).await?.filter(|volume| volume.is_complete && !target.is_refresh);
     match existing_volume {
         Some(volume) if volume.epoch == to.epoch => Ok(store.volumes.open(to.id).await?),
         Some(volume) if !(to.may_replace && volume.epoch < to.epoch) => {
-            Err(basalt_storage::Error::Epoch { id: to.id, found: volume.epoch, wanted: to.epoch }.into())
+            Err(basalt_storage::Error::EpochMismatch { id: to.id, found: volume.epoch, wanted: to.epoch }.into())
         }
         Some(_) | None => Ok(None),
     }
@@ -102,24 +102,24 @@ async fn receive_with_retries(
             (Ok(()), _) => return incoming_volume.finish().await,
             // A failure of the pool is final, even if the session was lost too.
             (Err(error), Some(_)) if is_pool_failure(&error) => return Err(error),
-            (Err(_), Some(SessionLoss::Session)) => {
+            (Err(_), Some(SessionLoss::SessionUnknown)) => {
                 tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
             }
             (Err(_), Some(SessionLoss::Peer(error))) => return Err(Error::PeerUnreachable(error.to_string())),
-            // `passes` means that the cause of the refusal is temporary.
-            (Err(Error::Refused(refusal)), None) if refusal.passes => {
+            // `is_temporary` means that the cause of the refusal is temporary.
+            (Err(Error::Refused(refusal)), None) if refusal.is_temporary => {
                 tracing::info!(why = refusal.why, "the sender of a volume is not ready: retrying");
                 last_error = Some(Error::Refused(refusal));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             (Err(error), None) if is_busy(&error) => {
-                tracing::info!(error = chain(&error), "the pool is busy: requesting the volume again");
+                tracing::info!(error = error_chain(&error), "the pool is busy: requesting the volume again");
                 incoming_volume.start_over();
                 last_error = Some(error);
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             (Err(error), None) if incoming_volume.is_native() && may_be_incompatible(&error) => {
-                tracing::info!(error = chain(&error), "a native stream cannot be applied");
+                tracing::info!(error = error_chain(&error), "a native stream cannot be applied");
                 incoming_volume.fall_back_to_changes()?;
             }
             (Err(error), None) => return Err(error),

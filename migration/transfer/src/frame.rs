@@ -31,11 +31,14 @@ pub(crate) struct Hello {
     pub(crate) version: u16,
     pub(crate) session: Uuid,
     /// Number of the next chunk that this side expects.
-    pub(crate) next: u64,
+    #[serde(rename = "next")]
+    pub(crate) next_chunk_number: u64,
     /// Whether this is the first connection, so that the other side may create the session.
-    pub(crate) is_new: bool,
+    #[serde(rename = "is_new")]
+    pub(crate) is_first_connection: bool,
     /// Whether this side accepts compressed chunks.
-    pub(crate) unpacks: bool,
+    #[serde(rename = "unpacks")]
+    pub(crate) accepts_compression: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +48,7 @@ pub(crate) enum Frame {
     Compressed { number: u64, bytes: Bytes },
     Acknowledged(u64),
     Done,
-    Unknown,
+    UnknownSession,
 }
 
 /// Writes a frame, without flushing it.
@@ -59,7 +62,7 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
         Frame::Chunk { number, bytes } => (1, *number, bytes),
         Frame::Acknowledged(number) => (2, *number, &[]),
         Frame::Done => (3, 0, &[]),
-        Frame::Unknown => (4, 0, &[]),
+        Frame::UnknownSession => (4, 0, &[]),
         Frame::Compressed { number, bytes } => (5, *number, bytes),
     };
     let length = u32::try_from(payload.len()).map_err(|_| invalid_frame_error("is too long"))?;
@@ -97,7 +100,7 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
         1 => Ok(Frame::Chunk { number, bytes: payload.into() }),
         2 => Ok(Frame::Acknowledged(number)),
         3 => Ok(Frame::Done),
-        4 => Ok(Frame::Unknown),
+        4 => Ok(Frame::UnknownSession),
         5 => Ok(Frame::Compressed { number, bytes: payload.into() }),
         _ => Err(invalid_frame_error("has an unknown type")),
     }
@@ -120,10 +123,16 @@ mod tests {
 
     #[tokio::test]
     async fn frames_survive_the_way_or_are_refused() {
-        let hello = Hello { version: VERSION, session: Uuid::from_u128(7), next: 3, is_new: true, unpacks: true };
+        let hello = Hello {
+            version: VERSION,
+            session: Uuid::from_u128(7),
+            next_chunk_number: 3,
+            is_first_connection: true,
+            accepts_compression: true,
+        };
         let chunk = Frame::Chunk { number: 1 << 40, bytes: Bytes::from_static(b"data") };
         let packed = Frame::Compressed { number: 2, bytes: Bytes::from_static(b"less") };
-        for frame in [Frame::Hello(hello), chunk, packed, Frame::Acknowledged(9), Frame::Done, Frame::Unknown] {
+        for frame in [Frame::Hello(hello), chunk, packed, Frame::Acknowledged(9), Frame::Done, Frame::UnknownSession] {
             let mut stream = Vec::new();
             write(&mut stream, &frame).await.unwrap();
             assert_eq!(read(&mut stream.as_slice()).await.unwrap(), frame);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// Identifies a volume on another member, and the states to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchOptions {
-    pub source: VolumeId,
+    pub source_volume: VolumeId,
     /// Epoch under which the source member owns the volume.
     pub epoch: Epoch,
     /// The target's epoch, for a move: the source then checks that the move is still in progress.
@@ -22,37 +22,46 @@ pub struct FetchOptions {
     /// The states to fetch.
     pub selection: Selection,
     /// Rate limit in bytes per second; `None` is unlimited.
-    pub rate: Option<u64>,
+    pub rate_limit: Option<u64>,
 }
 
 /// Request of a receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// The volume to send.
-    pub source: VolumeId,
+    #[serde(rename = "source")]
+    pub source_volume: VolumeId,
     /// Epoch under which the source member owns the volume.
     pub epoch: Epoch,
     /// The target's epoch, for a move.
     pub target_epoch: Option<Epoch>,
     /// The volume that the receiver creates or updates.
-    pub to: VolumeId,
+    #[serde(rename = "to")]
+    pub destination_volume: VolumeId,
     /// The snapshot that is sent as the volume's content. `None` for the current content.
-    pub point: Option<SnapshotId>,
+    #[serde(rename = "point")]
+    pub content_snapshot: Option<SnapshotId>,
     /// Snapshots to send before that, oldest first: the id at the source, and the id at the receiver.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
     /// The states that the receiver already has, which can be the base of the transfer.
-    pub have: Vec<Guid>,
+    #[serde(rename = "have")]
+    pub receiver_states: Vec<Guid>,
     /// States of the existing copy that the volume replaces. If the transfer fails, later transfers continue from one
     /// of these states.
-    pub replaces: Vec<Guid>,
+    #[serde(rename = "replaces")]
+    pub replaced_states: Vec<Guid>,
     /// Whether the receiver has existing content that it can describe by checksums.
-    pub describes: bool,
+    #[serde(rename = "describes")]
+    pub can_describe_content: bool,
     /// Formats of native streams that the receiver can read.
-    pub formats: Vec<String>,
+    #[serde(rename = "formats")]
+    pub native_formats: Vec<String>,
     /// The snapshot id that the receiver gives the last state, if that is sent as a native stream.
-    pub last: SnapshotId,
+    #[serde(rename = "last")]
+    pub last_state_snapshot: SnapshotId,
     /// Rate limit in bytes per second.
-    pub rate: Option<u64>,
+    #[serde(rename = "rate")]
+    pub rate_limit: Option<u64>,
 }
 
 /// Answer of the sender.
@@ -68,22 +77,28 @@ pub struct Refusal {
     /// The reason, as shown to users.
     pub why: String,
     /// Whether the cause is temporary, so that the receiver should retry.
-    pub passes: bool,
+    #[serde(rename = "passes")]
+    pub is_temporary: bool,
 }
 
 /// The sender's plan for the transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
-    pub(crate) source: VolumeId,
+    #[serde(rename = "source")]
+    pub(crate) source_volume: VolumeId,
     /// Name of the file system's native stream format. `None` for changes between directory trees.
-    pub(crate) format: Option<String>,
+    #[serde(rename = "format")]
+    pub(crate) native_format: Option<String>,
     pub(crate) base: Base,
     /// Number of states.
-    pub(crate) states: u64,
+    #[serde(rename = "states")]
+    pub(crate) state_count: u64,
     /// Approximate number of bytes to process.
-    pub(crate) bytes: u64,
+    #[serde(rename = "bytes")]
+    pub(crate) estimated_bytes: u64,
     /// Whether the sender keeps the last state, as the base for the next precopy round of a move.
-    pub(crate) keeps: bool,
+    #[serde(rename = "keeps")]
+    pub(crate) keeps_last_state: bool,
 }
 
 /// What the first state is compared with.
@@ -103,5 +118,6 @@ pub(crate) struct StateHeader {
     pub(crate) snapshot: Option<SnapshotId>,
     pub(crate) guid: Guid,
     /// Size of the disk or ISO image in bytes.
-    pub(crate) disk: Option<u64>,
+    #[serde(rename = "disk")]
+    pub(crate) disk_size: Option<u64>,
 }

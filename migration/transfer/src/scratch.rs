@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::Store;
 use uuid::Uuid;
 
@@ -43,7 +43,7 @@ impl TemporarySnapshots {
         match store.snapshots.remove(volume, snapshot).await {
             Ok(()) => self.remove_record(volume, snapshot).await,
             Err(error) => {
-                tracing::warn!(%volume, error = chain(&error), "cannot remove the snapshot of a transfer; trying again later");
+                tracing::warn!(%volume, error = error_chain(&error), "cannot remove the snapshot of a transfer; trying again later");
             }
         }
     }

@@ -34,7 +34,7 @@ pub(crate) struct Session {
     pub(crate) id: Uuid,
     /// The buffered chunks of both directions, with flow control.
     pub(crate) window: Arc<Window>,
-    pub(crate) limit: RateLimit,
+    pub(crate) rate_limit: RateLimit,
     pub(crate) compression: CompressionSwitch,
 }
 
@@ -49,13 +49,23 @@ impl Session {
         let window = Arc::<Window>::default();
         let input = Input::new(window.clone());
         let output = Output::new(window.clone());
-        (Session { id, window, limit: RateLimit::default(), compression: CompressionSwitch::default() }, input, output)
+        (
+            Session { id, window, rate_limit: RateLimit::default(), compression: CompressionSwitch::default() },
+            input,
+            output,
+        )
     }
 
-    /// Returns the greeting for a new connection. `next` is the number of the chunk that this end expects. The caller
-    /// may set `is_new`, which lets the other end create the session, and `unpacks`, to accept compressed chunks.
+    /// Returns the greeting for a new connection. `next_chunk_number` is the number of the chunk that this end expects. The caller
+    /// may set `is_first_connection`, which lets the other end create the session, and `accepts_compression`, to accept compressed chunks.
     pub(crate) fn hello(&self) -> Hello {
-        Hello { version: VERSION, session: self.id, next: self.window.received_count(), is_new: false, unpacks: false }
+        Hello {
+            version: VERSION,
+            session: self.id,
+            next_chunk_number: self.window.received_count(),
+            is_first_connection: false,
+            accepts_compression: false,
+        }
     }
 
     /// Runs the session on a connection on which the other end has sent `peer_hello`, until either end is done or the
@@ -65,7 +75,7 @@ impl Session {
         connection: impl AsyncRead + AsyncWrite + Send,
         peer_hello: Hello,
     ) -> io::Result<()> {
-        if !self.window.can_resume_at(peer_hello.next) {
+        if !self.window.can_resume_at(peer_hello.next_chunk_number) {
             return Err(invalid_frame_error("requested a chunk that is not there"));
         }
         let (mut input, output) = tokio::io::split(connection);
@@ -84,14 +94,14 @@ impl Session {
                 Frame::Compressed { number, bytes } => self.window.accept(number, decompress_chunk(bytes).await?)?,
                 Frame::Acknowledged(chunk_count) => self.window.acknowledge(chunk_count)?,
                 Frame::Done => return Ok(()),
-                // `Unknown` answers a greeting for a session that the other end does not have.
-                Frame::Hello(_) | Frame::Unknown => return Err(invalid_frame_error("greets again")),
+                // `UnknownSession` answers a greeting for a session that the other end does not have.
+                Frame::Hello(_) | Frame::UnknownSession => return Err(invalid_frame_error("greets again")),
             }
         }
     }
 
     async fn send(&self, out: &mut (impl AsyncWrite + Unpin), peer_hello: Hello) -> io::Result<()> {
-        let mut next_number = peer_hello.next;
+        let mut next_number = peer_hello.next_chunk_number;
         let mut acknowledged_count = 0;
         loop {
             match self.window.next_frame(next_number, acknowledged_count)? {
@@ -101,7 +111,8 @@ impl Session {
                 }
                 NextFrame::Chunk(bytes) => {
                     let (frame, length) =
-                        chunk_frame(next_number, bytes, peer_hello.unpacks && self.compression.is_on()).await;
+                        chunk_frame(next_number, bytes, peer_hello.accepts_compression && self.compression.is_on())
+                            .await;
                     self.throttle(out, length).await?;
                     frame::write(out, &frame).await?;
                     next_number += 1;
@@ -112,7 +123,7 @@ impl Session {
                 }
                 NextFrame::Nothing => {
                     out.flush().await?;
-                    if timeout(KEEPALIVE_INTERVAL, self.window.changed()).await.is_err() {
+                    if timeout(KEEPALIVE_INTERVAL, self.window.until_ready_to_send()).await.is_err() {
                         self.send_keepalive(out).await?;
                     }
                 }
@@ -128,7 +139,7 @@ impl Session {
 
     /// Waits until the rate limit allows another chunk.
     async fn throttle(&self, out: &mut (impl AsyncWrite + Unpin), length: usize) -> io::Result<()> {
-        let mut remaining_wait = self.limit.reserve(length);
+        let mut remaining_wait = self.rate_limit.reserve(length);
         while !remaining_wait.is_zero() {
             self.send_keepalive(out).await?;
             let sleep_time = remaining_wait.min(KEEPALIVE_INTERVAL);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::VolumeId;
-use basalt_runtime::{OnPanic, Shutdown, Supervisor, chain};
+use basalt_runtime::{OnPanic, Shutdown, Supervisor, error_chain};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -47,7 +47,7 @@ type OpenSessions = BTreeMap<Uuid, mpsc::Sender<GreetedConnection>>;
 /// Sends volumes of this member, in any number of sessions.
 pub struct Sessions {
     provider: Arc<dyn VolumeProvider>,
-    scratch: TemporarySnapshots,
+    temporary_snapshots: TemporarySnapshots,
     supervisor: Supervisor,
     open_sessions: Mutex<OpenSessions>,
     /// The flow-control window of the latest session for each destination volume. Ending the window ends the session.
@@ -65,7 +65,7 @@ impl Sessions {
     pub fn new(provider: Arc<dyn VolumeProvider>, scratch: TemporarySnapshots, supervisor: Supervisor) -> Arc<Self> {
         Arc::new(Sessions {
             provider,
-            scratch,
+            temporary_snapshots: scratch,
             supervisor,
             open_sessions: Mutex::default(),
             latest_by_volume: Mutex::default(),
@@ -94,14 +94,15 @@ impl Sessions {
         if self.supervisor.shutdown().is_cancelled() {
             return;
         }
-        let session = if hello.version == VERSION { self.find_or_start(hello.session, hello.is_new) } else { None };
+        let session =
+            if hello.version == VERSION { self.find_or_start(hello.session, hello.is_first_connection) } else { None };
         match session {
             // If the session has just ended, the connection is dropped, and the next connection is answered with
-            // `Unknown`.
+            // `UnknownSession`.
             Some(session) => drop(session.send((connection, hello)).await),
             None => {
                 let answer = async {
-                    frame::write(&mut *connection, &Frame::Unknown).await?;
+                    frame::write(&mut *connection, &Frame::UnknownSession).await?;
                     tokio::io::AsyncWriteExt::shutdown(&mut *connection).await
                 };
                 if let Ok(Err(error)) = timeout(GREETING_TIMEOUT, answer).await {
@@ -129,7 +130,7 @@ impl Sessions {
 
     async fn run(&self, id: Uuid, connections: mpsc::Receiver<GreetedConnection>) {
         let (session, input, output) = Session::new(id);
-        let limit = session.limit.clone();
+        let limit = session.rate_limit.clone();
         let compression = session.compression.clone();
         let window = session.window.clone();
         let serving = async {
@@ -140,7 +141,7 @@ impl Sessions {
         };
         let (result, ()) = tokio::join!(self.send(&limit, &compression, input, output), serving);
         if let Err(error) = result {
-            tracing::warn!(session = %id, error = chain(&error), "cannot finish sending a volume");
+            tracing::warn!(session = %id, error = error_chain(&error), "cannot finish sending a volume");
         }
     }
 
@@ -152,8 +153,8 @@ impl Sessions {
         output: Output,
     ) -> Result<(), Error> {
         let request: Request = input.read_message().await?;
-        self.end_earlier_session(request.to, &output.window());
-        export::send(&*self.provider, &self.scratch, limit, compression, &request, input, output).await
+        self.end_earlier_session(request.destination_volume, &output.window());
+        export::send(&*self.provider, &self.temporary_snapshots, limit, compression, &request, input, output).await
     }
 
     /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a

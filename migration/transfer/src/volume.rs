@@ -5,14 +5,14 @@
 //!   same pool ------------------------------------------> Streams::copy
 //!   another pool, or a refresh --------fetch-------> Sessions of the owner --VolumeSender: checks, locks--> states
 //! ```
-//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During
+//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::volume_lock`]. During
 //! the final transfer of a move the guest is down and stays down, because the owner's view shows the move before the
 //! first byte is sent.
 //!
 //! **Failure.** No part of a volume is visible until all of it has arrived. The temporary snapshots of a transfer are
 //! recorded in the state directory, and removed by the next agent if this one is killed.
 //!
-//! [`Pools::lock`]: basalt_pools::Pools::lock
+//! [`Pools::volume_lock`]: basalt_pools::Pools::lock
 
 mod estimate;
 // Point-in-time copies of volumes in pools without instant snapshots.
@@ -48,7 +48,7 @@ const CLEANUP_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub struct Context {
     /// The id of this member.
-    pub me: NodeId,
+    pub local_member: NodeId,
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
     pub volume_sender: Arc<VolumeSender>,
@@ -103,7 +103,7 @@ pub async fn copy_or_fetch(
     let _published_progress = ctx.pools.transfers.publish_progress(to.id, progress);
     let volume_request = VolumeRequest::new(source, to);
     let is_move = volume_request.target_epoch.is_some();
-    if source.node == ctx.me && source.pool == *pool && !is_move && !refresh {
+    if source.node == ctx.local_member && source.pool == *pool && !is_move && !refresh {
         let is_instant_copy =
             target_pool.is_some_and(|pool| pool.kind.has_instant_clones()) || store.has_layers(source.volume).await;
         let _lock = ctx.volume_sender.lock_for_reading(&volume_request, is_instant_copy).await?;
@@ -112,11 +112,15 @@ pub async fn copy_or_fetch(
     }
     // A storage volume that moves on its own gets a new id.
     if to.id == source.volume
-        || view.volumes.get(&to.id).and_then(|new_volume| new_volume.copy_source()).is_some_and(|copy| copy.moves)
+        || view
+            .volumes
+            .get(&to.id)
+            .and_then(|new_volume| new_volume.copy_source())
+            .is_some_and(|copy| copy.replaces_source)
     {
         progress.mark_as_move();
     }
-    let destination = Destination { store, pool, to, refresh, format: StreamFormat::Any };
+    let destination = Destination { store, pool, new_volume: to, is_refresh: refresh, format: StreamFormat::Any };
     Ok(fetch(ctx, source, destination, progress).await?)
 }
 
@@ -125,9 +129,9 @@ pub async fn copy_or_fetch(
 pub struct Destination<'a> {
     pub store: &'a Store,
     pub pool: &'a PoolName,
-    pub to: &'a NewVolume,
+    pub new_volume: &'a NewVolume,
     /// Whether the volume exists, and receives only the changes.
-    pub refresh: bool,
+    pub is_refresh: bool,
     /// The accepted stream formats.
     pub format: StreamFormat,
 }
@@ -139,23 +143,30 @@ pub async fn fetch(
     destination: Destination<'_>,
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
-    let Destination { store, pool, to, refresh, format } = destination;
-    let link: Box<dyn Link> = if source.node == ctx.me {
+    let Destination { store, pool, new_volume: to, is_refresh: refresh, format } = destination;
+    let link: Box<dyn Link> = if source.node == ctx.local_member {
         Box::new(LocalLink(ctx.volume_sender.sessions()))
     } else {
         ctx.transport.link(source.node)
     };
     let options = FetchOptions {
-        source: source.volume,
+        source_volume: source.volume,
         epoch: source.epoch,
         target_epoch: VolumeRequest::new(source, to).target_epoch,
         selection: source.selection.clone(),
-        rate: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
+        rate_limit: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
     };
-    // `scratch` records the temporary snapshots of transfers.
-    let scratch = ctx.volume_sender.scratch();
+    // `temporary_snapshots` records the temporary snapshots of transfers.
+    let scratch = ctx.volume_sender.temporary_snapshots();
     let error_context = format!("pool {pool}");
-    let target = Target { store, error_context: &error_context, to, refresh, scratch: &scratch, format };
+    let target = Target {
+        store,
+        error_context: &error_context,
+        new_volume: to,
+        is_refresh: refresh,
+        temporary_snapshots: &scratch,
+        format,
+    };
     crate::fetch(&*link, target, &options, progress).await
 }
 
@@ -166,7 +177,7 @@ pub fn clean_up(ctx: &Context) {
     let cluster = ctx.cluster.clone();
     let shutdown = ctx.supervisor.shutdown().clone();
     ctx.supervisor.spawn("leftovers of transfers", OnPanic::Log, async move {
-        let scratch = sender.scratch();
+        let scratch = sender.temporary_snapshots();
         let mut leftovers = scratch.list_recorded().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot scan for snapshots left by transfers");
             Vec::new()
@@ -176,7 +187,7 @@ pub fn clean_up(ctx: &Context) {
             for (volume, snapshot) in leftovers {
                 // The transfer may have resumed, and may take hours. Waiting for the lock would keep a guest from
                 // starting.
-                let Some(_lock) = pools.lock(volume).try_write() else {
+                let Some(_lock) = pools.volume_lock(volume).try_write() else {
                     busy_leftovers.push((volume, snapshot));
                     continue;
                 };
@@ -197,12 +208,12 @@ pub fn clean_up(ctx: &Context) {
 }
 
 /// Returns the snapshots that are copied with a volume, oldest first, each as its source id and its target id, which
-/// are equal. Snapshots that a running refresh would replace (`Stage::Former`) are included, because they remain if the
+/// are equal. Snapshots that a running refresh would replace (`Stage::Obsolete`) are included, because they remain if the
 /// refresh's source is lost.
 pub fn snapshots_to_copy(
     view: &ClusterState,
     id: VolumeId,
 ) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
-    let is_copied = |snapshot: &&AnySnapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
-    view.snapshots_of_any(id).filter(is_copied).map(|snapshot| (snapshot.id, snapshot.id)).collect()
+    let is_copied = |snapshot: &&AnySnapshot| matches!(snapshot.stage, Stage::Ready | Stage::Obsolete);
+    view.snapshots_of_any_volume(id).filter(is_copied).map(|snapshot| (snapshot.id, snapshot.id)).collect()
 }

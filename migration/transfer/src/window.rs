@@ -36,7 +36,7 @@ struct State {
     first_number: u64,
     unacknowledged_bytes: usize,
     /// Incoming chunks that the application has not read yet.
-    queue: VecDeque<Bytes>,
+    incoming_queue: VecDeque<Bytes>,
     queued_bytes: usize,
     /// Number of chunks that have arrived.
     received_count: u64,
@@ -91,7 +91,7 @@ impl Window {
     /// The next chunk that has arrived; `None` once the streams have ended.
     pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<Option<Bytes>> {
         let mut state = self.state.lock();
-        if let Some(chunk) = state.queue.pop_front() {
+        if let Some(chunk) = state.incoming_queue.pop_front() {
             state.queued_bytes -= chunk.len();
             state.read_count += 1;
             drop(state);
@@ -137,14 +137,14 @@ impl Window {
 /// The connection's side.
 impl Window {
     /// Waits for something to send.
-    pub(crate) async fn changed(&self) {
+    pub(crate) async fn until_ready_to_send(&self) {
         self.changed.notified().await;
     }
 
     /// Waits until the application needs nothing more, while there is no connection.
     pub(crate) async fn until_done(&self) {
         while !self.state.lock().is_done {
-            self.changed().await;
+            self.until_ready_to_send().await;
         }
     }
 
@@ -181,7 +181,7 @@ impl Window {
     }
 
     /// A counter that grows with each chunk that is received here or acknowledged by the other end.
-    pub(crate) fn position(&self) -> u64 {
+    pub(crate) fn progress_count(&self) -> u64 {
         let state = self.state.lock();
         state.first_number + state.received_count
     }
@@ -189,10 +189,10 @@ impl Window {
     /// Waits until this end has waited `limit` for an acknowledgement or for data, without any progress.
     pub(crate) async fn until_stalled(&self, limit: Duration) {
         loop {
-            let position = self.position();
+            let position = self.progress_count();
             let was_waiting = self.is_waiting_for_peer();
             tokio::time::sleep(limit).await;
-            if was_waiting && self.is_waiting_for_peer() && self.position() == position {
+            if was_waiting && self.is_waiting_for_peer() && self.progress_count() == position {
                 return;
             }
         }
@@ -217,7 +217,7 @@ impl Window {
         }
         state.received_count += 1;
         state.queued_bytes += chunk.len();
-        state.queue.push_back(chunk);
+        state.incoming_queue.push_back(chunk);
         let reader = state.reader.take();
         drop(state);
         reader.into_iter().for_each(Waker::wake);

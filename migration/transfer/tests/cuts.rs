@@ -39,7 +39,7 @@ impl Member {
         let host = StorageHost {
             state_dir: dir.path().to_owned(),
             runner: Arc::new(HostRunner),
-            member: MemberName::new("node1").unwrap(),
+            member_name: MemberName::new("node1").unwrap(),
             engine: None,
         };
         let store = match kind {
@@ -55,9 +55,9 @@ impl Member {
         let target = Target {
             store: &self.store,
             error_context: "pool far",
-            to: &order.to,
-            refresh: order.refresh,
-            scratch: &self.scratch,
+            new_volume: &order.to,
+            is_refresh: order.refresh,
+            temporary_snapshots: &self.scratch,
             format: StreamFormat::Any,
         };
         fetch(link, target, &order.options, progress).await
@@ -89,8 +89,18 @@ fn files(id: VolumeId) -> NewVolume {
 }
 
 fn order(source: VolumeId, snapshots: &[(SnapshotId, SnapshotId)], to: NewVolume, refresh: bool) -> Order {
-    let selection = Selection { point: Point::Now, snapshots: snapshots.to_vec() };
-    Order { options: FetchOptions { source, epoch: Epoch(1), target_epoch: None, selection, rate: None }, to, refresh }
+    let selection = Selection { content_point: Point::Now, snapshots: snapshots.to_vec() };
+    Order {
+        options: FetchOptions {
+            source_volume: source,
+            epoch: Epoch(1),
+            target_epoch: None,
+            selection,
+            rate_limit: None,
+        },
+        to,
+        refresh,
+    }
 }
 
 /// The states of a volume: its snapshots, then the present one.
@@ -134,7 +144,7 @@ async fn transfer(seed: u64) {
         link.repair();
         if !received {
             let found = far.store.volumes.find(to.id).await.unwrap();
-            assert_eq!(found.is_some_and(|found| found.complete), refresh, "seed {seed}: all or nothing");
+            assert_eq!(found.is_some_and(|found| found.is_complete), refresh, "seed {seed}: all or nothing");
             if refresh {
                 let kept = snapshots[..old].iter().map(|(_, new)| *new);
                 assert!(states(&far.store, to.id, kept).await == before, "seed {seed}: it is as it was");
@@ -254,7 +264,7 @@ async fn compressed_volumes_take_fewer_bytes_and_less_of_their_limit() {
     link.compress();
     let mut slow = order(source, &[], to, false);
     // Without compression, this would take 40 seconds.
-    slow.options.rate = Some(200_000);
+    slow.options.rate_limit = Some(200_000);
     let progress = Progress::new();
     tokio::time::timeout(Duration::from_secs(30), far.receive(&link, &slow, &progress)).await.unwrap().unwrap();
     let packed = link.received();

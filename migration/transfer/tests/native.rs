@@ -28,11 +28,11 @@ struct Exporter {
 #[async_trait]
 impl VolumeProvider for Exporter {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        *self.replaced.lock() = request.replaces.clone();
+        *self.replaced.lock() = request.replaced_states.clone();
         Ok(VolumeExport {
             store: self.store.clone(),
-            freeze: Freeze::Always,
-            rate: None,
+            snapshot_policy: Freeze::Always,
+            rate_limit: None,
             compress: false,
             lock: Box::new(()),
         })
@@ -72,14 +72,20 @@ impl Bench {
         self.near.snapshots.take(self.source, state).await.unwrap();
         let to = NewVolume::custom(self.copy, Epoch(epoch), Content::Files, None);
         let to = NewVolume { may_replace: true, is_replica: true, ..to };
-        let selection = Selection { point: Point::Now, snapshots: vec![(state, state)] };
-        let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+        let selection = Selection { content_point: Point::Now, snapshots: vec![(state, state)] };
+        let options = FetchOptions {
+            source_volume: self.source,
+            epoch: Epoch(1),
+            target_epoch: None,
+            selection,
+            rate_limit: None,
+        };
         let target = Target {
             store: &self.far,
             error_context: "pool far",
-            to: &to,
-            refresh,
-            scratch: &self.scratch,
+            new_volume: &to,
+            is_refresh: refresh,
+            temporary_snapshots: &self.scratch,
             format: way,
         };
         let root = fetch(&self.link, target, &options, &Progress::new()).await?.root().unwrap();

@@ -31,8 +31,8 @@ impl VolumeProvider for Exporter {
         let held = self.held.clone().lock_owned().await;
         Ok(VolumeExport {
             store: self.store.clone(),
-            freeze: Freeze::Always,
-            rate: None,
+            snapshot_policy: Freeze::Always,
+            rate_limit: None,
             compress: false,
             lock: Box::new(held),
         })
@@ -75,9 +75,22 @@ impl Bench {
         let store = &self.far;
         let scratch = &self.scratch;
         let way = StreamFormat::Any;
-        let target = Target { store, error_context: "pool far", to, refresh: false, scratch, format: way };
-        let selection = Selection::of(Point::Now);
-        let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+        let target = Target {
+            store,
+            error_context: "pool far",
+            new_volume: to,
+            is_refresh: false,
+            temporary_snapshots: scratch,
+            format: way,
+        };
+        let selection = Selection::without_snapshots(Point::Now);
+        let options = FetchOptions {
+            source_volume: self.source,
+            epoch: Epoch(1),
+            target_epoch: None,
+            selection,
+            rate_limit: None,
+        };
         fetch(link, target, &options, progress).await
     }
 

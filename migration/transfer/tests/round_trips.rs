@@ -19,7 +19,7 @@ use basalt_backup::store::dir::Directory;
 use basalt_model::image::Compression;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, Timestamp, VolumeId};
-use basalt_runtime::{HostRunner, Shutdown, Supervisor, chain};
+use basalt_runtime::{HostRunner, Shutdown, Supervisor, error_chain};
 use basalt_storage::delta::State;
 use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::{
@@ -61,7 +61,12 @@ async fn on_zfs() {
 async fn run(kind: PoolKind) {
     let dir = tempfile::tempdir().unwrap();
     let member = MemberName::new(format!("t{}", std::process::id())).unwrap();
-    let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member, engine: None };
+    let host = StorageHost {
+        state_dir: dir.path().to_owned(),
+        runner: Arc::new(HostRunner),
+        member_name: member,
+        engine: None,
+    };
     let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
     let names = ["near", "far"].map(|name| PoolName::new(name).unwrap());
     let open = async |name| open_pool(&host, name, kind, &config).await.unwrap();
@@ -94,7 +99,7 @@ async fn run(kind: PoolKind) {
     }
     drop((near, far));
     for name in &names {
-        faults.extend(remove_pool(&host, name, kind, &config).await.err().map(|error| chain(&error)));
+        faults.extend(remove_pool(&host, name, kind, &config).await.err().map(|error| error_chain(&error)));
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
@@ -107,7 +112,13 @@ struct Exporter(Store, Freeze, Arc<tokio::sync::Mutex<()>>);
 impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let held = Box::new(self.2.clone().lock_owned().await);
-        Ok(VolumeExport { store: self.0.clone(), freeze: self.1, rate: None, compress: false, lock: held })
+        Ok(VolumeExport {
+            store: self.0.clone(),
+            snapshot_policy: self.1,
+            rate_limit: None,
+            compress: false,
+            lock: held,
+        })
     }
 }
 
@@ -174,7 +185,7 @@ impl Case<'_> {
             self.check("snapshot", self.near, source.id, Point::Snapshot(snapshot), number).await;
             self.transfer("standby copy", self.far, &standby, best).await;
             self.transfer("refresh", self.near, &compared, StreamFormat::Changes).await;
-            self.transfer("move", self.far, &NewVolume { is_idle: true, ..source }, best).await;
+            self.transfer("move", self.far, &NewVolume { may_refresh_in_place: true, ..source }, best).await;
         }
         assert_eq!(self.far.snapshots.list(source.id).await.unwrap(), [], "the rounds of a move leave nothing");
         self.back_up().await;
@@ -213,7 +224,7 @@ impl Case<'_> {
         let target_epoch = (is_move && number + 1 == STATES).then_some(to.epoch);
         let freeze = match self.kind {
             PoolKind::Dir => Freeze::Never,
-            _ if is_move && target_epoch.is_none() && store.native.is_some() => {
+            _ if is_move && target_epoch.is_none() && store.native_streams.is_some() => {
                 Freeze::Keep(SnapshotId(Uuid::new_v4()))
             }
             _ => Freeze::Always,
@@ -222,9 +233,17 @@ impl Case<'_> {
         let exporter = Arc::new(Exporter(self.near.clone(), freeze, Arc::default()));
         let link = LocalLink(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
         let snapshots = self.states.iter().filter(|_| !is_move).map(|(id, _)| (*id, *id)).collect();
-        let selection = Selection { point: Point::Now, snapshots };
-        let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch, selection, rate: None };
-        let target = Target { store, error_context: what, to, refresh: number > 0, scratch: &scratch, format: way };
+        let selection = Selection { content_point: Point::Now, snapshots };
+        let options =
+            FetchOptions { source_volume: self.source, epoch: Epoch(1), target_epoch, selection, rate_limit: None };
+        let target = Target {
+            store,
+            error_context: what,
+            new_volume: to,
+            is_refresh: number > 0,
+            temporary_snapshots: &scratch,
+            format: way,
+        };
         let fetched = fetch(&link, target, &options, &Progress::new()).await;
         // The sender removes its snapshot afterwards.
         drop(exporter.2.lock().await);
@@ -244,7 +263,7 @@ impl Case<'_> {
             let guid = (*snapshot).into();
             let state = State { view: view.into(), is_live: false };
             let at = Timestamp(1_704_067_200_000_000).plus_secs(number as u64);
-            let source = Source { series, guid, at, state, subject: serde_json::Value::Null };
+            let source = Source { series, guid, taken_at: at, state, subject_description: serde_json::Value::Null };
             let saved = repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
             assert_eq!(saved.base.is_some(), number > 0, "later backups are incremental");
             for store in [self.near, self.far] {
@@ -262,7 +281,7 @@ impl Case<'_> {
         let snapshot = |number: usize| archive::Snapshot {
             name: name(number),
             id: self.states[number].0,
-            ids: ForeignIdMap::default(),
+            id_map: ForeignIdMap::default(),
         };
         let parts: Vec<Part> = (0..STATES).map(part).collect();
         let progress = Progress::new();
@@ -271,8 +290,8 @@ impl Case<'_> {
         let contents = archive::Contents {
             subject,
             snapshots,
-            ids: ForeignIdMap::default(),
-            backend: "btrfs".into(),
+            id_map: ForeignIdMap::default(),
+            source_driver: "btrfs".into(),
             max_disk_bytes: None,
         };
         let optimized = match self.data {

@@ -115,8 +115,8 @@ impl PendingGuestUpdates {
 /// Whether an instance has a running guest with no pending stop or restart, which could take arbitrarily long.
 fn accepts_live_changes(instance: &Instance) -> bool {
     let is_pausing_or_resuming = match instance.phase() {
-        Some(Phase::Running) => instance.run.intent == Intent::Frozen,
-        Some(Phase::Frozen) => matches!(instance.run.intent, Intent::Running | Intent::Frozen),
+        Some(Phase::Running) => instance.desired_run.intent == Intent::Frozen,
+        Some(Phase::Frozen) => matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen),
         Some(Phase::Stopped | Phase::Failed) | None => return false,
     };
     is_pausing_or_resuming || instance.is_settled()
@@ -150,10 +150,18 @@ mod tests {
             let phase = Phase::Running;
             let made = true;
             let epoch = Epoch(1);
-            let report =
-                Report { epoch, generation: Generation(1), phase, made, request: 1, reason: None, at: Timestamp(1) };
+            let report = Report {
+                epoch,
+                generation: Generation(1),
+                phase,
+                is_root_created: made,
+                request_number: 1,
+                reason: None,
+                at: Timestamp(1),
+            };
             let mut instance = testing::instance(name);
-            instance.run = Run { intent: Intent::Running, request: 1, start: 1, ..Run::stopped() };
+            instance.desired_run =
+                Run { intent: Intent::Running, request_number: 1, start_number: 1, ..Run::stopped() };
             instance.placement = Placement::On { node: NodeId(1), epoch };
             instance.report = Some(report);
             instance
@@ -161,7 +169,7 @@ mod tests {
         let slow = running("slow");
         let quick = running("quick");
         let mut ending = running("ending");
-        ending.run = Run { intent: Intent::Stopped, request: 2, ..ending.run };
+        ending.desired_run = Run { intent: Intent::Stopped, request_number: 2, ..ending.desired_run };
         let [slow_id, quick_id, ending_id] = [&slow, &quick, &ending].map(|instance| instance.id);
         let mut state = ClusterState::default();
         for instance in [slow, quick, ending] {
@@ -191,7 +199,8 @@ mod tests {
             guests.record_changes(&at(6), &at(7), &[slow_id]);
             assert!(!follow(7));
             let mut ending = ClusterState::clone(&state);
-            ending.instances.get_mut(&slow_id).unwrap().run = Run { intent, request: 2, ..Run::stopped() };
+            ending.instances.get_mut(&slow_id).unwrap().desired_run =
+                Run { intent, request_number: 2, ..Run::stopped() };
             guests.record_changes(&at(7), &StateView::new(Version(8), Arc::new(ending)), &[slow_id]);
             assert_eq!([7, 8].map(follow), [true, true], "{intent:?}");
         }

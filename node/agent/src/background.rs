@@ -39,13 +39,13 @@ const BOOT_PERIOD: Duration = Duration::from_secs(600);
 /// Wake-up signals of the background tasks.
 #[derive(Debug)]
 pub(super) struct BackgroundTasks {
-    pools: Notify,
-    networks: Notify,
+    wake_pools: Notify,
+    wake_networks: Notify,
     /// Wakes the task that updates the bridges' DHCP leases, names and tunnels. Notified of every change of the state.
-    bridge_guests: Notify,
-    images: Notify,
+    wake_bridges: Notify,
+    wake_images: Notify,
     /// Never notified: for the tasks that only the timer triggers.
-    timer_only: Notify,
+    never_notified: Notify,
     /// Signals that a storage pool was checked.
     pool_checked: watch::Sender<()>,
 }
@@ -53,33 +53,33 @@ pub(super) struct BackgroundTasks {
 impl BackgroundTasks {
     pub(super) fn new() -> Self {
         BackgroundTasks {
-            pools: Notify::new(),
-            networks: Notify::new(),
-            bridge_guests: Notify::new(),
-            images: Notify::new(),
-            timer_only: Notify::new(),
+            wake_pools: Notify::new(),
+            wake_networks: Notify::new(),
+            wake_bridges: Notify::new(),
+            wake_images: Notify::new(),
+            never_notified: Notify::new(),
             pool_checked: watch::channel(()).0,
         }
     }
 
     /// Wakes the tasks for pools and networks, after a change of either or of objects that belong to them.
     pub(super) fn wake_pools_and_networks(&self) {
-        self.pools.notify_one();
-        self.networks.notify_one();
+        self.wake_pools.notify_one();
+        self.wake_networks.notify_one();
     }
 
     pub(super) fn repeat_networks_pass(&self) {
-        self.networks.notify_one();
+        self.wake_networks.notify_one();
     }
 
     /// Wakes the task that keeps the bridges' DHCP leases, names and tunnels current.
     pub(super) fn wake_bridge_updates(&self) {
-        self.bridge_guests.notify_one();
+        self.wake_bridges.notify_one();
     }
 
     /// Wakes the task for unused images, after images were removed from the replicated state.
     pub(super) fn wake_image_cleanup(&self) {
-        self.images.notify_one();
+        self.wake_images.notify_one();
     }
 
     /// Waits until this host has tried to open all shared pools of an instance.
@@ -126,7 +126,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
     spawn_periodic_task(
         agent,
         "storage pools",
-        |background| &background.pools,
+        |background| &background.wake_pools,
         |agent| async move {
             agent.check_pools(&agent.ctx.cluster.view(), POOL_CHECK_TIMEOUT).await;
         },
@@ -134,7 +134,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
     spawn_periodic_task(
         agent,
         "host networks",
-        |background| &background.networks,
+        |background| &background.wake_networks,
         |agent| async move {
             agent.reconcile_networks(&agent.ctx.cluster.view()).await;
         },
@@ -142,17 +142,17 @@ pub(super) fn start(agent: &Arc<Agent>) {
     spawn_periodic_task(
         agent,
         "unused images",
-        |background| &background.images,
+        |background| &background.wake_images,
         |agent| async move {
             agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
             // Remove the unpacked images of tenants with a quota from the pools in which no instance uses them.
-            agent.ctx.images.evict_uncharged(&*agent.ctx.cluster, &agent.ctx.pools).await;
+            agent.ctx.images.evict_unused_tenant_images(&*agent.ctx.cluster, &agent.ctx.pools).await;
         },
     );
     spawn_periodic_task(
         agent,
         "full pass",
-        |background| &background.timer_only,
+        |background| &background.never_notified,
         |agent| async move {
             // Wakes every instance that is assigned to this host or has left traces on it, and every volume with work
             // to do.
@@ -162,9 +162,9 @@ pub(super) fn start(agent: &Arc<Agent>) {
     spawn_periodic_task(
         agent,
         "states for standby copies",
-        |background| &background.timer_only,
+        |background| &background.never_notified,
         |agent| async move {
-            volume::standby::sweep(&agent.migration.transfers).await;
+            volume::standby::sweep_base_snapshots(&agent.migration_context.transfer_context).await;
         },
     );
     agent.ctx.supervisor.spawn("standby copies", OnPanic::Log, standby::run(agent.for_migration()));
@@ -176,7 +176,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
         spawn_periodic_task(
             agent,
             "guests of bridges",
-            |background| &background.bridge_guests,
+            |background| &background.wake_bridges,
             |agent| async move {
                 let version = agent.ctx.cluster.view().version;
                 // The host's networking is left unchanged while guests run that the cluster does not know.
@@ -194,7 +194,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
             },
         );
     }
-    agent.background.images.notify_one();
+    agent.background.wake_images.notify_one();
 }
 
 /// Wakes the task for networks when the host's firewall is reloaded: without Basalt's tables, guests have no NAT, and
@@ -209,7 +209,7 @@ pub(super) async fn watch_firewall(agent: Arc<Agent>) {
             let change = changes.next().await?;
             agent.ctx.networks.confinement_upkeep.record_firewall_change(change);
             agent.ctx.networks.restore_tables().await;
-            agent.background.networks.notify_one();
+            agent.background.wake_networks.notify_one();
         }
     };
     let result: std::io::Result<()> = tokio::select! {
@@ -228,7 +228,7 @@ pub(super) async fn watch_addresses(agent: Arc<Agent>) {
         let mut addresses = NewAddresses::watch()?;
         loop {
             addresses.next().await?;
-            agent.background.networks.notify_one();
+            agent.background.wake_networks.notify_one();
         }
     };
     let result: std::io::Result<()> = tokio::select! {
@@ -258,10 +258,10 @@ impl Agent {
                     };
                     let current_view = agent.ctx.cluster.view();
                     // A pool is replaced if another one with the same name has taken its place.
-                    let is_replaced = agent.ctx.pools.has_replaced_pool(&current_view, agent.ctx.me)
+                    let is_replaced = agent.ctx.pools.has_replaced_pool(&current_view, agent.ctx.local_member)
                         && current_view.version != checked_view.version;
                     if pool_definition(&current_view) != pool_definition(&checked_view) || is_replaced {
-                        agent.background.pools.notify_one();
+                        agent.background.wake_pools.notify_one();
                     }
                 });
                 return None;
@@ -269,13 +269,13 @@ impl Agent {
             let (done_sender, done_receiver) = oneshot::channel();
             self.ctx.supervisor.spawn("storage pool", OnPanic::Log, async move {
                 let ctx = &agent.ctx;
-                ctx.pools.reconcile(&ctx.cluster, ctx.me, &view, &name).await;
+                ctx.pools.reconcile(&ctx.cluster, ctx.local_member, &view, &name).await;
                 drop(pool_lock);
                 agent.background.pool_checked.send_replace(());
                 if done_sender.send(()).is_err() {
                     // The pass has stopped waiting for this check, and the pool's definition may have changed: check
                     // again.
-                    agent.background.pools.notify_one();
+                    agent.background.wake_pools.notify_one();
                 }
             });
             Some(done_receiver)
@@ -293,10 +293,10 @@ impl Agent {
         loop {
             let view = ctx.cluster.view();
             let started_at = Instant::now();
-            ctx.pools.reconcile(&ctx.cluster, ctx.me, &view, name).await;
+            ctx.pools.reconcile(&ctx.cluster, ctx.local_member, &view, name).await;
             self.background.pool_checked.send_replace(());
             let is_stalled = started_at.elapsed() > STALLED_CHECK_THRESHOLD && ctx.pools.get(name).is_err();
-            if !is_stalled && !ctx.pools.is_unresponsive(&ctx.cluster.view(), ctx.me, name) {
+            if !is_stalled && !ctx.pools.is_unresponsive(&ctx.cluster.view(), ctx.local_member, name) {
                 return view;
             }
             tokio::select! {

@@ -38,9 +38,9 @@ use crate::volume::plan::snapshot_requests;
 #[derive(Debug, Default)]
 pub(super) struct CustomVolumes {
     tasks: Tasks<VolumeId>,
-    sizes: AppliedSizes,
+    applied_sizes: AppliedSizes,
     /// Volumes that the cluster does not know. The value is `true` once the warning has been logged.
-    unknown: Mutex<BTreeMap<VolumeId, bool>>,
+    unknown_volumes: Mutex<BTreeMap<VolumeId, bool>>,
     /// Volumes that were deleted while this member was away, or that a move has left here, with their pools.
     leftovers: Mutex<BTreeMap<VolumeId, PoolName>>,
 }
@@ -56,7 +56,8 @@ impl AppliedSizes {
     /// Whether a volume needs no resize. A volume that was never edited has its size from its creation, unless it has
     /// special accounting settings: uploads do not apply those, and earlier releases ignored them.
     fn is_applied(&self, volume: &CustomVolume) -> bool {
-        volume.generation <= Generation(1) && basalt_pools::layout::volume_accounting(volume) == Accounting::default()
+        volume.generation <= Generation(1)
+            && basalt_pools::layout::volume_size_accounting(volume) == Accounting::default()
             || self
                 .0
                 .borrow()
@@ -75,7 +76,7 @@ impl AppliedSizes {
 
 /// Whether `member` should have volume `id` in this pool: as its owner, as the target of a move, or as a standby copy.
 fn belongs_on_member(state: &ClusterState, member: NodeId, id: VolumeId, pool: &PoolName) -> bool {
-    state.volume_concerns(member, id) || state.keeps_standby(member, id, pool)
+    state.is_volume_on_or_moving_to(member, id) || state.keeps_standby(member, id, pool)
 }
 
 impl Agent {
@@ -83,7 +84,7 @@ impl Agent {
     /// Fails if the pool refuses the size, for example because the volume already holds more data.
     pub async fn wait_for_resize(&self, id: VolumeId, generation: Generation) -> Result<(), StepError> {
         let resize_result = async {
-            let mut sizes = self.volumes.sizes.0.subscribe();
+            let mut sizes = self.custom_volumes.applied_sizes.0.subscribe();
             let is_settled = |sizes: &BTreeMap<_, (Generation, _)>| {
                 sizes.get(&id).is_some_and(|(applied_generation, _)| *applied_generation >= generation)
             };
@@ -105,18 +106,22 @@ impl Agent {
     }
 
     fn wake_volume(self: &Arc<Self>, id: VolumeId) {
-        if let Some(notify) = self.volumes.tasks.wake(id) {
+        if let Some(notify) = self.custom_volumes.tasks.wake(id) {
             self.ctx.supervisor.spawn("storage volume", OnPanic::Log, task::run(Arc::clone(self), id, notify));
         }
     }
 
     fn volume_has_work(&self, state: &ClusterState, volume: &CustomVolume) -> bool {
-        steps::has_work(volume, &snapshot_requests(state, volume.id), self.volumes.sizes.is_applied(volume))
+        steps::has_work(
+            volume,
+            &snapshot_requests(state, volume.id),
+            self.custom_volumes.applied_sizes.is_applied(volume),
+        )
     }
 
     /// Wakes the tasks of volumes that have new work after a change of the state, and of instances that waited for one.
     pub(super) fn handle_volume_changes(self: &Arc<Self>, old_view: &StateView, new_view: &StateView) {
-        for volume in changed_volumes(old_view, new_view, self.ctx.me) {
+        for volume in changed_volumes(old_view, new_view, self.ctx.local_member) {
             if self.volume_has_work(new_view, volume) {
                 self.wake_volume(volume.id);
             }
@@ -126,19 +131,20 @@ impl Agent {
                 new_view.instances_using(volume).for_each(|instance| self.wake(instance.id));
             }
         }
-        // `volume_concerns`: the member owns the volume, or the volume is moving there.
+        // `is_volume_on_or_moving_to`: the member owns the volume, or the volume is moving there.
         let has_left = |id: &&VolumeId| {
-            old_view.volume_concerns(self.ctx.me, **id) && !new_view.volume_concerns(self.ctx.me, **id)
+            old_view.is_volume_on_or_moving_to(self.ctx.local_member, **id)
+                && !new_view.is_volume_on_or_moving_to(self.ctx.local_member, **id)
         };
-        // A member that returns after a failover may never see the move, so also check `abandoned_volumes`, the volumes
+        // A member that returns after a failover may never see the move, so also check `abandoned_volume_epochs`, the volumes
         // that were lost with a former owner.
-        let candidate_ids = old_view.volume_moves.keys().chain(new_view.abandoned_volumes.keys());
+        let candidate_ids = old_view.volume_moves.keys().chain(new_view.abandoned_volume_epochs.keys());
         // Volumes in shared pools also change their owner without a move.
         let may_have_new_owner = new_view.has_shared_pools() && old_view.volumes != new_view.volumes;
         let candidate_ids =
             candidate_ids.chain(may_have_new_owner.then(|| old_view.volumes.keys()).into_iter().flatten());
         for volume in candidate_ids.filter(has_left).filter_map(|id| old_view.volumes.get(id)) {
-            self.volumes.leftovers.lock().insert(volume.id, volume.pool.clone());
+            self.custom_volumes.leftovers.lock().insert(volume.id, volume.pool.clone());
             self.wake_volume(volume.id);
         }
     }
@@ -146,18 +152,19 @@ impl Agent {
     /// Wakes the tasks of all local volumes that have work, and of those among `volumes_on_disk` that are leftovers.
     pub(super) fn wake_volumes_with_work(self: &Arc<Self>, volumes_on_disk: BTreeSet<(VolumeId, PoolName)>) {
         let view = self.ctx.cluster.view();
-        for volume in view.volumes.values().filter(|volume| volume.owner == self.ctx.me) {
+        for volume in view.volumes.values().filter(|volume| volume.owner == self.ctx.local_member) {
             if self.volume_has_work(&view, volume) {
                 self.wake_volume(volume.id);
             }
         }
-        let foreign_volumes =
-            volumes_on_disk.into_iter().filter(|(id, pool)| !belongs_on_member(&view, self.ctx.me, *id, pool));
+        let foreign_volumes = volumes_on_disk
+            .into_iter()
+            .filter(|(id, pool)| !belongs_on_member(&view, self.ctx.local_member, *id, pool));
         let (leftovers, foreign_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
             foreign_volumes.partition(|(id, _)| view.may_remove_volume_data(*id, Epoch::default()));
-        self.volumes.leftovers.lock().clone_from(&leftovers);
+        self.custom_volumes.leftovers.lock().clone_from(&leftovers);
         leftovers.into_keys().for_each(|id| self.wake_volume(id));
-        let mut unknown_volumes = self.volumes.unknown.lock();
+        let mut unknown_volumes = self.custom_volumes.unknown_volumes.lock();
         let foreign_volumes: BTreeMap<VolumeId, bool> = foreign_volumes
             .into_iter()
             .map(|(id, pool)| {

@@ -23,11 +23,11 @@ pub(super) use source::{check as check_sources, check_interfaces};
 pub(super) struct GuestDevices {
     pub(super) nics: Vec<Nic>,
     pub(super) disks: Vec<Disk>,
-    pub(super) files: Vec<DeviceFile>,
+    pub(super) device_files: Vec<DeviceFile>,
     pub(super) proxies: Vec<Proxy>,
     /// Attached file system volumes.
     pub(super) volumes: Vec<volume::FilesystemVolume>,
-    pub(super) missing: MissingDevices,
+    pub(super) missing_devices: MissingDevices,
 }
 
 /// The name of each device that this host cannot provide, with the reason.
@@ -49,7 +49,7 @@ pub(super) async fn build(
     let supports_mounts = instance.spec.default_engine().abilities().contains(&Ability::Mounts);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
     if is_running {
-        guest_devices.missing = nic::remove_name_conflicts(&mut devices, instance);
+        guest_devices.missing_devices = nic::remove_name_conflicts(&mut devices, instance);
     }
     let mut interface_names = nic::assign_guest_names(&devices, volatile_changes);
     for (name, device) in devices {
@@ -88,7 +88,7 @@ pub(super) async fn build(
             // The cloud-init drive needs values that are not recorded yet: see `instance::spec::cloud_init`.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
             // The engine creates the guest agent's drive.
-            Device::Drive(drive) if drive.is_for_agent() => Ok(()),
+            Device::Drive(drive) if drive.is_guest_agent_disk() => Ok(()),
             Device::Drive(drive) => disk::build_drive(&name, drive, allowed_directories.as_deref())
                 .map(|disk| guest_devices.disks.extend(disk)),
             Device::Volume(disk) => {
@@ -104,7 +104,7 @@ pub(super) async fn build(
                     .await
                     .map(|nic| guest_devices.nics.push(nic))
             }
-            Device::Unix(file) => file::build(&name, file).map(|file| guest_devices.files.extend(file)),
+            Device::Unix(file) => file::build(&name, file).map(|file| guest_devices.device_files.extend(file)),
             // NAT proxies are rules in the host's firewall: see `network::proxies`.
             Device::Proxy(proxy) if proxy.nat => Ok(()),
             Device::Proxy(proxy) => {
@@ -114,7 +114,7 @@ pub(super) async fn build(
             // The root disk is a volume and part of the guest itself, as is a VM's hardware.
             Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
-        guest_devices.missing.extend(add_result.err().map(|error| (name, error)));
+        guest_devices.missing_devices.extend(add_result.err().map(|error| (name, error)));
     }
     Ok(guest_devices)
 }

@@ -25,7 +25,7 @@ struct Digest {
     migration_stage: Option<LiveStage>,
     generation: Generation,
     /// Changes whenever configuration that the instance inherits is edited: see [`desired::inherited_edit_counts`].
-    inherited_edits: u64,
+    inherited_edit_counts: u64,
     request_number: u64,
     is_deleted: bool,
     snapshots: Vec<SnapshotRequest>,
@@ -35,12 +35,12 @@ impl Digest {
     fn of(view: &StateView, instance: &Instance) -> Self {
         Digest {
             epoch: instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch),
-            target_epoch: instance.placement.moving().map(|m| m.target_epoch),
-            migration_stage: instance.placement.moving().and_then(Move::stage),
+            target_epoch: instance.placement.current_move().map(|m| m.target_epoch),
+            migration_stage: instance.placement.current_move().and_then(Move::stage),
             generation: instance.generation,
-            inherited_edits: desired::inherited_edit_counts(view, instance),
-            request_number: instance.run.request,
-            is_deleted: instance.run.intent == Intent::Deleted,
+            inherited_edit_counts: desired::inherited_edit_counts(view, instance),
+            request_number: instance.desired_run.request_number,
+            is_deleted: instance.desired_run.intent == Intent::Deleted,
             snapshots: snapshot_requests(view, instance.id.into()),
         }
     }
@@ -76,8 +76,9 @@ impl Digests {
 
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
     fn update_digest(&mut self, old_view: &StateView, new_view: &StateView, id: InstanceId) -> bool {
-        // `concerns`: the instance is on this member, or is moving to it.
-        let Some(instance) = new_view.instances.get(&id).filter(|instance| instance.placement.concerns(self.member))
+        // `is_on_or_moving_to`: the instance is on this member, or is moving to it.
+        let Some(instance) =
+            new_view.instances.get(&id).filter(|instance| instance.placement.is_on_or_moving_to(self.member))
         else {
             return self.by_instance.remove(&id).is_some();
         };
@@ -107,7 +108,7 @@ impl Digests {
 /// Whether only the description or the `user.*` keys of a stopped instance were edited. Its next start reads them. A running
 /// guest records the generation that it follows, so it needs a pass after any edit.
 fn is_metadata_edit_while_stopped(old: &Instance, new: &Instance) -> bool {
-    let is_idle = new.run.intent == Intent::Stopped && new.is_settled() && new.phase() == Some(Phase::Stopped);
+    let is_idle = new.desired_run.intent == Intent::Stopped && new.is_settled() && new.phase() == Some(Phase::Stopped);
     is_idle && old.name == new.name && old.spec != new.spec && old.spec.is_same_except_user_metadata(&new.spec)
 }
 
@@ -129,11 +130,18 @@ mod tests {
         let epoch = Epoch(1);
         let id = instance.id;
         let generation = instance.generation;
-        let request = instance.run.request;
+        let request = instance.desired_run.request_number;
         instance.placement = Placement::On { node: ME, epoch };
-        instance.run.intent = if phase.runs() { Intent::Running } else { Intent::Stopped };
-        instance.report =
-            Some(Report { epoch, generation, phase, made: true, request, reason: None, at: Timestamp(1) });
+        instance.desired_run.intent = if phase.is_running_or_frozen() { Intent::Running } else { Intent::Stopped };
+        instance.report = Some(Report {
+            epoch,
+            generation,
+            phase,
+            is_root_created: true,
+            request_number: request,
+            reason: None,
+            at: Timestamp(1),
+        });
         let mut state = ClusterState::default();
         state.projects.insert(instance.project.clone(), testing::project("default"));
         let mut view = |instance: &Instance, profile: &basalt_model::profile::Profile| {
@@ -172,7 +180,7 @@ mod tests {
             |instance| instance.spec.profiles.clear(),
             |instance| instance.spec.ephemeral = true,
             |instance| instance.name = InstanceName::new("c2").unwrap(),
-            |instance| instance.run.request += 1,
+            |instance| instance.desired_run.request_number += 1,
             |instance| instance.placement = Placement::On { node: ME, epoch: Epoch(2) },
         ];
         for (number, other) in others.into_iter().enumerate() {

@@ -72,7 +72,7 @@ use tasks::Tasks;
 #[derive(Debug)]
 pub struct Context {
     /// The id of this member.
-    pub me: NodeId,
+    pub local_member: NodeId,
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
     pub pools: Arc<Pools>,
@@ -88,12 +88,12 @@ pub struct Context {
     /// Lease deadlines of the guests that other members may take over.
     pub leases: Arc<Leases>,
     /// Locks that let one task at a time pause and resume a guest.
-    pub paused_guests: Arc<PauseLocks>,
+    pub pause_locks: Arc<PauseLocks>,
     /// The lease guard.
-    pub guard: Arc<Guard>,
+    pub lease_guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,
-    pub boot: HostBoot,
+    pub host_boot: HostBoot,
     pub metrics: AgentMetrics,
     /// The host's CPUs, for `limits.cpu` counts.
     pub host_cpu_count: u32,
@@ -107,9 +107,9 @@ pub struct Context {
 #[derive(Debug)]
 pub struct Agent {
     ctx: Context,
-    migration: basalt_migration::Context,
+    migration_context: basalt_migration::Context,
     instance_tasks: Tasks<InstanceId>,
-    volumes: custom_volume::CustomVolumes,
+    custom_volumes: custom_volume::CustomVolumes,
     id_maps: id_map::IdMaps,
     pending_starts: autostart::PendingStarts,
     root_sizes: instance::root_size::RootSizes,
@@ -134,11 +134,13 @@ impl Agent {
     pub fn new(ctx: Context) -> Arc<Self> {
         let concurrency = (ctx.host_cpu_count as usize * 4).clamp(4, 32);
         let agent = Arc::new(Agent {
-            migration: migration::new_context(&ctx),
-            traffic_meter: network::traffic::TrafficMeter::open(ctx.boot.file.with_file_name("traffic.json")),
+            migration_context: migration::new_context(&ctx),
+            traffic_meter: network::traffic::TrafficMeter::open(
+                ctx.host_boot.record_path.with_file_name("traffic.json"),
+            ),
             ctx,
             instance_tasks: Tasks::default(),
-            volumes: custom_volume::CustomVolumes::default(),
+            custom_volumes: custom_volume::CustomVolumes::default(),
             id_maps: id_map::IdMaps::default(),
             pending_starts: autostart::PendingStarts::default(),
             root_sizes: instance::root_size::RootSizes::default(),
@@ -183,21 +185,21 @@ impl Agent {
         }
         // Resume the guests that a killed agent has left paused, and end its migrations. Some containers need no quorum
         // for that.
-        basalt_migration::pause::thaw_containers(&self.migration).await;
+        basalt_migration::pause::thaw_containers(&self.migration_context).await;
         let Some(mut view) = self.wait_for_latest_state().await else { return };
-        basalt_migration::pause::resume_all(&self.migration).await;
-        vm::resume_all(&self.migration, &view).await;
+        basalt_migration::pause::resume_all(&self.migration_context).await;
+        vm::resume_all(&self.migration_context, &view).await;
         // Guests need open pools and existing networks to start. Those on shared pools wait for them on their own.
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = self.check_pools(&view, background::first_pools_pass_timeout()) => {}
         }
-        basalt_transfer::volume::clean_up(&self.migration.transfers);
+        basalt_transfer::volume::clean_up(&self.migration_context.transfer_context);
         self.reconcile_networks(&view).await;
         let queue = autostart::build_queue(&self, &view).await;
         self.ctx.supervisor.spawn("start after boot", OnPanic::Log, autostart::run(Arc::clone(&self), queue));
-        // `guarded` tracks the guests that the lease guard watches. Tell it that the agent now manages its instances.
-        self.migration.guarded.begin();
+        // `guarded_guests` tracks the guests that the lease guard watches. Tell it that the agent now manages its instances.
+        self.migration_context.guarded_guests.mark_managing_instances();
         self.ctx.supervisor.spawn(
             instance::shutdown::REPORT_TASK,
             OnPanic::Log,
@@ -205,16 +207,16 @@ impl Agent {
         );
         // The configuration of local instances may have changed while this program was down.
         let local_instances: Vec<InstanceId> =
-            view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
+            view.instances_on_or_moving_to(self.ctx.local_member).map(|instance| instance.id).collect();
         self.pending_updates.record_changes(&StateView::default(), &view, &local_instances);
         self.full_pass(&view).await;
         background::start(&self);
-        let mut digests = Digests::of(&view, self.ctx.me);
+        let mut digests = Digests::of(&view, self.ctx.local_member);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 new_view = self.ctx.cluster.changed_since(view.version) => {
-                    if host_objects_changed(&view, &new_view) || self.ctx.pools.has_replaced_pool(&new_view, self.ctx.me) {
+                    if host_objects_changed(&view, &new_view) || self.ctx.pools.has_replaced_pool(&new_view, self.ctx.local_member) {
                         self.background.wake_pools_and_networks();
                     }
                     self.background.wake_bridge_updates();
@@ -331,22 +333,24 @@ impl Agent {
 
     /// Returns free bytes and size of each pool, as measured when the pool was last checked.
     pub fn pool_space(&self) -> BTreeMap<String, (u64, u64)> {
-        self.ctx.pools.space()
+        self.ctx.pools.free_and_total_bytes()
     }
 
     /// Wakes every instance that is assigned to this host or has left traces on it, and every volume with work to do.
     async fn full_pass(self: &Arc<Self>, view: &StateView) {
         let started_at = Instant::now();
         let mut ids: std::collections::BTreeSet<InstanceId> =
-            view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
+            view.instances_on_or_moving_to(self.ctx.local_member).map(|instance| instance.id).collect();
         let inventory = observe::list_host_inventory(&self.ctx).await;
         ids.extend(inventory.instances);
         // Leftovers are the disks of instances that were deleted while this member was fenced.
-        ids.extend(view.leftovers.iter().filter(|(_, (node, _))| *node == self.ctx.me).map(|(id, _)| *id));
+        ids.extend(
+            view.leftover_root_disks.iter().filter(|(_, (node, _))| *node == self.ctx.local_member).map(|(id, _)| *id),
+        );
         for id in ids {
             self.wake(id);
         }
-        basalt_migration::failover::preserve::register_unrecorded(&self.migration, &inventory.volumes).await;
+        basalt_migration::failover::preserve::register_unrecorded(&self.migration_context, &inventory.volumes).await;
         self.wake_volumes_with_work(inventory.volumes);
         self.ctx.metrics.full_passes.inc();
         self.ctx.metrics.pass_seconds.observe(started_at.elapsed().as_secs_f64());
@@ -378,16 +382,16 @@ fn host_objects_changed(old_view: &StateView, new_view: &StateView) -> bool {
     };
     let is_same_network = |old: &Network, network: &Network| {
         old.is_same_network(network)
-            && (old.number, old.generation) == (network.number, network.generation)
+            && (old.ovn_number, old.generation) == (network.ovn_number, network.generation)
             && old.forwards == network.forwards
     };
     !(are_pairwise_equal(old_view.pools.values(), new_view.pools.values(), is_same_pool)
         && are_pairwise_equal(old_view.networks.values(), new_view.networks.values(), is_same_network)
         && are_pairwise_equal(old_view.acls.values(), new_view.acls.values(), |a, b| {
-            (a.number, a.generation) == (b.number, b.generation)
+            (a.ovn_number, a.generation) == (b.ovn_number, b.generation)
         })
         && are_pairwise_equal(old_view.address_sets.values(), new_view.address_sets.values(), |a, b| {
-            (a.number, a.generation) == (b.number, b.generation)
+            (a.ovn_number, a.generation) == (b.ovn_number, b.generation)
         }))
 }
 
@@ -443,8 +447,11 @@ mod tests {
             let view = |state: &ClusterState| StateView::new(Version(1), Arc::new(state.clone()));
             host_objects_changed(&view(&before), &view(&after))
         };
-        let status =
-            PoolCommand::Status { name: pool.name.clone(), node: NodeId(1), status: PoolStatus::Ready { total: 7 } };
+        let status = PoolCommand::Status {
+            name: pool.name.clone(),
+            node: NodeId(1),
+            status: PoolStatus::Ready { total_bytes: 7 },
+        };
         assert!(!changed(applied(&before, &[Command::Pool(status)])), "a report needs no new pass");
         let [network, _, acl] = created;
         // A pool with the same definition loses its status, which `Pools::has_replaced_pool` notices.

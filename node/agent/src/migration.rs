@@ -21,7 +21,7 @@ impl Context {
     /// Returns the services that transfers of volumes use.
     pub(crate) fn transfer_context(&self) -> volume::Context {
         volume::Context {
-            me: self.me,
+            local_member: self.local_member,
             cluster: self.cluster.clone(),
             pools: self.pools.clone(),
             volume_sender: self.volume_sender.clone(),
@@ -35,24 +35,24 @@ impl Context {
 /// Returns the context of a member that takes part in no migration yet.
 pub(crate) fn new_context(ctx: &Context) -> basalt_migration::Context {
     basalt_migration::Context {
-        me: ctx.me,
+        local_member: ctx.local_member,
         cluster: ctx.cluster.clone(),
         drivers: ctx.drivers.clone(),
         pools: ctx.pools.clone(),
-        transfers: ctx.transfer_context(),
-        vms: ctx.vm_transport.clone(),
+        transfer_context: ctx.transfer_context(),
+        vm_transport: ctx.vm_transport.clone(),
         leases: ctx.leases.clone(),
-        guard: ctx.guard.clone(),
+        lease_guard: ctx.lease_guard.clone(),
         supervisor: ctx.supervisor.clone(),
         clock: ctx.clock.clone(),
         metrics: ctx.metrics.migration.clone(),
-        paused: ctx.paused_guests.clone(),
+        pause_locks: ctx.pause_locks.clone(),
         downtimes: Default::default(),
         outgoing_migrations: Default::default(),
         // The guests that the lease guard watches.
-        guarded: Default::default(),
+        guarded_guests: Default::default(),
         // Incoming instances that wait for the rest of their instance group.
-        arrived: Default::default(),
+        arrived_instances: Default::default(),
     }
 }
 
@@ -68,14 +68,14 @@ impl volume::Freezer for Agent {
     /// Pauses the guests that write to the volume, and copies the last changes into `draft`, a copy that was made while
     /// the volume was in use.
     async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError> {
-        basalt_migration::pause::catch_up(self, volume, draft).await
+        basalt_migration::pause::catch_up_draft(self, volume, draft).await
     }
 }
 
 #[async_trait]
 impl basalt_migration::Agent for Agent {
     fn migration_context(&self) -> &basalt_migration::Context {
-        &self.migration
+        &self.migration_context
     }
 
     fn wake(self: Arc<Self>, id: InstanceId) {
@@ -97,7 +97,7 @@ impl basalt_migration::Agent for Agent {
     async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError> {
         let ctx = &self.ctx;
         let desired_state =
-            for_instance(view, instance, ctx.me, false).ok_or("this member is not the migration target")?;
+            for_instance(view, instance, ctx.local_member, false).ok_or("this member is not the migration target")?;
         if ctx.manages_host_network {
             // Refuse to change the networking while guests run here that are missing from the replicated state.
             ctx.networks.unknown_guests.require_none(ctx).await?;

@@ -109,7 +109,7 @@ pub(super) async fn run<K, W, F>(
                         return;
                     }
                 }
-                Pass::Later(why) => {
+                Pass::RetryLater(why) => {
                     if last_logged_error.as_ref() != Some(&why) {
                         tracing::warn!(%id, %why, "currently not possible; trying again");
                         last_logged_error = Some(why);

@@ -1,4 +1,4 @@
-//! Requests scheduled backups of instances and storage volumes (`backups.target` and `backups.schedule`). The member
+//! Requests scheduled backups of instances and storage volumes (`backups.placement_target` and `backups.schedule`). The member
 //! that owns a volume makes the backup: see `basalt_backup::sender`.
 //!
 //! **Invariants.** As with scheduled snapshots, a backup's id is derived from the volume, the target and the minute, so
@@ -52,13 +52,13 @@ pub struct BackupSchedule {
     cluster: Arc<dyn Cluster>,
     clock: Clock,
     /// The last minute already handled. Minutes in this file are counted from the Unix epoch.
-    last_minute: u64,
+    last_handled_minute: u64,
     /// Whether this member has just begun to lead.
     is_new_leader: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
     postponed: BTreeMap<SeriesKey, u64>,
     /// Publishes a warning message, by cause, for each backup that has been postponed for too long.
-    overdue: watch::Sender<Findings>,
+    overdue_warnings: watch::Sender<Findings>,
 }
 
 impl BackupSchedule {
@@ -68,16 +68,16 @@ impl BackupSchedule {
         BackupSchedule {
             cluster,
             clock,
-            last_minute,
+            last_handled_minute: last_minute,
             is_new_leader: false,
             postponed: BTreeMap::new(),
-            overdue: Default::default(),
+            overdue_warnings: Default::default(),
         }
     }
 
     /// Returns the warnings about backups that have been postponed for too long.
     pub fn subscribe_overdue(&self) -> watch::Receiver<Findings> {
-        self.overdue.subscribe()
+        self.overdue_warnings.subscribe()
     }
 
     /// Requests the backups that fell due between minutes `first_minute` and `current_minute`, and those that were
@@ -109,7 +109,7 @@ impl BackupSchedule {
             }
             self.postponed.insert(key, since_minute);
         }
-        self.overdue.send_replace(overdue_warnings);
+        self.overdue_warnings.send_replace(overdue_warnings);
     }
 }
 
@@ -118,8 +118,8 @@ impl Controller for BackupSchedule {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         let now = self.clock.now();
         let minute = now.0 / MINUTE_MICROS;
-        if minute > self.last_minute {
-            self.last_minute = minute;
+        if minute > self.last_handled_minute {
+            self.last_handled_minute = minute;
             let first_minute =
                 if std::mem::take(&mut self.is_new_leader) { minute.saturating_sub(LOOK_BACK_MINUTES) } else { minute };
             self.request_due(view, first_minute, minute).await;
@@ -141,9 +141,9 @@ impl Controller for BackupSchedule {
 
     fn reset_as_follower(&mut self) {
         let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
-        self.last_minute = self.last_minute.max(finished_minute);
+        self.last_handled_minute = self.last_handled_minute.max(finished_minute);
         self.postponed.clear();
-        self.overdue.send_replace(Findings::new());
+        self.overdue_warnings.send_replace(Findings::new());
     }
 }
 
@@ -197,24 +197,25 @@ fn begin_command_if_due(
     minutes: &RangeInclusive<u64>,
 ) -> Option<(SeriesKey, BackupTargetCommand)> {
     let target = view.backup_targets.get(&key.1)?;
-    let series = view.series.get(&key);
+    let series = view.backup_series.get(&key);
     // `current` is the backup in progress.
-    if series.is_some_and(|series_record| series_record.current.is_some()) {
+    if series.is_some_and(|series_record| series_record.running_backup_id.is_some()) {
         return None;
     }
     let first_minute = *minutes.start();
     let current_minute = *minutes.end();
     // Retention recognizes a scheduled backup by its time, which is an exact minute.
     let scheduled_at = Timestamp(current_minute * MINUTE_MICROS);
-    let last_backup = series.and_then(|series| series.last.as_ref());
+    let last_backup = series.and_then(|series| series.last_attempt.as_ref());
     let is_retry_due = last_backup.is_some_and(|last_backup| {
-        last_backup.failed.is_some() && last_backup.at.plus_secs(RETRY_DELAY_SECS) <= scheduled_at
+        last_backup.failure.is_some() && last_backup.ended_at.plus_secs(RETRY_DELAY_SECS) <= scheduled_at
     });
     let schedule = schedule.unwrap_or_else(|| target.schedule());
     let created_at = view.volume(key.0)?.created_at();
     // A volume has missed no backup that was due before it existed.
-    let since_minute = first_minute
-        .max(last_backup.map_or(created_at.0 / MINUTE_MICROS, |last_backup| last_backup.at.0 / MINUTE_MICROS + 1));
+    let since_minute = first_minute.max(
+        last_backup.map_or(created_at.0 / MINUTE_MICROS, |last_backup| last_backup.ended_at.0 / MINUTE_MICROS + 1),
+    );
     let is_due = is_retry_due || calendar::last_due(&schedule, since_minute..=current_minute).is_some();
     let (volume, backup_target) = key.clone();
     let id = snapshot_id(format!("{volume}/{backup_target}"), scheduled_at);
@@ -280,7 +281,8 @@ mod tests {
         let generation = Generation(1);
         let phase = Phase::Stopped;
         let at = Timestamp(1);
-        let report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        let report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at });
         let mut instance =
             Instance { placement: Placement::On { node: NodeId(1), epoch }, report, ..testing::instance("c1") };
         instance.spec.config = testing::map(&config);
@@ -301,9 +303,10 @@ mod tests {
         let (mut state, volume) = state(&[("backups.target", "nas")]);
         let mut after = |current: Option<u128>, failed: Option<&str>, minute: u64| {
             let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
-            let last = Some(Run { id: id(1), at: Timestamp(10 * MINUTE_MICROS), failed: failed.map(Into::into) });
-            let series = Series { current: current.map(id), last, ..Series::new(volume) };
-            state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
+            let last =
+                Some(Run { id: id(1), ended_at: Timestamp(10 * MINUTE_MICROS), failure: failed.map(Into::into) });
+            let series = Series { running_backup_id: current.map(id), last_attempt: last, ..Series::new(volume) };
+            state.backup_series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             is_due(&state, minute)
         };
         assert!(!after(None, Some("full"), 69) && after(None, Some("full"), 70));
@@ -317,9 +320,10 @@ mod tests {
         let (mut state, volume) = state(&[("backups.target", "nas")]);
         assert!(is_due_since(&state, 1, DAY + 500) && !is_due_since(&state, DAY + 1, DAY + 500));
         for (last, wanted) in [(DAY - 1, true), (DAY + 10, false)] {
-            let run = Run { id: SnapshotId(uuid::Uuid::nil()), at: Timestamp(last * MINUTE_MICROS), failed: None };
-            let series = Series { last: Some(run), ..Series::new(volume) };
-            state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
+            let run =
+                Run { id: SnapshotId(uuid::Uuid::nil()), ended_at: Timestamp(last * MINUTE_MICROS), failure: None };
+            let series = Series { last_attempt: Some(run), ..Series::new(volume) };
+            state.backup_series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
         }
     }
@@ -351,11 +355,11 @@ mod tests {
         let generation = Generation(1);
         let phase = Phase::Stopped;
         let at = Timestamp(1);
-        let report = Report { epoch, generation, phase, made: true, request: 0, reason: None, at };
-        let Instance { target, project, name, mut spec, .. } = instance.clone();
+        let report = Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at };
+        let Instance { placement_target: target, project, name, mut spec, .. } = instance.clone();
         spec.devices = testing::root_disk("other");
-        let plan = Box::new(MovePlan { target, project, name, spec });
-        let cluster = LocalCluster::begun(testing::init());
+        let plan = Box::new(MovePlan { placement_target: target, project, name, spec });
+        let cluster = LocalCluster::initialised_with(testing::init());
         for command in [
             Command::Pool(PoolCommand::Add(testing::pool("default"))),
             Command::Pool(PoolCommand::Add(testing::pool("other"))),
@@ -367,23 +371,23 @@ mod tests {
             Command::Instance(InstanceCommand::Create(Box::new(instance))),
             Command::Instance(InstanceCommand::Place { id, node, epoch }),
             Command::Instance(InstanceCommand::Report { id, report }),
-            Command::Instance(InstanceCommand::Move { id, to: Some(node), plan, expect: None }),
+            Command::Instance(InstanceCommand::Move { id, to: Some(node), plan, expected_generation: None }),
         ] {
             cluster.apply(&command).unwrap();
         }
         let mut schedule = BackupSchedule::new(cluster.clone(), Clock::default());
         schedule.request_due(&cluster.view(), 0, 0).await;
-        assert!(cluster.view().series.is_empty());
+        assert!(cluster.view().backup_series.is_empty());
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() };
         cluster.apply(&Command::Instance(abort)).unwrap();
         // Nor does a moment without a leader cost a backup.
         let is_backup = |command: &Command| matches!(command, Command::BackupTarget(_));
         cluster.fail_next(is_backup, ProposeError::NoLeader("there is none".into()));
         schedule.request_due(&cluster.view(), 1, 1).await;
-        assert!(cluster.view().series.is_empty());
+        assert!(cluster.view().backup_series.is_empty());
         schedule.request_due(&cluster.view(), 2, 2).await;
         let key: SeriesKey = (id.into(), BackupTargetName::new("nas").unwrap());
-        assert!(cluster.view().series.get(&key).is_some_and(|series| series.current.is_some()));
+        assert!(cluster.view().backup_series.get(&key).is_some_and(|series| series.running_backup_id.is_some()));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Evacuates members for maintenance and restores them, in the steps returned by [`basalt_scheduler::evacuations`].
+//! Evacuates members for maintenance and restores them, in the steps returned by [`basalt_scheduler::next_evacuation_commands`].
 //!
 //! **Failure.** All progress is in the replicated state, so a new leader continues from there. It chooses new
 //! destinations for the remaining instances.
@@ -41,7 +41,8 @@ impl Controller for Evacuations {
         }
         if knows_which_members_are_up(&self.heartbeats, view) {
             let now = self.clock.now();
-            let commands = basalt_scheduler::evacuations(view, &*self.heartbeats, &mut self.destinations, now);
+            let commands =
+                basalt_scheduler::next_evacuation_commands(view, &*self.heartbeats, &mut self.destinations, now);
             let acceptances =
                 join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;
             if acceptances.contains(&false) {
@@ -58,8 +59,8 @@ impl Controller for Evacuations {
 
 /// Whether a member has a pending order to be evacuated or restored, or an instance is still being evacuated.
 fn has_evacuations(view: &StateView) -> bool {
-    view.members.values().any(|m| m.order.is_some())
-        || view.instances.unsettled().any(|i| i.pending.evacuation.is_some())
+    view.members.values().any(|m| m.evacuation_order.is_some())
+        || view.instances.needing_controller().any(|i| i.pending.evacuation.is_some())
 }
 
 /// Proposes one command. Returns whether it was accepted.

@@ -52,12 +52,12 @@ pub struct Failover {
     pub cluster: Arc<dyn Cluster>,
     pub leases: Arc<Leases>,
     pub heartbeats: Arc<Heartbeats>,
-    pub standbys: Arc<dyn StandbyAges>,
+    pub standby_ages: Arc<dyn StandbyAges>,
     pub clock: Clock,
     /// The latest round that this leader has proposed.
     pub round: Round,
     /// Whether `round` has been committed, so that decisions may be made in it.
-    pub has_begun: bool,
+    pub is_round_committed: bool,
     /// Recent failover attempts, which delay retries.
     pub attempts: Attempts,
     /// The instances that have been taken over, until they run on their new owners.
@@ -95,11 +95,11 @@ impl Controller for Failover {
         // flight.
         let number = if term == self.round.term { self.round.number } else { 0 };
         self.round = Round { term, number };
-        self.has_begun = false;
+        self.is_round_committed = false;
     }
 
     fn reset_as_follower(&mut self) {
-        self.leases.grants().end();
+        self.leases.grants().stop_granting();
         self.takeovers.clear();
     }
 }
@@ -108,9 +108,9 @@ impl Controller for Failover {
 fn needs_failover(view: &StateView, instance: &Instance) -> bool {
     let Placement::On { node, .. } = instance.placement else { return false };
     let is_fenced = view.is_fenced(node) && !view.takeover_candidates(instance).is_empty();
-    (instance.should_run() && instance.is_guarded() || is_fenced)
+    (instance.should_run() && instance.is_lease_guarded() || is_fenced)
         && instance.has_root_volume()
-        && instance.run.intent != Intent::Deleted
+        && instance.desired_run.intent != Intent::Deleted
 }
 
 impl Failover {
@@ -119,31 +119,31 @@ impl Failover {
         let term = self.round.term;
         // The longest lease length, if it has changed and so must be recorded in the state by a new round.
         let lease_to_record = self.leases.grants().length_to_record(term, Instant::now());
-        if self.has_begun && lease_to_record.is_none() {
+        if self.is_round_committed && lease_to_record.is_none() {
             return true;
         }
         self.round.number += 1;
-        let recorded_lease = Duration::from_millis(self.cluster.view().failover.lease_ms);
+        let recorded_lease = Duration::from_millis(self.cluster.view().failover.max_lease_ms);
         let longest_lease = match lease_to_record {
-            Some(length) if self.has_begun => length,
+            Some(length) if self.is_round_committed => length,
             // Leases that this leader has granted earlier in the term may be longer.
             Some(length) => length.max(recorded_lease),
             None => recorded_lease,
         };
         let lease_ms = u64::try_from(longest_lease.as_millis()).unwrap_or(u64::MAX);
-        let begin_command = FailoverCommand::Begin { round: self.round, lease_ms };
+        let begin_command = FailoverCommand::BeginRound { round: self.round, max_lease_ms: lease_ms };
         match self.cluster.propose(Command::Failover(begin_command)).await {
             Ok(applied) => {
-                let recorded_lease = Duration::from_millis(self.cluster.view().failover.lease_ms);
-                self.leases.grants().begin(term, recorded_lease, applied.version, Instant::now());
-                self.has_begun = true;
+                let recorded_lease = Duration::from_millis(self.cluster.view().failover.max_lease_ms);
+                self.leases.grants().begin_granting(term, recorded_lease, applied.version, Instant::now());
+                self.is_round_committed = true;
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot start granting leases yet");
-                self.has_begun = false;
+                self.is_round_committed = false;
             }
         }
-        self.has_begun
+        self.is_round_committed
     }
 
     /// Returns the lost members: those whose lease has ended and that own instances in need of failover. They get no
@@ -151,10 +151,11 @@ impl Failover {
     fn suspend_lost_members(&self, view: &StateView) -> BTreeSet<NodeId> {
         let now = Instant::now();
         // Check the leases first, so that no instance is read while all members have a lease.
-        let expired_members = view.members.keys().copied().filter(|node| self.leases.grants().has_ended(*node, now));
-        let owners =
-            expired_members.filter(|node| view.assigned_to(*node).any(|instance| needs_failover(view, instance)));
-        owners.filter(|node| self.leases.grants().close_if_ended(*node, now)).collect()
+        let expired_members =
+            view.members.keys().copied().filter(|node| self.leases.grants().has_lease_ended(*node, now));
+        let owners = expired_members
+            .filter(|node| view.instances_owned_by(*node).any(|instance| needs_failover(view, instance)));
+        owners.filter(|node| self.leases.grants().block_renewal_if_ended(*node, now)).collect()
     }
 
     /// Proposes failovers for the instances of `lost_members`, and warns about the instances that stay down.
@@ -165,7 +166,7 @@ impl Failover {
         let instances: Vec<&Instance> =
             view.instances.values().filter(has_lost_owner).filter(|i| needs_failover(view, i)).collect();
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
-        self.attempts.update_fenced_members(view.failover.fenced.keys().copied().collect());
+        self.attempts.update_fenced_members(view.failover.fenced_members.keys().copied().collect());
         if self.attempts.is_backing_off(&ids, Instant::now()) {
             return self.allow_leases(lost_members, Version::default());
         }
@@ -208,7 +209,7 @@ impl Failover {
             }
             self.attempts.record_attempt(instance.id, target, refusal, Instant::now());
         }
-        self.has_begun = are_outcomes_known;
+        self.is_round_committed = are_outcomes_known;
         if are_outcomes_known {
             self.allow_leases(lost_members, version);
         }
@@ -222,7 +223,7 @@ impl Failover {
             Some(Health::Offline { since }) => Duration::from_micros(self.clock.now().0.saturating_sub(since.0)),
             Some(Health::Online) | None => Duration::ZERO,
         };
-        recorded_silence.max(self.heartbeats.silence(owner))
+        recorded_silence.max(self.heartbeats.time_since_heartbeat(owner))
     }
 
     /// Returns the members that have the data of `lost_instances` and their instance groups, each with the age of its
@@ -233,7 +234,7 @@ impl Failover {
         lost_instances: &[&Instance],
     ) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         let are_all_volumes_shared = lost_instances.iter().all(|instance| view.has_only_shared_volumes(instance));
-        let mut copies = if are_all_volumes_shared { BTreeMap::new() } else { self.standbys.copies().await };
+        let mut copies = if are_all_volumes_shared { BTreeMap::new() } else { self.standby_ages.copies().await };
         copies.extend(basalt_scheduler::shared_copies(view, lost_instances));
         copies
     }
@@ -242,7 +243,7 @@ impl Failover {
     /// instances.
     fn allow_leases(&self, lost_members: &BTreeSet<NodeId>, version: Version) {
         let mut grants = self.leases.grants();
-        lost_members.iter().for_each(|node| grants.reopen(*node, version));
+        lost_members.iter().for_each(|node| grants.allow_renewal(*node, version));
     }
 
     /// Returns the failover decisions, and the reasons for the instances that no member can take over.
@@ -270,7 +271,7 @@ impl Failover {
                     let why = attempt
                         .refusal
                         .clone()
-                        .or_else(|| instance.pending.move_failed.as_ref().map(ToString::to_string));
+                        .or_else(|| instance.pending.move_failure.as_ref().map(ToString::to_string));
                     stranded_warnings.extend(why.map(|why| (failover_cause(instance), stranded_message(&why))));
                 }
                 (Ok(target), None) => {
@@ -328,17 +329,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_that_was_cut_off_begins_another_round_and_counts_with_its_old_leases() {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         let leases = Arc::<Leases>::default();
         let metrics = FailoverMetrics::register(&prometheus::Registry::new()).unwrap();
         let mut failover = Failover {
             cluster: cluster.clone(),
             leases: leases.clone(),
             heartbeats: Arc::default(),
-            standbys: Arc::new(NoCopies),
+            standby_ages: Arc::new(NoCopies),
             clock: Clock::default(),
             round: Round::default(),
-            has_begun: false,
+            is_round_committed: false,
             attempts: Attempts::default(),
             takeovers: Takeovers::new(EventHub::new(cluster.clone()), metrics),
         };
@@ -348,7 +349,7 @@ mod tests {
             failover.reset_as_follower();
             failover.on_leadership(7);
             failover.run_pass(&cluster.view()).await;
-            begun.push((cluster.view().failover.round, cluster.view().failover.lease_ms));
+            begun.push((cluster.view().failover.round, cluster.view().failover.max_lease_ms));
         }
         assert_eq!(begun, [1, 2].map(|number| (Round { term: 7, number }, 20_000)));
     }

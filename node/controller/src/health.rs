@@ -59,23 +59,23 @@ pub struct Heartbeats(Mutex<Observations>);
 #[derive(Debug, Default)]
 struct Observations {
     /// Arrival time and reported load of each member's last heartbeat.
-    beats: BTreeMap<NodeId, (Instant, Load)>,
+    last_heartbeats: BTreeMap<NodeId, (Instant, Load)>,
     /// When the leader began to expect heartbeats of each member: at the start of its term, or when the member joined.
     expected_since: BTreeMap<NodeId, Instant>,
     /// When the calls to a port began to fail; `None` if the last call was answered.
     calls_failing_since: BTreeMap<(NodeId, Port), Option<Instant>>,
     /// Members whose release is below the feature level of the cluster.
-    outdated: BTreeSet<NodeId>,
+    outdated_members: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
     /// The amount by which [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. It is subtracted from the age of a
     /// reported load.
-    extra_interval: Duration,
+    extra_heartbeat_interval: Duration,
 }
 
 impl Heartbeats {
     /// Stores a heartbeat.
     pub fn record(&self, node: NodeId, load: Load) {
-        self.0.lock().beats.insert(node, (Instant::now(), load));
+        self.0.lock().last_heartbeats.insert(node, (Instant::now(), load));
     }
 
     /// Stores whether a call to a member was answered.
@@ -88,9 +88,9 @@ impl Heartbeats {
     /// Stores whether the release of a member is below the feature level of the cluster.
     pub fn set_outdated(&self, node: NodeId, is_outdated: bool) {
         if is_outdated {
-            self.0.lock().outdated.insert(node);
+            self.0.lock().outdated_members.insert(node);
         } else {
-            self.0.lock().outdated.remove(&node);
+            self.0.lock().outdated_members.remove(&node);
         }
     }
 
@@ -102,12 +102,12 @@ impl Heartbeats {
 
     /// Whether the member has sent a heartbeat since this leadership began.
     pub fn has_heartbeat(&self, node: NodeId) -> bool {
-        self.0.lock().beats.contains_key(&node)
+        self.0.lock().last_heartbeats.contains_key(&node)
     }
 
     /// Whether a heartbeat of the member has arrived after `time`.
     pub fn has_heartbeat_since(&self, node: NodeId, time: Instant) -> bool {
-        self.0.lock().beats.get(&node).is_some_and(|(received_at, _)| *received_at > time)
+        self.0.lock().last_heartbeats.get(&node).is_some_and(|(received_at, _)| *received_at > time)
     }
 
     /// How long this member has been the leader; `None` if it is not the leader.
@@ -127,10 +127,10 @@ impl Heartbeats {
 
     /// Returns the time since the member's last heartbeat. Without a heartbeat, the time counts from the first call of
     /// this method for the member.
-    pub(super) fn silence(&self, node: NodeId) -> Duration {
+    pub(super) fn time_since_heartbeat(&self, node: NodeId) -> Duration {
         let mut observations = self.0.lock();
         let expected_since = *observations.expected_since.entry(node).or_insert_with(Instant::now);
-        observations.beats.get(&node).map_or(expected_since, |(received_at, _)| *received_at).elapsed()
+        observations.last_heartbeats.get(&node).map_or(expected_since, |(received_at, _)| *received_at).elapsed()
     }
 }
 
@@ -140,13 +140,14 @@ const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 impl Liveness for Heartbeats {
     fn load(&self, node: NodeId) -> Option<Load> {
         let observations = self.0.lock();
-        match observations.beats.get(&node) {
-            Some((received_at, load)) => {
-                Some(Load { age: received_at.elapsed().saturating_sub(observations.extra_interval), ..load.clone() })
-            }
+        match observations.last_heartbeats.get(&node) {
+            Some((received_at, load)) => Some(Load {
+                heartbeat_age: received_at.elapsed().saturating_sub(observations.extra_heartbeat_interval),
+                ..load.clone()
+            }),
             None => {
                 let silence = observations.expected_since.get(&node)?.elapsed();
-                (silence > FIRST_HEARTBEAT_TIMEOUT).then(|| Load { age: silence * 2, ..Load::default() })
+                (silence > FIRST_HEARTBEAT_TIMEOUT).then(|| Load { heartbeat_age: silence * 2, ..Load::default() })
             }
         }
     }
@@ -164,7 +165,7 @@ pub struct MemberHealth {
 impl Controller for MemberHealth {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         self.heartbeats.set_leading(true);
-        self.heartbeats.0.lock().extra_interval = heartbeat_interval(view) - HEARTBEAT_INTERVAL;
+        self.heartbeats.0.lock().extra_heartbeat_interval = heartbeat_interval(view) - HEARTBEAT_INTERVAL;
         self.update_health(view).await;
         self.update_warnings(view).await;
         self.remove_expired_tokens(view).await;
@@ -191,7 +192,7 @@ impl MemberHealth {
 
     fn contact(&self, node: NodeId) -> Contact {
         Contact {
-            silence: self.heartbeats.silence(node),
+            time_since_heartbeat: self.heartbeats.time_since_heartbeat(node),
             has_heartbeat: self.heartbeats.has_heartbeat(node),
             call_failure_durations: Port::ALL.map(|port| self.heartbeats.call_failure_duration(node, port)),
         }
@@ -199,11 +200,11 @@ impl MemberHealth {
 
     /// Warns of members whose heartbeats arrive, but which cannot be called, and of those that run an outdated release.
     async fn update_warnings(&self, view: &StateView) {
-        let Some(local_member) = view.members.get(&self.cluster.raft_status().me) else {
+        let Some(local_member) = view.members.get(&self.cluster.raft_status().local_id) else {
             return;
         };
         let unreachable_warning = |member: &Member| {
-            if self.heartbeats.0.lock().outdated.contains(&member.id) {
+            if self.heartbeats.0.lock().outdated_members.contains(&member.id) {
                 let message = format!(
                     "Member {} runs a release below the cluster's feature level {}, and is refused: upgrade it",
                     member.name, view.feature_level
@@ -217,7 +218,7 @@ impl MemberHealth {
         let warnings = view.members.values().filter_map(unreachable_warning).collect();
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
         for command in
-            warning::update_commands(view, &warnings, member::is_unreachable, self.clock.now(), new_warning_id)
+            warning::update_commands(view, &warnings, member::is_unreachable_warning, self.clock.now(), new_warning_id)
         {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
@@ -230,7 +231,7 @@ impl MemberHealth {
         if view.feature_level >= LEVEL_11 && view.tokens.values().any(|token| token.expires_at == Timestamp::NEVER) {
             let expires_at = now.plus_secs(keys::cluster::CORE_REMOTE_TOKEN_EXPIRY.of(&view.config));
             if let Err(error) =
-                self.cluster.propose(Command::Identity(IdentityCommand::LimitTokens { expires_at })).await
+                self.cluster.propose(Command::Identity(IdentityCommand::SetMissingTokenExpiry { expires_at })).await
             {
                 tracing::debug!(%error, "cannot give an expiry to the tokens that have none yet");
             }
@@ -255,7 +256,7 @@ pub fn offline_threshold(view: &StateView) -> Duration {
 
 /// The interval between the heartbeats of a member that does not vote: a multiple of [`HEARTBEAT_INTERVAL`].
 pub fn heartbeat_interval(view: &StateView) -> Duration {
-    let max_interval = lease::rules::length(offline_threshold(view)) / BEATS_PER_LEASE;
+    let max_interval = lease::rules::lease_length(offline_threshold(view)) / BEATS_PER_LEASE;
     Duration::from_secs(max_interval.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64))
         .max(HEARTBEAT_INTERVAL)
 }
@@ -264,7 +265,7 @@ pub fn heartbeat_interval(view: &StateView) -> Duration {
 #[derive(Debug)]
 struct Contact {
     /// Time since the last heartbeat.
-    silence: Duration,
+    time_since_heartbeat: Duration,
     has_heartbeat: bool,
     /// See [`Heartbeats::call_failure_duration`], in the order of [`Port::ALL`].
     call_failure_durations: [Option<Duration>; 2],
@@ -274,10 +275,15 @@ struct Contact {
 /// threshold, and an answer on its cluster port. Members do not use each other's API port.
 fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &Clock) -> Option<Health> {
     let [cluster_port_outage, _] = contact.call_failure_durations;
-    let outage = if contact.silence > threshold { contact.silence } else { cluster_port_outage.unwrap_or_default() };
+    let outage = if contact.time_since_heartbeat > threshold {
+        contact.time_since_heartbeat
+    } else {
+        cluster_port_outage.unwrap_or_default()
+    };
     let is_lost = outage > threshold;
-    let is_back =
-        contact.has_heartbeat && contact.silence < threshold / 2 && cluster_port_outage == Some(Duration::ZERO);
+    let is_back = contact.has_heartbeat
+        && contact.time_since_heartbeat < threshold / 2
+        && cluster_port_outage == Some(Duration::ZERO);
     match member.health {
         Health::Online if is_lost => {
             let outage = u64::try_from(outage.as_micros()).unwrap_or(u64::MAX);
@@ -300,7 +306,8 @@ fn describe_one_way_failure(
         .zip(contact.call_failure_durations)
         .filter(|(_, time)| time.is_some_and(|t| t > threshold));
     let blocked_addresses: Vec<&str> = blocked_ports.map(|(port, _)| port.address(member)).collect();
-    let is_one_way = !blocked_addresses.is_empty() && contact.has_heartbeat && contact.silence <= threshold;
+    let is_one_way =
+        !blocked_addresses.is_empty() && contact.has_heartbeat && contact.time_since_heartbeat <= threshold;
     is_one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", leader.name, blocked_addresses.join(" and ")))
 }
 
@@ -318,7 +325,7 @@ mod tests {
         let heartbeats = Heartbeats::default();
         heartbeats.set_leading(true);
         std::thread::sleep(Duration::from_millis(30));
-        assert!(heartbeats.silence(NODE) < Duration::from_millis(20), "listening began just now");
+        assert!(heartbeats.time_since_heartbeat(NODE) < Duration::from_millis(20), "listening began just now");
         assert!(heartbeats.load(NODE).is_none(), "unknown, which is neither there nor gone");
     }
 
@@ -327,8 +334,11 @@ mod tests {
         const LIMIT: Duration = Duration::from_secs(20);
         let now = Duration::ZERO;
         let long = LIMIT * 2;
-        let contact =
-            |silence, cluster, api| Contact { silence, has_heartbeat: true, call_failure_durations: [cluster, api] };
+        let contact = |silence, cluster, api| Contact {
+            time_since_heartbeat: silence,
+            has_heartbeat: true,
+            call_failure_durations: [cluster, api],
+        };
         let me = testing::member(NodeId(1), "node1");
         let online = testing::member(NODE, "node2");
         let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..online.clone() };
@@ -357,7 +367,11 @@ mod tests {
     fn a_member_is_offline_since_its_last_heartbeat() {
         let clock = Clock::default();
         let silence = Duration::from_secs(30);
-        let contact = Contact { silence, has_heartbeat: true, call_failure_durations: [Some(silence * 2), None] };
+        let contact = Contact {
+            time_since_heartbeat: silence,
+            has_heartbeat: true,
+            call_failure_durations: [Some(silence * 2), None],
+        };
         let found = new_health(&testing::member(NODE, "node2"), &contact, silence / 2, &clock);
         let Some(Health::Offline { since }) = found else { panic!("{found:?}") };
         assert!(since.plus_secs(30) < clock.now() && since.plus_secs(60) > clock.now(), "{since:?}");
@@ -382,11 +396,16 @@ mod tests {
     async fn a_longer_interval_does_not_count_as_silence() {
         let heartbeats = Arc::<Heartbeats>::default();
         let clock = Clock::default();
-        let mut health = MemberHealth { cluster: LocalCluster::begun(testing::init()), heartbeats, clock };
+        let mut health = MemberHealth { cluster: LocalCluster::initialised_with(testing::init()), heartbeats, clock };
         for (members, age) in [(3, 5), (1000, 3)] {
             health.run_pass(&cluster(members, "20")).await;
-            health.heartbeats.0.lock().beats.insert(NODE, (Instant::now() - Duration::from_secs(5), Load::default()));
-            assert_eq!(health.heartbeats.load(NODE).unwrap().age.as_secs(), age);
+            health
+                .heartbeats
+                .0
+                .lock()
+                .last_heartbeats
+                .insert(NODE, (Instant::now() - Duration::from_secs(5), Load::default()));
+            assert_eq!(health.heartbeats.load(NODE).unwrap().heartbeat_age.as_secs(), age);
         }
     }
 

@@ -22,7 +22,7 @@ const INITIAL_DELAY: Duration = Duration::from_secs(300);
 /// Expires and updates images.
 #[derive(Debug)]
 pub struct ImageUpdates {
-    tasks: Arc<TaskContext>,
+    task_context: Arc<TaskContext>,
     clock: Clock,
     /// When the next round begins. A round checks every image with `auto_update` once.
     next_round_at: Option<Instant>,
@@ -34,7 +34,7 @@ pub struct ImageUpdates {
 impl ImageUpdates {
     /// Starts with a new round. Users see each check for a newer image as an operation of `tasks`.
     pub fn new(tasks: Arc<TaskContext>, clock: Clock) -> Self {
-        ImageUpdates { tasks, clock, next_round_at: None, unchecked_images: Vec::new() }
+        ImageUpdates { task_context: tasks, clock, next_round_at: None, unchecked_images: Vec::new() }
     }
 
     /// Starts a round when one is due.
@@ -53,12 +53,12 @@ impl ImageUpdates {
 impl Controller for ImageUpdates {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         if self.unchecked_images.is_empty() {
-            remove_expired_images(&self.tasks, view, self.clock.now()).await;
+            remove_expired_images(&self.task_context, view, self.clock.now()).await;
             self.start_round_if_due(view);
         }
         let Some(image) = self.unchecked_images.pop() else { return Wake::after(PERIOD) };
         if view.images.contains_key(&image)
-            && let Err(error) = pull::refresh_in_operation(&self.tasks, &image).await
+            && let Err(error) = pull::refresh_in_operation(&self.task_context, &image).await
         {
             tracing::warn!(%image, %error, "cannot check for a newer image");
         }

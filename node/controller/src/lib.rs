@@ -146,8 +146,9 @@ async fn run_passes(controller: &mut dyn Controller, cluster: &dyn Cluster, term
 fn leadership_term(cluster: &dyn Cluster) -> Option<u64> {
     let raft_status = cluster.raft_status();
     // The status is stale after an election timeout without contact with the quorum.
-    let is_confirmed = !raft_status.stale || raft_status.last_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
-    (is_confirmed && raft_status.leader == Some(raft_status.me)).then_some(raft_status.term)
+    let is_confirmed =
+        !raft_status.is_view_stale || raft_status.since_leader_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
+    (is_confirmed && raft_status.leader == Some(raft_status.local_id)).then_some(raft_status.term)
 }
 
 async fn wait_until_leadership_ends(cluster: &dyn Cluster, term: u64) {

@@ -9,9 +9,9 @@ pub struct SchedulerMetrics {
     pub passes: IntCounter,
     pub pass_seconds: Histogram,
     /// Instances that were placed on a member.
-    pub placed: IntCounter,
+    pub placed_instances: IntCounter,
     /// Instances for which no suitable member was found.
-    pub refused: IntCounter,
+    pub refused_instances: IntCounter,
     /// Decisions that could not be committed.
     pub failures: IntCounter,
 }
@@ -30,8 +30,14 @@ impl SchedulerMetrics {
                 "basalt_scheduler_pass_seconds",
                 "Duration of a scheduler pass, including its proposals.",
             )?,
-            placed: counter("basalt_scheduler_placed_total", "Pending instances that were placed on a member.")?,
-            refused: counter("basalt_scheduler_refused_total", "Instances for which no suitable member was found.")?,
+            placed_instances: counter(
+                "basalt_scheduler_placed_total",
+                "Pending instances that were placed on a member.",
+            )?,
+            refused_instances: counter(
+                "basalt_scheduler_refused_total",
+                "Instances for which no suitable member was found.",
+            )?,
             failures: counter("basalt_scheduler_failures_total", "Decisions that could not be committed.")?,
         })
     }
@@ -71,10 +77,10 @@ impl NetworkMetrics {
             transactions: counter("basalt_network_transactions_total", "Northbound transactions that were committed.")?,
             refusals: counter("basalt_network_refusals_total", "Northbound transactions that the database refused.")?,
             repairs: RepairMetrics {
-                missing: repair_counter("missing")?,
-                altered: repair_counter("altered")?,
-                reference: repair_counter("reference")?,
-                surplus: repair_counter("surplus")?,
+                missing_rows: repair_counter("missing")?,
+                altered_rows: repair_counter("altered")?,
+                wrong_references: repair_counter("reference")?,
+                surplus_rows: repair_counter("surplus")?,
             },
         })
     }
@@ -83,12 +89,12 @@ impl NetworkMetrics {
 /// Rows of OVN's northbound database that were repaired after an external change, by kind of fault.
 #[derive(Debug, Clone)]
 pub struct RepairMetrics {
-    pub missing: IntCounter,
-    pub altered: IntCounter,
+    pub missing_rows: IntCounter,
+    pub altered_rows: IntCounter,
     /// Rows with a missing or unwanted reference to another row.
-    pub reference: IntCounter,
+    pub wrong_references: IntCounter,
     /// Rows that should not exist.
-    pub surplus: IntCounter,
+    pub surplus_rows: IntCounter,
 }
 
 /// Metrics of the instances that failed over while this member was the leader.

@@ -25,13 +25,13 @@ type WaitStartTimes = BTreeMap<(InstanceId, Epoch), Instant>;
 pub struct InstanceMoves {
     pub cluster: Arc<dyn Cluster>,
     pub heartbeats: Arc<Heartbeats>,
-    pub waiting: WaitStartTimes,
+    pub wait_start_times: WaitStartTimes,
 }
 
 #[async_trait]
 impl Controller for InstanceMoves {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
-        for command in move_commands(view, &*self.heartbeats, &mut self.waiting, Instant::now()) {
+        for command in move_commands(view, &*self.heartbeats, &mut self.wait_start_times, Instant::now()) {
             match self.cluster.propose(Command::Instance(command)).await {
                 Ok(_) => {}
                 // Lost a race: the next pass sees the current state.
@@ -40,11 +40,11 @@ impl Controller for InstanceMoves {
             }
         }
         // A heartbeat does not change the state.
-        Wake::on_change(Duration::from_millis(if self.waiting.is_empty() { 2000 } else { 200 }))
+        Wake::on_change(Duration::from_millis(if self.wait_start_times.is_empty() { 2000 } else { 200 }))
     }
 
     fn reset_as_follower(&mut self) {
-        self.waiting.clear();
+        self.wait_start_times.clear();
     }
 }
 
@@ -62,7 +62,7 @@ fn move_commands(
     };
     // Only instances that have no owner, are moving or are being evacuated.
     view.instances
-        .unsettled()
+        .needing_controller()
         .filter_map(|instance| next_move_command(view, liveness, instance, &mut may_wait))
         .collect()
 }
@@ -74,12 +74,12 @@ fn next_move_command(
     instance: &Instance,
     may_wait: &mut dyn FnMut(InstanceId, Epoch) -> bool,
 ) -> Option<InstanceCommand> {
-    let current_move = instance.placement.moving()?;
+    let current_move = instance.placement.current_move()?;
     let id = instance.id;
     let target_epoch = current_move.target_epoch;
     match current_move.to {
         None => match explained_choice(view, liveness, &move_request(view, instance)?) {
-            Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
+            Ok(Choice { node, why }) => Some(InstanceCommand::ChooseMember { id, epoch: target_epoch, node, why }),
             Err(why) if why.is_transient() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
@@ -100,7 +100,7 @@ fn next_move_command(
         // The source is offline, and it is fenced or its lease guard terminates the guest. Abort the move so that
         // another member can take over the instance: see `failover`.
         Some(_)
-            if (instance.is_guarded() || view.is_fenced(current_move.from))
+            if (instance.is_lease_guarded() || view.is_fenced(current_move.from))
                 && !matches!(current_move.stage(), Some(LiveStage::Sent | LiveStage::Lost))
                 && !view.is_online(current_move.from) =>
         {
@@ -124,14 +124,14 @@ mod tests {
         let [from, other] = [1, 2].map(|id| testing::member(NodeId(id), &format!("node{id}")));
         let from = Member { health, ..from };
         let mut web = testing::instance("web");
-        let Instance { target, project, name, spec, .. } = web.clone();
+        let Instance { placement_target: target, project, name, spec, .. } = web.clone();
         web.placement = Placement::Moving(Box::new(Move {
             from: from.id,
             epoch: Epoch(1),
             to,
             target_epoch: Epoch(2),
-            plan: MovePlan { target, project, name, spec },
-            live: stage.map(|stage| Live { stage, budget_ms: None, may_restart: false }),
+            plan: MovePlan { placement_target: target, project, name, spec },
+            live: stage.map(|stage| Live { stage, cutover_budget_ms: None, may_restart: false }),
         }));
         let members = [from, other].map(|member| (member.id, member)).into_iter().collect();
         let mut state = ClusterState { members, ..ClusterState::default() };
@@ -156,7 +156,7 @@ mod tests {
         struct Silent;
         impl Liveness for Silent {
             fn load(&self, _: NodeId) -> Option<Load> {
-                Some(Load { age: Duration::from_secs(5), ..Load::default() })
+                Some(Load { heartbeat_age: Duration::from_secs(5), ..Load::default() })
             }
         }
         let view = moving(Health::Online, None, None);

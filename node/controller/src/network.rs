@@ -56,7 +56,7 @@ pub struct LogicalNetworks {
 /// The database, and the consumers of results.
 #[derive(Debug)]
 struct Dependencies {
-    connect: Connector,
+    connector: Connector,
     metrics: NetworkMetrics,
     findings: watch::Sender<Findings>,
     written_version: Arc<WrittenVersion>,
@@ -74,7 +74,7 @@ impl LogicalNetworks {
     ) -> Self {
         LogicalNetworks {
             cluster,
-            dependencies: Dependencies { connect: connector, metrics, findings, written_version },
+            dependencies: Dependencies { connector, metrics, findings, written_version },
             synchronizer: None,
             term: 0,
         }

@@ -57,7 +57,7 @@ impl Controller for InstancePlacement {
 }
 
 fn has_unplaced(view: &StateView) -> bool {
-    view.instances.unsettled().any(|i| matches!(i.placement, Placement::Unplaced { refused: None }))
+    view.instances.needing_controller().any(|i| matches!(i.placement, Placement::Unplaced { refusal: None }))
 }
 
 /// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
@@ -84,8 +84,9 @@ fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now
 /// after a join, a restart of the agent, or the creation of the pool.
 fn is_space_unknown(view: &StateView, heartbeats: &Heartbeats, id: InstanceId, node: NodeId) -> bool {
     let Some(instance) = view.instances.get(&id) else { return false };
-    let Request { pool: Some(pool), disk: Some(_), .. } = Request::of(view, instance) else { return false };
-    !view.is_shared_pool(&pool) && heartbeats.load(node).is_none_or(|load| !load.pool_free.contains_key(pool.as_str()))
+    let Request { pool: Some(pool), root_disk_bytes: Some(_), .. } = Request::of(view, instance) else { return false };
+    !view.is_shared_pool(&pool)
+        && heartbeats.load(node).is_none_or(|load| !load.pool_free_bytes.contains_key(pool.as_str()))
 }
 
 impl InstancePlacement {
@@ -96,10 +97,10 @@ impl InstancePlacement {
         let outcomes = join_all(decisions.into_iter().map(|decision| async {
             let (command, success_counter) = match decision {
                 Decision::Place { id, node, why } => {
-                    (InstanceCommand::Choose { id, epoch: Epoch(1), node, why }, &metrics.placed)
+                    (InstanceCommand::ChooseMember { id, epoch: Epoch(1), node, why }, &metrics.placed_instances)
                 }
                 Decision::Refuse { id, reason, .. } => {
-                    (InstanceCommand::RefusePlacement { id, reason }, &metrics.refused)
+                    (InstanceCommand::RefusePlacement { id, reason }, &metrics.refused_instances)
                 }
             };
             let outcome = cluster.propose(Command::Instance(command)).await;
@@ -135,9 +136,10 @@ mod tests {
         let node = NodeId(1);
         let mut state = ClusterState::default();
         let mut member = testing::member(node, "node1");
-        member.announced.drivers = map(&[("container", "lxc")]);
+        member.announced.engine_versions = map(&[("container", "lxc")]);
         state.members.insert(node, member);
-        let pool = Pool { status: [(node, PoolStatus::Ready { total: 200 << 30 })].into(), ..testing::pool("default") };
+        let pool =
+            Pool { status: [(node, PoolStatus::Ready { total_bytes: 200 << 30 })].into(), ..testing::pool("default") };
         state.pools.insert(pool.name.clone(), pool);
         let mut instance = testing::instance("web");
         let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "64GiB")]);
@@ -148,7 +150,8 @@ mod tests {
         let heartbeats = Heartbeats::default();
         let decide = |age: u64| decisions(&mut Ledger::default(), &view, &heartbeats, created_at.plus_secs(age));
         let report_free = |bytes: u64| {
-            heartbeats.record(node, Load { pool_free: [("default".to_owned(), bytes)].into(), ..Load::default() });
+            heartbeats
+                .record(node, Load { pool_free_bytes: [("default".to_owned(), bytes)].into(), ..Load::default() });
         };
 
         assert_matches!(decide(0)[..], [], "there is no heartbeat yet");

@@ -12,7 +12,7 @@ use basalt_model::volume::Volume;
 use basalt_model::warning::{Cause, Kind, Status, Warning};
 use basalt_model::{NodeId, StateView, Timestamp};
 use basalt_scheduler::snapshot_name;
-use basalt_scheduler::snapshot_schedule::{are_allowed, is_active, is_at_limit};
+use basalt_scheduler::snapshot_schedule::{allows_scheduled_snapshots, is_at_snapshot_limit, is_schedule_active};
 
 use crate::backup_schedule::are_backups_blocked;
 
@@ -27,7 +27,7 @@ struct ScheduledVolume<'a> {
 }
 
 /// Returns a warning message for each schedule that cannot run, by `Cause`, which identifies the warning.
-pub(super) fn causes(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String> {
+pub(super) fn warnings_by_cause(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String> {
     let mut problems = BTreeMap::new();
     let open_warnings = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     let open_warnings: BTreeMap<&Cause, &Warning> = open_warnings.map(|warning| (&warning.cause, warning)).collect();
@@ -39,7 +39,7 @@ pub(super) fn causes(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String
         }
         if SNAPSHOTS_SCHEDULE
             .of(&scheduled_volume.config)
-            .is_some_and(|schedule| schedule.has_times() || schedule.at_start)
+            .is_some_and(|schedule| schedule.has_times() || schedule.includes_startup)
         {
             let message = scheduled_volume
                 .snapshot_obstacle(view, now)
@@ -94,20 +94,20 @@ impl ScheduledVolume<'_> {
             return Some(format!("there is no backup target {target}: create it, or change {BACKUPS_TARGET}"));
         }
         let has_backup_in_progress =
-            view.series.get(&(self.volume.id, target)).is_some_and(|series| series.current.is_some());
+            view.backup_series.get(&(self.volume.id, target)).is_some_and(|series| series.running_backup_id.is_some());
         if has_backup_in_progress { self.owner_offline_reason(view) } else { None }
     }
 
     /// Returns why the volume's scheduled snapshots cannot be taken, if they cannot.
     fn snapshot_obstacle(&self, view: &StateView, now: Timestamp) -> Option<String> {
-        if !are_allowed(view, self.volume.project()) {
+        if !allows_scheduled_snapshots(view, self.volume.project()) {
             let project = self.volume.project();
             return Some(format!(
                 "project {project} blocks snapshots: unset {SNAPSHOTS_SCHEDULE}, or {}",
                 remedy(RESTRICTED_SNAPSHOTS.name())
             ));
         }
-        if is_at_limit(view, self.volume.project()) {
+        if is_at_snapshot_limit(view, self.volume.project()) {
             let project = self.volume.project();
             return Some(format!(
                 "project {project} has reached limits.snapshots: delete some, set snapshots.expiry, or raise the limit"
@@ -118,8 +118,8 @@ impl ScheduledVolume<'_> {
         match (snapshot_name::name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
-            // `is_active`: the schedule currently applies. By default, that of a stopped instance does not.
-            (Ok(_), Ok(_)) if is_active(self.volume) => self.owner_offline_reason(view),
+            // `is_schedule_active`: the schedule currently applies. By default, that of a stopped instance does not.
+            (Ok(_), Ok(_)) if is_schedule_active(self.volume) => self.owner_offline_reason(view),
             (Ok(_), Ok(_)) => None,
         }
     }
@@ -127,12 +127,12 @@ impl ScheduledVolume<'_> {
     /// Returns the message about the last snapshot if it has failed. The record of a failed snapshot is removed after
     /// some minutes, so the message of `open_warning` is kept until a later snapshot succeeds.
     fn failed_snapshot_message(&self, view: &StateView, open_warning: Option<&Warning>) -> Option<String> {
-        let outcomes = view.snapshots_of_any(self.volume.id).filter_map(|snapshot| match &snapshot.stage {
+        let outcomes = view.snapshots_of_any_volume(self.volume.id).filter_map(|snapshot| match &snapshot.stage {
             Stage::Ready => Some((snapshot.created_at, None)),
             Stage::Failed { reason } => {
                 Some((snapshot.created_at, Some(format!("{SNAPSHOT_FAILED_PREFIX}: {reason}"))))
             }
-            Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => None,
+            Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Obsolete => None,
         });
         let earlier_failure =
             open_warning.filter(|open_warning| open_warning.message.starts_with(SNAPSHOT_FAILED_PREFIX));

@@ -48,7 +48,7 @@ fn delete_commands(view: &StateView, now: Timestamp) -> Vec<Command> {
     let is_expired = |stage: &Stage, created_at: Timestamp, expires_at: Timestamp| match stage {
         Stage::Ready => expires_at != Timestamp::NEVER && expires_at <= now,
         Stage::Failed { .. } => created_at.plus_secs(FAILURE_RETENTION_SECS) <= now,
-        Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => false,
+        Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Obsolete => false,
     };
     let snapshots = view.all_snapshots().filter(|s| is_expired(&s.stage, s.created_at, s.expires_at));
     let snapshots = snapshots.filter_map(|s| Some(view.volume(s.volume)?.delete_snapshot_command(s.id)));

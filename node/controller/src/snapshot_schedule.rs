@@ -27,7 +27,7 @@ pub struct SnapshotSchedule {
     cluster: Arc<dyn Cluster>,
     clock: Clock,
     /// The last minute already handled, counted from the Unix epoch.
-    last_minute: u64,
+    last_handled_minute: u64,
     /// Volumes whose snapshots have fallen due and could not be requested yet.
     postponed: BTreeSet<VolumeId>,
 }
@@ -36,7 +36,7 @@ impl SnapshotSchedule {
     /// Creates the controller, which first handles the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
         let last_minute = clock.now().0 / MINUTE_MICROS;
-        SnapshotSchedule { cluster, clock, last_minute, postponed: BTreeSet::new() }
+        SnapshotSchedule { cluster, clock, last_handled_minute: last_minute, postponed: BTreeSet::new() }
     }
 
     /// Requests the snapshots of the minute that begins at `minute_start`, and those that were postponed.
@@ -59,8 +59,8 @@ impl SnapshotSchedule {
 impl Controller for SnapshotSchedule {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         let minute = self.clock.now().0 / MINUTE_MICROS;
-        if minute > self.last_minute {
-            self.last_minute = minute;
+        if minute > self.last_handled_minute {
+            self.last_handled_minute = minute;
             self.request_due(view, Timestamp(minute * MINUTE_MICROS)).await;
         }
         Wake::after(PERIOD)
@@ -68,7 +68,7 @@ impl Controller for SnapshotSchedule {
 
     fn reset_as_follower(&mut self) {
         let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
-        self.last_minute = self.last_minute.max(finished_minute);
+        self.last_handled_minute = self.last_handled_minute.max(finished_minute);
         self.postponed.clear();
     }
 }
@@ -85,7 +85,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_busy_gets_its_snapshot_afterwards() {
-        let cluster = basalt_raft::testing::LocalCluster::begun(testing::init());
+        let cluster = basalt_raft::testing::LocalCluster::initialised_with(testing::init());
         let config = testing::map(&[("snapshots.schedule", "@daily")]);
         let volume = CustomVolume { config, ..testing::volume("default", "mail") };
         let id = volume.id;

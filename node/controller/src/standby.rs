@@ -56,7 +56,7 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     let mut instances_with_standby = BTreeSet::new();
     for plan in basalt_scheduler::plan_standbys(view, heartbeats, clock.now()) {
         let Some(instance) = view.instances.get(&plan.id) else { continue };
-        if let Some(why) = plan.refused {
+        if let Some(why) = plan.shortfall_reason {
             let cause = standby_cause(instance);
             let message = format!("It has fewer copies than replication.targets specifies: {why}");
             let message = match recorded_messages.get(&cause) {
@@ -71,7 +71,7 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
         if !plan.nodes.is_empty() {
             instances_with_standby.insert(plan.id);
         }
-        if !plan.nodes.iter().copied().eq(view.standbys_of(plan.id)) {
+        if !plan.nodes.iter().copied().eq(view.standby_members_of(plan.id)) {
             commands.push(Command::Instance(InstanceCommand::SetStandbys { id: plan.id, nodes: plan.nodes }));
         }
     }
@@ -144,8 +144,8 @@ mod tests {
         let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         for id in [1, 2].map(NodeId) {
             let mut member = testing::member(id, &format!("node{id}"));
-            member.announced.drivers = map(&[("container", "lxc")]);
-            member.announced.memory = 4 << 30;
+            member.announced.engine_versions = map(&[("container", "lxc")]);
+            member.announced.memory_bytes = 4 << 30;
             state.members.insert(id, member);
         }
         for name in names {
@@ -160,7 +160,8 @@ mod tests {
             let request = 0;
             let reason = None;
             instance.placement = Placement::On { node: NodeId(1), epoch };
-            instance.report = Some(Report { epoch, generation, phase, made: true, request, reason, at });
+            instance.report =
+                Some(Report { epoch, generation, phase, is_root_created: true, request_number: request, reason, at });
             state.instances.insert(instance.id, instance);
         }
         state
@@ -168,7 +169,7 @@ mod tests {
 
     /// Runs one pass with pools of this size, and returns the number of its commands.
     fn pass(state: &mut ClusterState, total: u64) -> usize {
-        let status = [1, 2].map(|id| (NodeId(id), PoolStatus::Ready { total })).into();
+        let status = [1, 2].map(|id| (NodeId(id), PoolStatus::Ready { total_bytes: total })).into();
         let pool = Pool { status, ..testing::pool("default") };
         state.pools.insert(pool.name.clone(), pool);
         let view = StateView::new(Version(1), Arc::new(state.clone()));
@@ -218,7 +219,7 @@ mod tests {
         assert!(reported(&state, Kind::FailoverMemory).is_empty(), "nobody takes them over");
         for name in names {
             let mut instance = state.instances.get_mut(&testing::instance(name).id).unwrap();
-            (instance.pending.guarded, instance.run.intent) = (Some(Epoch(1)), Intent::Running);
+            (instance.pending.lease_guard_epoch, instance.desired_run.intent) = (Some(Epoch(1)), Intent::Running);
         }
         pass(&mut state, 200 << 30);
         let reported = reported(&state, Kind::FailoverMemory);

@@ -50,15 +50,15 @@ impl Cluster for Replica {
     fn raft_status(&self) -> RaftStatus {
         let term = self.leads.load(Ordering::SeqCst);
         RaftStatus {
-            me: ME,
+            local_id: ME,
             leader: (term > 0).then_some(ME),
             term,
             voters: vec![ME],
             learners: Vec::new(),
-            last_contact: Some(Duration::from_millis(self.silence.load(Ordering::SeqCst))),
-            stale: self.stale.load(Ordering::SeqCst),
-            last_log: 0,
-            applied: self.view().version,
+            since_leader_contact: Some(Duration::from_millis(self.silence.load(Ordering::SeqCst))),
+            is_view_stale: self.stale.load(Ordering::SeqCst),
+            last_log_index: 0,
+            applied_index: self.view().version,
         }
     }
 }

@@ -29,7 +29,7 @@ pub trait TrafficSums: Send + Sync {
 /// Records which projects have reached their traffic limits.
 pub struct TrafficLimits {
     cluster: Arc<dyn Cluster>,
-    source: Arc<dyn TrafficSums>,
+    traffic_sums: Arc<dyn TrafficSums>,
     /// The time of the last complete pass, and the limits that it checked: each project's creation time and limit in
     /// bytes.
     last_check: Option<(Instant, Vec<(Timestamp, u64)>)>,
@@ -43,7 +43,7 @@ impl std::fmt::Debug for TrafficLimits {
 
 impl TrafficLimits {
     pub fn new(cluster: Arc<dyn Cluster>, source: Arc<dyn TrafficSums>) -> Self {
-        TrafficLimits { cluster, source, last_check: None }
+        TrafficLimits { cluster, traffic_sums: source, last_check: None }
     }
 }
 
@@ -52,7 +52,7 @@ impl TrafficLimits {
 /// month: it only means that a member did not report.
 fn excess_to_record(project: &Project, measured_traffic: TrafficExcess) -> Option<TrafficExcess> {
     let recorded_excess =
-        project.over_traffic.filter(|recorded_excess| recorded_excess.month == measured_traffic.month);
+        project.traffic_excess.filter(|recorded_excess| recorded_excess.month == measured_traffic.month);
     recorded_excess.or_else(|| measured_traffic.reaches_limit_of(project).then_some(measured_traffic))
 }
 
@@ -71,15 +71,18 @@ impl Controller for TrafficLimits {
         {
             return Wake::on_change(time_to_next_check).with_minimum_delay(MIN_PASS_INTERVAL);
         }
-        let (month, sums) = self.source.sums().await;
+        let (month, sums) = self.traffic_sums.sums().await;
         for project in view.projects.values() {
             let sent_bytes = sums.get(&project.created_at).copied().unwrap_or_default();
-            let excess = excess_to_record(project, TrafficExcess { month, sent: sent_bytes });
-            if excess == project.over_traffic {
+            let excess = excess_to_record(project, TrafficExcess { month, sent_bytes });
+            if excess == project.traffic_excess {
                 continue;
             }
-            let command =
-                ProjectCommand::SetTraffic { name: project.name.clone(), expect: project.generation, crossing: excess };
+            let command = ProjectCommand::SetTrafficExcess {
+                name: project.name.clone(),
+                expected_generation: project.generation,
+                excess,
+            };
             if let Err(error) = self.cluster.propose(Command::Project(command)).await {
                 tracing::debug!(project = %project.name, %error, "cannot record the traffic limit's state yet");
                 return Wake::after(MIN_PASS_INTERVAL);
@@ -104,12 +107,12 @@ mod tests {
     #[test]
     fn a_crossing_is_recorded_once_and_ends_with_its_month() {
         let mut project = Project { config: map(&[("limits.traffic", "100")]), ..testing::project("p") };
-        let at = |month, sent| TrafficExcess { month, sent };
+        let at = |month, sent| TrafficExcess { month, sent_bytes: sent };
         assert_eq!(excess_to_record(&project, at(203_001, 99)), None);
-        project.over_traffic = excess_to_record(&project, at(203_001, 100));
-        assert_eq!(project.over_traffic, Some(at(203_001, 100)));
+        project.traffic_excess = excess_to_record(&project, at(203_001, 100));
+        assert_eq!(project.traffic_excess, Some(at(203_001, 100)));
         for sent in [0, 500] {
-            assert_eq!(excess_to_record(&project, at(203_001, sent)), project.over_traffic);
+            assert_eq!(excess_to_record(&project, at(203_001, sent)), project.traffic_excess);
         }
         assert_eq!(excess_to_record(&project, at(203_002, 5)), None);
         assert_eq!(excess_to_record(&project, at(203_002, 200)), Some(at(203_002, 200)));

@@ -22,9 +22,9 @@ const PERIOD: Duration = Duration::from_secs(2);
 pub struct ClusterWarnings {
     pub cluster: Arc<dyn Cluster>,
     /// Problems found by the network controller.
-    pub networks: watch::Receiver<Findings>,
+    pub network_findings: watch::Receiver<Findings>,
     /// Scheduled backups that are overdue.
-    pub backups: watch::Receiver<Findings>,
+    pub overdue_backups: watch::Receiver<Findings>,
     pub clock: Clock,
 }
 
@@ -33,13 +33,13 @@ impl Controller for ClusterWarnings {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         let now = self.clock.now();
         let mut problems = warning::find_problems(view, &self.cluster.raft_status().voters, now);
-        problems.extend(schedule_warnings::causes(view, now));
-        for (cause, message) in self.backups.borrow().iter() {
+        problems.extend(schedule_warnings::warnings_by_cause(view, now));
+        for (cause, message) in self.overdue_backups.borrow().iter() {
             // The last backup may have failed, too.
             let combined_message = problems.get(cause).map(|failure_message| format!("{failure_message}; {message}"));
             problems.insert(cause.clone(), combined_message.unwrap_or_else(|| message.clone()));
         }
-        problems.extend(self.networks.borrow().clone());
+        problems.extend(self.network_findings.borrow().clone());
         // A removed member cannot resolve its own warnings.
         let is_of_removed_member = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
         // This controller raises and resolves the warnings that no member and no other controller reports.

@@ -25,7 +25,7 @@ pub enum Error {
     /// The guest on the host has the epoch `found`, which differs from the caller's epoch `given`: the caller's
     /// ownership is out of date.
     #[error("instance {id} belongs to epoch {found}, not {given}")]
-    Epoch { id: InstanceId, found: basalt_model::Epoch, given: basalt_model::Epoch },
+    EpochMismatch { id: InstanceId, found: basalt_model::Epoch, given: basalt_model::Epoch },
     /// A clean stop timed out.
     #[error("instance {id} did not stop within {secs} s; use force to kill it")]
     Timeout { id: InstanceId, secs: u32 },
@@ -39,17 +39,17 @@ pub enum Error {
     #[error("{0}")]
     OverLimit(String),
     /// A change applies to the running guest only at its next start. `doing` names the attempted step.
-    #[error("{doing} of instance {id}: {detail}")]
-    Deferred { id: InstanceId, doing: &'static str, detail: String },
+    #[error("{action} of instance {id}: {detail}")]
+    DeferredToNextStart { id: InstanceId, action: &'static str, detail: String },
     /// Several changes were not applied to a running guest.
     #[error("{}", Problem::join(&problems_of_changes(.0)))]
-    Changes(Vec<Error>),
+    FailedChanges(Vec<Error>),
     /// A step on the host failed. `doing` names the step, as a verb phrase. `detail` is the end of the engine's own
     /// log, if there is one.
-    #[error("{doing} of instance {id}: {detail}")]
-    Step {
+    #[error("{action} of instance {id}: {detail}")]
+    StepFailed {
         id: InstanceId,
-        doing: &'static str,
+        action: &'static str,
         detail: String,
         #[source]
         source: Option<Box<dyn std::error::Error + Send + Sync>>,
@@ -59,12 +59,12 @@ pub enum Error {
 impl Error {
     /// Combines the failed changes of a running guest into one error. `None` if none failed.
     pub fn from_failed_changes(mut errors: Vec<Error>) -> Option<Error> {
-        if errors.len() < 2 { errors.pop() } else { Some(Error::Changes(errors)) }
+        if errors.len() < 2 { errors.pop() } else { Some(Error::FailedChanges(errors)) }
     }
 
     /// Whether a new start of the guest would fail, too.
     pub fn prevents_start(&self) -> bool {
-        if let Error::Changes(errors) = self {
+        if let Error::FailedChanges(errors) = self {
             return errors.iter().any(Error::prevents_start);
         }
         matches!(self, Error::Host(_) | Error::Unsupported(_))
@@ -72,32 +72,33 @@ impl Error {
 
     /// Returns one problem for each failed change, with the texts of [`Error::user_message`].
     pub fn problems(&self) -> Vec<Problem> {
-        if let Error::Changes(errors) = self {
+        if let Error::FailedChanges(errors) = self {
             return problems_of_changes(errors);
         }
         vec![Problem::new(self.problem_cause(), self.user_message())]
     }
 
     fn problem_cause(&self) -> Cause {
-        if matches!(self, Error::Deferred { .. }) { Cause::Deferred } else { Cause::Other }
+        if matches!(self, Error::DeferredToNextStart { .. }) { Cause::Deferred } else { Cause::Other }
     }
 
     /// Returns the message for users. It omits the instance's ID where possible.
     pub fn user_message(&self) -> String {
         match self {
             Error::Timeout { secs, .. } => format!("it did not stop within {secs} s; use force to kill it"),
-            Error::Step { doing, detail, .. } | Error::Deferred { doing, detail, .. } => {
+            Error::StepFailed { action: doing, detail, .. }
+            | Error::DeferredToNextStart { action: doing, detail, .. } => {
                 format!("could not {doing}: {detail}")
             }
             Error::NotFound { .. }
             | Error::NotRunning { .. }
             | Error::Frozen { .. }
             | Error::NoAgent { .. }
-            | Error::Epoch { .. }
+            | Error::EpochMismatch { .. }
             | Error::Host(_)
             | Error::Unsupported(_)
             | Error::OverLimit(_)
-            | Error::Changes(_) => self.to_string(),
+            | Error::FailedChanges(_) => self.to_string(),
         }
     }
 }
@@ -106,8 +107,10 @@ impl Error {
 /// errors would prevent a start.
 fn problems_of_changes(errors: &[Error]) -> Vec<Problem> {
     let to_problem = |error: &Error| match error {
-        Error::Step { doing: LIVE_UPDATE_STEP, detail, .. }
-        | Error::Deferred { doing: LIVE_UPDATE_STEP, detail, .. } => Problem::new(error.problem_cause(), detail),
+        Error::StepFailed { action: LIVE_UPDATE_STEP, detail, .. }
+        | Error::DeferredToNextStart { action: LIVE_UPDATE_STEP, detail, .. } => {
+            Problem::new(error.problem_cause(), detail)
+        }
         other_error => Problem::new(other_error.problem_cause(), other_error.user_message()),
     };
     let mut problems: Vec<Problem> = errors.iter().map(to_problem).collect();
@@ -126,10 +129,14 @@ mod tests {
     #[test]
     fn all_failed_changes_are_reported() {
         let id = InstanceId(uuid::Uuid::nil());
-        let step = |doing, detail: &str| Error::Step { id, doing, detail: detail.into(), source: None };
+        let step = |doing, detail: &str| Error::StepFailed { id, action: doing, detail: detail.into(), source: None };
         let reported = |failed| Error::from_failed_changes(failed).map(|error| error.user_message());
         assert_eq!(reported(Vec::new()), None);
-        let waits = || Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail: "device a: at its next start".into() };
+        let waits = || Error::DeferredToNextStart {
+            id,
+            action: LIVE_UPDATE_STEP,
+            detail: "device a: at its next start".into(),
+        };
         assert_eq!(
             reported(vec![waits()]).unwrap(),
             "could not change the running instance: device a: at its next start"

@@ -108,13 +108,13 @@ impl FakeDriver {
 fn apply_spec(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), Error> {
     let stored_guest = guest.get_or_insert_with(|| Guest::new(spec, boot));
     if stored_guest.epoch > spec.epoch {
-        return Err(Error::Epoch { id: spec.id, found: stored_guest.epoch, given: spec.epoch });
+        return Err(Error::EpochMismatch { id: spec.id, found: stored_guest.epoch, given: spec.epoch });
     }
     stored_guest.epoch = spec.epoch;
     stored_guest.generation = if spec.missing_devices.is_empty() { spec.generation } else { Generation::default() };
     stored_guest.name.clone_from(&spec.hostname);
-    stored_guest.memory = spec.limits.memory;
-    stored_guest.directory = spec.vm().ok().map(|vm| vm.state_directory.clone());
+    stored_guest.memory_limit_bytes = spec.limits.memory_bytes;
+    stored_guest.state_directory = spec.vm().ok().map(|vm| vm.state_directory.clone());
     // Drop the trailing `/` that an empty `subpath` adds: disks are files.
     let disk_path = |disk: &Disk| disk.source.join(&disk.subpath).components().collect();
     stored_guest.disks = spec.disks.iter().map(|disk| (disk.device.clone(), disk_path(disk))).collect();
@@ -161,18 +161,18 @@ impl InstanceDriver for FakeDriver {
         self.run_operation(id, Op::Start, |slot| {
             let guest = slot.as_mut().ok_or(Error::NotFound { id })?;
             if guest.epoch != spec.epoch {
-                return Err(Error::Epoch { id, found: guest.epoch, given: spec.epoch });
+                return Err(Error::EpochMismatch { id, found: guest.epoch, given: spec.epoch });
             }
             match guest.state {
-                State::Running | State::Frozen if guest.start == spec.start => Ok(()),
-                State::Running | State::Frozen => Err(Error::Step {
+                State::Running | State::Frozen if guest.start_number == spec.start_number => Ok(()),
+                State::Running | State::Frozen => Err(Error::StepFailed {
                     id,
-                    doing: "start",
-                    detail: format!("it is still running (start {})", guest.start),
+                    action: "start",
+                    detail: format!("it is still running (start {})", guest.start_number),
                     source: None,
                 }),
                 State::Stopped => {
-                    guest.mark_started(spec.start, boot, pid);
+                    guest.mark_started(spec.start_number, boot, pid);
                     // `memory::take` deletes the guest's saved memory, and returns whether there was any.
                     guest.has_resumed = memory::take(id, guest)?;
                     Ok(())
@@ -230,20 +230,20 @@ impl InstanceDriver for FakeDriver {
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
         self.begin_operation(id, Op::Usage).await?;
         let pid = self.running_pid(id)?;
-        let limit = self.host.guest(id)?.and_then(|guest| guest.memory);
+        let limit = self.host.guest(id)?.and_then(|guest| guest.memory_limit_bytes);
         Ok(Usage {
             cpu_ns: u64::from(pid) * 1_000_000,
-            memory: 8 << 20,
+            memory_used_bytes: 8 << 20,
             memory_peak: 16 << 20,
             memory_total: limit.unwrap_or(1 << 30),
-            processes: 2,
+            process_count: 2,
             ..Usage::default()
         })
     }
 
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
         self.running_pid(id)?;
-        Ok(Links::Reported { links: Vec::new(), processes: 0, measured: None })
+        Ok(Links::Reported { links: Vec::new(), process_count: 0, guest_metrics: None })
     }
 
     fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
@@ -291,15 +291,16 @@ impl GuestAccess for FakeDriver {
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
         let guest = self.host.guest(id)?.ok_or(Error::NotFound { id })?;
-        let is_log_empty = guest.start == 0 || guest.start == guest.cleared_start;
-        let log = if is_log_empty { String::new() } else { format!("{} started as {}\n", guest.name, guest.start) };
+        let is_log_empty = guest.start_number == 0 || guest.start_number == guest.console_cleared_start_number;
+        let log =
+            if is_log_empty { String::new() } else { format!("{} started as {}\n", guest.name, guest.start_number) };
         Ok(log.into_bytes())
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
         self.host.edit_slot(id, |slot| {
             let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
-            guest.cleared_start = guest.start;
+            guest.console_cleared_start_number = guest.start_number;
             Ok(())
         })?
     }

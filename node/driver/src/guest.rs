@@ -31,7 +31,7 @@ pub struct RootFs {
     pub path: PathBuf,
     /// `None`: ids on disk are the guest's own (0 is root), and the mount must map them. `Some`: the files were shifted
     /// to this mapping on disk, because the file system does not support id-mapped mounts.
-    pub shifted: Option<IdMap>,
+    pub on_disk_id_map: Option<IdMap>,
 }
 
 /// How an interface is attached to its network. The interface has an end on the host (a veth peer or a tap), unless the
@@ -41,11 +41,11 @@ pub enum Attachment {
     /// The engine adds it to this Linux bridge.
     Bridge(String),
     /// Like `Bridge`, with the port's own VLANs. Containers only.
-    Vlans(String, Vlans),
+    BridgeWithVlans(String, Vlans),
     /// Open vSwitch's kernel datapath attaches the interface by name, each time it appears.
-    Kernel,
+    KernelSwitch,
     /// A userspace switch.
-    Userspace(SwitchPort),
+    UserspaceSwitch(SwitchPort),
     /// Not attached: the host end is left to the host's administrator.
     Unattached,
     /// No host end: an ipvlan interface with these IP addresses, which shares a host interface and its MAC address.
@@ -74,12 +74,12 @@ pub struct Routed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwitchPort {
     /// The socket of the switch's database.
-    pub database: PathBuf,
+    pub database_socket: PathBuf,
     pub bridge: String,
     /// Name of the logical port for the interface.
-    pub port: String,
+    pub logical_port: String,
     /// Keys of the interface's `external_ids` that must hold the port's name.
-    pub keys: Vec<&'static str>,
+    pub external_id_keys: Vec<&'static str>,
 }
 
 /// A network interface.
@@ -90,7 +90,7 @@ pub struct Nic {
     /// Interface name inside the guest, e.g. `eth0`.
     pub name: String,
     /// Interface name on the host, at most 15 characters, unique on the host.
-    pub host_name: String,
+    pub host_interface_name: String,
     pub attachment: Attachment,
     pub mac: Mac,
     pub mtu: Option<u32>,
@@ -102,7 +102,8 @@ pub enum Medium {
     #[default]
     Disk,
     /// A disk that other VMs may also attach: the engine must not lock it.
-    Shared,
+    #[serde(rename = "Shared")]
+    SharedDisk,
     /// A CD in a drive.
     Cd,
 }
@@ -163,9 +164,9 @@ pub struct Limits {
     /// 0 to 10, from `limits.disk.priority`.
     pub disk_priority: Option<u32>,
     /// Bytes.
-    pub memory: Option<u64>,
+    pub memory_bytes: Option<u64>,
     /// Whether `memory` applies only while the host is short of memory.
-    pub memory_soft: bool,
+    pub is_memory_limit_soft: bool,
     /// Whether memory must not be swapped out.
     pub no_swap: bool,
     pub processes: Option<u64>,
@@ -185,9 +186,9 @@ pub enum Syscalls {
     /// Allows all calls except the denied ones.
     Deny {
         /// Whether the default list is denied: the calls that act on the host's kernel.
-        default: bool,
+        includes_default_list: bool,
         /// The rules for additional calls to deny.
-        more: String,
+        extra_rules: String,
     },
     /// Allows only the calls in these rules.
     Allow(String),
@@ -197,7 +198,7 @@ pub enum Syscalls {
 
 impl Default for Syscalls {
     fn default() -> Self {
-        Syscalls::Deny { default: true, more: String::new() }
+        Syscalls::Deny { includes_default_list: true, extra_rules: String::new() }
     }
 }
 
@@ -208,9 +209,9 @@ pub struct LowLevelSettings {
     pub host_ids: Vec<HostIds>,
     pub syscalls: Syscalls,
     /// Whether system calls of another architecture kill the process. Ignored with a complete profile.
-    pub deny_compat: bool,
-    /// `raw.apparmor`: more rules for its AppArmor profile.
-    pub apparmor: Option<String>,
+    pub denies_compat_syscalls: bool,
+    /// `raw.raw_apparmor`: more rules for its AppArmor profile.
+    pub raw_apparmor: Option<String>,
     /// Modules that the host's kernel must have.
     pub kernel_modules: Vec<String>,
 }
@@ -249,7 +250,7 @@ pub struct MicroVmSettings {
     /// `vm.initrd`: the initial RAM disk for that kernel.
     pub initrd: Option<PathBuf>,
     /// `vm.cmdline`: more arguments for the kernel.
-    pub arguments: String,
+    pub kernel_arguments: String,
 }
 
 /// Settings that only virtual machines have.
@@ -261,34 +262,34 @@ pub struct Vm {
     /// (vmgenid).
     pub generation_id: Uuid,
     /// The root disk: a raw file or a block device.
-    pub disk: PathBuf,
+    pub root_disk_path: PathBuf,
     /// A directory on the instance's own volume for VM state: firmware variables, certificates.
     pub state_directory: PathBuf,
     pub firmware: FirmwareKind,
     /// Whether its operating system is Windows, which gets Hyper-V enlightenments.
-    pub windows: bool,
+    pub is_windows: bool,
     /// Limits on the CPU with which it boots.
     pub cpu_baseline: Box<Baseline>,
-    /// `hardware.nested`: whether the VM needs KVM to run nested VMs.
-    pub nested: bool,
+    /// `hardware.needs_nested_virtualization`: whether the VM needs KVM to run nested VMs.
+    pub needs_nested_virtualization: bool,
     /// Whether its memory is mapped privately, unless a device that it starts with needs shared memory.
     pub private_memory: bool,
     /// Number of virtual CPUs.
-    pub processors: u32,
+    pub vcpu_count: u32,
     /// Whether its memory is in huge pages of the host.
     pub huge_pages: bool,
     /// Whether it has a watchdog device, which resets the VM if its operating system arms the watchdog and then hangs.
     pub watchdog: bool,
     /// OEM strings for its operating system, by name (SMBIOS type 11).
-    pub smbios: BTreeMap<String, String>,
+    pub smbios_oem_strings: BTreeMap<String, String>,
     /// `limits.memory.merge`: whether the host may merge identical pages with those of other VMs (KSM).
     pub merges_memory: bool,
     /// `security.agent.metrics=false`: the guest agent's metrics are not requested.
-    pub ignores_agent: bool,
+    pub skips_agent_metrics: bool,
     /// The guest's address on vsock(7), unique on the host.
     pub vsock_id: u32,
     /// Rendered templates of the image, which the guest's agent installs at each start.
-    pub rendered_templates: PathBuf,
+    pub rendered_templates_directory: PathBuf,
     /// Disk limits, by device. The root disk is keyed as `root`, whatever its device name.
     pub disk_limits: BTreeMap<String, DiskLimits>,
     /// Non-default I/O settings of disks, by device. The root disk is keyed as `root`.
@@ -296,9 +297,9 @@ pub struct Vm {
     /// Bus of each interface that is not virtio, by device.
     pub nic_buses: BTreeMap<String, NicBus>,
     /// Whether its agent gives interfaces their [names](Nic::name).
-    pub names_interfaces: bool,
+    pub agent_renames_interfaces: bool,
     /// Name of the device that is the guest agent's CD, if any.
-    pub agent_cd: Option<String>,
+    pub agent_cd_device: Option<String>,
     /// Host hardware that is passed through, by device.
     pub passthrough: BTreeMap<String, Passthrough>,
     /// Whether it has an IOMMU of its own.
@@ -306,7 +307,7 @@ pub struct Vm {
     /// The NUMA nodes of the host that it is confined to.
     pub numa_nodes: Option<NumaNodes>,
     /// The device that is its TPM, if it has one.
-    pub tpm: Option<String>,
+    pub tpm_device: Option<String>,
     /// Boot priorities by device, highest first. The root disk is keyed as `root`, and defaults to 0.
     pub boot_priorities: BTreeMap<String, u32>,
     /// `hardware.version`: the VM keeps the hardware of its first start until this changes.
@@ -314,7 +315,7 @@ pub struct Vm {
     /// `raw.qemu`: extra arguments for the engine.
     pub raw_qemu: Option<String>,
     /// `Some` if it is a microVM.
-    pub micro: Option<Box<MicroVmSettings>>,
+    pub microvm: Option<Box<MicroVmSettings>>,
 }
 
 /// Settings of one kind of guest.
@@ -331,13 +332,13 @@ pub struct GuestSpec {
     pub epoch: Epoch,
     /// Generation of the configuration behind this spec.
     pub generation: Generation,
-    /// The number of this start of the instance (`Run::start`). It is stored in the running guest's stamp.
-    pub start: u64,
+    /// The number of this start of the instance (`Run::start_number`). It is stored in the running guest's stamp.
+    pub start_number: u64,
     pub hostname: String,
     pub project: String,
     pub architecture: String,
     /// Whether the guest can call its host's guest API: see [`crate::calls`].
-    pub has_api: bool,
+    pub has_guest_api: bool,
     pub limits: Limits,
     pub nics: Vec<Nic>,
     pub disks: Vec<Disk>,
@@ -348,22 +349,22 @@ pub struct GuestSpec {
     /// Devices that this host cannot provide now, with the reasons; only for running containers. The container keeps
     /// these devices as they are, and `prepare` fails after it has applied everything else.
     pub missing_devices: BTreeMap<String, String>,
-    pub guest: Guest,
+    pub kind_settings: Guest,
 }
 
 impl GuestSpec {
     /// The engine that the configuration asks for.
     pub fn engine(&self) -> Engine {
-        match &self.guest {
+        match &self.kind_settings {
             Guest::Container(_) => Engine::Lxc,
-            Guest::Vm(vm) if vm.micro.is_some() => Engine::Vmm,
+            Guest::Vm(vm) if vm.microvm.is_some() => Engine::Vmm,
             Guest::Vm(_) => Engine::Qemu,
         }
     }
 
     /// Returns the settings of a container; [`Error::Unsupported`] for a virtual machine.
     pub fn container(&self) -> Result<&Container, Error> {
-        match &self.guest {
+        match &self.kind_settings {
             Guest::Container(container) => Ok(container),
             Guest::Vm(_) => Err(Error::Unsupported("this engine runs containers, not virtual machines".into())),
         }
@@ -371,7 +372,7 @@ impl GuestSpec {
 
     /// Returns the settings of a virtual machine; [`Error::Unsupported`] for a container.
     pub fn vm(&self) -> Result<&Vm, Error> {
-        match &self.guest {
+        match &self.kind_settings {
             Guest::Vm(vm) => Ok(vm),
             Guest::Container(_) => Err(Error::Unsupported("this engine runs virtual machines, not containers".into())),
         }
@@ -393,8 +394,8 @@ pub struct GuestStatus {
     /// Epoch stamped on its runtime directory.
     pub epoch: Epoch,
     pub state: State,
-    /// The number of the last start (`GuestSpec::start`), as stamped on the guest; 0 if there was none.
-    pub start: u64,
+    /// The number of the last start (`GuestSpec::start_number`), as stamped on the guest; 0 if there was none.
+    pub start_number: u64,
     /// Generation that the runtime config was written from; 0 while it is only partly applied to a running guest.
     pub generation: Generation,
     /// Host pid of the guest's init while it runs.
@@ -417,9 +418,9 @@ pub enum Links {
     Reported {
         links: Vec<Link>,
         /// Number of processes; 0 if not reported.
-        processes: u64,
+        process_count: u64,
         /// Metrics from the guest agent, if it reports any.
-        measured: Option<GuestMetrics>,
+        guest_metrics: Option<GuestMetrics>,
     },
 }
 
@@ -429,9 +430,9 @@ pub struct GuestMetrics {
     /// CPU time in nanoseconds, by CPU number and the kernel's name for the mode (`user`, `steal`).
     pub cpu_ns: BTreeMap<(u32, &'static str), u64>,
     /// The breakdown of memory usage in bytes, with the same keys as in [`Usage`].
-    pub memory_parts: BTreeMap<String, u64>,
+    pub memory_breakdown: BTreeMap<String, u64>,
     /// Free and available memory, in bytes.
-    pub memory_free: Option<(u64, u64)>,
+    pub memory_free_and_available: Option<(u64, u64)>,
     /// By the guest's own name of the device.
     pub disks: BTreeMap<String, DiskUsage>,
     pub file_systems: Vec<FileSystemUsage>,
@@ -484,7 +485,7 @@ pub struct Probe {
     /// The engine's version, if it can run guests here.
     pub version: Option<String>,
     /// Missing or degraded parts of the host, each with the remedy.
-    pub missing: Vec<String>,
+    pub missing_facilities: Vec<String>,
     /// Feature flags for `GET /1.0` (`lxc_features`, `kernel_features`).
     pub features: BTreeMap<String, bool>,
 }
@@ -499,19 +500,19 @@ pub struct Usage {
     /// The time for which the virtual CPUs of a VM waited for a host CPU, in nanoseconds.
     pub steal_ns: u64,
     /// The memory in use, its peak, and the swap in use, in bytes.
-    pub memory: u64,
+    pub memory_used_bytes: u64,
     pub memory_peak: u64,
-    pub swap: u64,
+    pub swap_used_bytes: u64,
     /// The memory limit, or the host's memory.
     pub memory_total: u64,
     /// Breakdown of memory usage in bytes, under the kernel's names: `active_anon`, `active_file`, `inactive_anon`,
     /// `inactive_file`, `file`, `file_dirty`, `file_mapped`, `file_writeback`, `shmem`, `unevictable`.
-    pub memory_parts: BTreeMap<String, u64>,
+    pub memory_breakdown: BTreeMap<String, u64>,
     /// Number of processes; 0 if the host cannot see them.
-    pub processes: u64,
+    pub process_count: u64,
     pub oom_kills: u64,
     /// Number of CPUs the guest may use; 0 if the host does not report it.
-    pub cpus: u32,
+    pub cpu_count: u32,
     /// By host block device (`sda`), or by disk of a virtual machine; empty if the host does not count.
     pub disks: BTreeMap<String, DiskUsage>,
 }

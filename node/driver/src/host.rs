@@ -140,9 +140,9 @@ where
 /// Per-instance locks. Listing must neither wait for nor clean up after an instance that an operation is working on.
 pub type InstanceLocks = KeyedLocks<InstanceId>;
 
-/// Maps an I/O error to [`Error::Step`]. `step` is a verb phrase, such as `save its memory`.
+/// Maps an I/O error to [`Error::StepFailed`]. `step` is a verb phrase, such as `save its memory`.
 pub fn step_error(id: InstanceId, step: &'static str) -> impl FnOnce(io::Error) -> Error {
-    move |error| Error::Step { id, doing: step, detail: error.to_string(), source: Some(Box::new(error)) }
+    move |error| Error::StepFailed { id, action: step, detail: error.to_string(), source: Some(Box::new(error)) }
 }
 
 #[cfg(test)]

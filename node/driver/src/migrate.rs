@@ -31,15 +31,15 @@ use crate::{ByteStream, Disk, Error, GuestSpec};
 /// Connections between the source and target engines.
 pub struct MigrationStreams {
     /// Transfers the memory.
-    pub memory: Box<dyn ByteStream>,
+    pub memory_stream: Box<dyn ByteStream>,
     /// Transfer memory pages in parallel, if the engine [has channels](Migratable::has_channels).
-    pub channels: Vec<Box<dyn ByteStream>>,
+    pub memory_channels: Vec<Box<dyn ByteStream>>,
     /// Whether the pages on the channels are compressed.
     pub compress: bool,
     /// Transfers the changes to the root disk since it was copied. `None` if both hosts have the same disk.
-    pub disk: Option<Box<dyn ByteStream>>,
+    pub root_disk_stream: Option<Box<dyn ByteStream>>,
     /// Transfer the changes to each other writable disk, with its device name. Source and target use the same order.
-    pub volumes: Vec<(String, Box<dyn ByteStream>)>,
+    pub volume_streams: Vec<(String, Box<dyn ByteStream>)>,
 }
 
 impl Debug for MigrationStreams {
@@ -51,7 +51,7 @@ impl Debug for MigrationStreams {
 /// Moves running guests.
 #[async_trait]
 pub trait Migratable: Send + Sync {
-    /// Whether this host can receive the described guest over [`MigrationStreams::channels`].
+    /// Whether this host can receive the described guest over [`MigrationStreams::memory_channels`].
     async fn has_channels(&self, _description: &str) -> bool {
         false
     }

@@ -18,7 +18,8 @@ pub struct RemoteDisk {
     /// In bytes.
     pub size: u64,
     /// Options of QEMU's block node.
-    pub node: Value,
+    #[serde(rename = "node")]
+    pub block_node_options: Value,
 }
 
 impl RemoteDisk {

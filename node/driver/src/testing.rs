@@ -27,7 +27,7 @@ const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(20) };
 /// Deadline for everything that must happen, long enough for a very busy VM.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// All checks except those that need a second driver or a dying guest: see [`adoption`] and [`exit_event`].
+/// All checks except those that need a second driver or a dying guest: see [`check_adoption`] and [`check_exit_event`].
 pub async fn suite<D, M>(driver: &D, mut make_guest: M)
 where
     D: InstanceDriver + ?Sized,
@@ -53,24 +53,24 @@ pub fn spec(id: InstanceId, hostname: &str, guest: Guest) -> GuestSpec {
         id,
         epoch: Epoch(1),
         generation: Generation(1),
-        start: 1,
+        start_number: 1,
         hostname: hostname.into(),
         project: "default".into(),
         architecture: "x86_64".into(),
-        has_api: false,
+        has_guest_api: false,
         limits: Default::default(),
         nics: Vec::new(),
         disks: Vec::new(),
         device_files: Vec::new(),
         proxies: Vec::new(),
         missing_devices: Default::default(),
-        guest,
+        kind_settings: guest,
     }
 }
 
 /// The container part of a spec, for changes.
 pub fn container(spec: &mut GuestSpec) -> &mut Container {
-    match &mut spec.guest {
+    match &mut spec.kind_settings {
         Guest::Container(container) => container,
         Guest::Vm(_) => panic!("a container was requested"),
     }
@@ -98,7 +98,14 @@ pub fn nic_that_needs(ability: Ability) -> Option<Nic> {
     let device = "nic".into();
     let name = "eth0".into();
     let host_name = "tap0".into();
-    Some(Nic { device, name, host_name, attachment, mac: Mac([0, 0x16, 0x3e, 0, 0, 1]), mtu: None })
+    Some(Nic {
+        device,
+        name,
+        host_interface_name: host_name,
+        attachment,
+        mac: Mac([0, 0x16, 0x3e, 0, 0, 1]),
+        mtu: None,
+    })
 }
 
 /// Checks exec in a running guest.
@@ -127,14 +134,14 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
     driver.prepare(&guest).await.expect("prepare");
     driver.prepare(&guest).await.expect("prepare again");
     let prepared_status = status(driver, id).await;
-    assert_eq!((prepared_status.state, prepared_status.start, prepared_status.pid), (State::Stopped, 0, None));
+    assert_eq!((prepared_status.state, prepared_status.start_number, prepared_status.pid), (State::Stopped, 0, None));
     assert_eq!((prepared_status.epoch, prepared_status.generation), (guest.epoch, guest.generation));
 
-    guest.start = 1;
+    guest.start_number = 1;
     driver.start(&guest).await.expect("start");
     let running_status = status(driver, id).await;
     assert_eq!(
-        (running_status.state, running_status.start, running_status.started_in_this_boot),
+        (running_status.state, running_status.start_number, running_status.started_in_this_boot),
         (State::Running, 1, true)
     );
     let pid = running_status.pid.expect("a running guest has a pid");
@@ -143,7 +150,7 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
     assert_eq!(status(driver, id).await.pid, Some(pid), "the second start did nothing");
     assert!(driver.list().await.expect("list").contains(&running_status), "list and inspect agree");
     let usage = driver.usage(id).await.expect("usage");
-    assert!(usage.processes > 0 && usage.memory_total > 0, "{usage:?}");
+    assert!(usage.process_count > 0 && usage.memory_total > 0, "{usage:?}");
 
     guest.generation = Generation(guest.generation.0 + 1);
     driver.prepare(&guest).await.expect("prepare while running");
@@ -155,13 +162,13 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
 
     driver.stop(id, CLEAN).await.expect("clean stop");
     let stopped_status = status(driver, id).await;
-    assert_eq!((stopped_status.state, stopped_status.start, stopped_status.pid), (State::Stopped, 1, None));
+    assert_eq!((stopped_status.state, stopped_status.start_number, stopped_status.pid), (State::Stopped, 1, None));
     driver.stop(id, CLEAN).await.expect("stopping a stopped guest succeeds");
 
-    guest.start = 2;
+    guest.start_number = 2;
     driver.start(&guest).await.expect("second start");
     let restarted_status = status(driver, id).await;
-    assert_eq!((restarted_status.state, restarted_status.start), (State::Running, 2));
+    assert_eq!((restarted_status.state, restarted_status.start_number), (State::Running, 2));
     driver.stop(id, FORCE).await.expect("forced stop");
     assert_eq!(status(driver, id).await.state, State::Stopped);
     driver.destroy(id).await.expect("destroy");
@@ -174,8 +181,8 @@ async fn epochs<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     driver.prepare(&guest).await.expect("prepare");
     let mut stale_spec = guest.clone();
     stale_spec.epoch = Epoch(guest.epoch.0 - 1);
-    assert!(matches!(driver.prepare(&stale_spec).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
-    assert!(matches!(driver.start(&stale_spec).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
+    assert!(matches!(driver.prepare(&stale_spec).await, Err(Error::EpochMismatch { .. })), "a stale owner is rejected");
+    assert!(matches!(driver.start(&stale_spec).await, Err(Error::EpochMismatch { .. })), "a stale owner is rejected");
     assert_eq!(status(driver, guest.id).await.state, State::Stopped);
     guest.epoch = guest.epoch.next();
     driver.prepare(&guest).await.expect("a newer owner takes over");
@@ -185,7 +192,7 @@ async fn epochs<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
 
 async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     let id = guest.id;
-    guest.start = 1;
+    guest.start_number = 1;
     driver.prepare(&guest).await.expect("prepare");
     assert!(matches!(driver.pause(id).await, Err(Error::NotRunning { .. })));
     driver.start(&guest).await.expect("start");
@@ -205,7 +212,7 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     }
     driver.stop(id, FORCE).await.expect("a frozen guest can be killed");
     assert_eq!(status(driver, id).await.state, State::Stopped);
-    guest.start = 2;
+    guest.start_number = 2;
     driver.start(&guest).await.expect("start");
     driver.pause(id).await.expect("pause");
     driver.stop(id, CLEAN).await.expect("a frozen guest is thawed to stop cleanly");
@@ -214,7 +221,7 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
 }
 
 /// Checks saving and restoring the memory of a running virtual machine. Leaves the VM running.
-pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpec) {
+pub async fn check_saved_memory<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpec) {
     let id = guest.id;
     let name = Uuid::new_v4();
     let directory = guest.vm().expect("it is a virtual machine").state_directory.clone();
@@ -233,13 +240,13 @@ pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpe
     stateful.save(id, name, None).await.expect("save again");
     driver.stop(id, FORCE).await.expect("stop");
     assert_eq!(state_and_saved_memory().await, (State::Stopped, Some(name)));
-    guest.start += 1;
+    guest.start_number += 1;
     driver.start(guest).await.expect("start with it");
     assert_eq!(state_and_saved_memory().await, (State::Running, None), "it is used once");
 }
 
 async fn destroy_running<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
-    guest.start = 1;
+    guest.start_number = 1;
     driver.prepare(&guest).await.expect("prepare");
     driver.start(&guest).await.expect("start");
     driver.destroy(guest.id).await.expect("destroy kills first");
@@ -248,13 +255,13 @@ async fn destroy_running<D: InstanceDriver + ?Sized>(driver: &D, mut guest: Gues
 }
 
 /// Checks that a guest outlives its driver. `make_driver` returns a new driver on the same host each time.
-pub async fn adoption<D, F, Fut>(make_driver: F, mut guest: GuestSpec)
+pub async fn check_adoption<D, F, Fut>(make_driver: F, mut guest: GuestSpec)
 where
     D: InstanceDriver,
     F: Fn() -> Fut,
     Fut: Future<Output = D>,
 {
-    guest.start = 7;
+    guest.start_number = 7;
     let first_driver = make_driver().await;
     first_driver.prepare(&guest).await.expect("prepare");
     first_driver.start(&guest).await.expect("start");
@@ -273,13 +280,13 @@ where
     drop(third_driver);
     let last_driver = make_driver().await;
     let stopped_status = status(&last_driver, guest.id).await;
-    assert_eq!((stopped_status.state, stopped_status.start, stopped_status.pid), (State::Stopped, 7, None));
+    assert_eq!((stopped_status.state, stopped_status.start_number, stopped_status.pid), (State::Stopped, 7, None));
     last_driver.destroy(guest.id).await.expect("destroy");
 }
 
 /// Checks that an event arrives, and the guest is found stopped, when `kill` ends the running guest behind the driver's
 /// back.
-pub async fn exit_event<D, K, Fut>(driver: &D, events: &mut mpsc::Receiver<Event>, id: InstanceId, kill: K)
+pub async fn check_exit_event<D, K, Fut>(driver: &D, events: &mut mpsc::Receiver<Event>, id: InstanceId, kill: K)
 where
     D: InstanceDriver + ?Sized,
     K: FnOnce(GuestStatus) -> Fut,
@@ -310,7 +317,7 @@ pub fn request(command: &[&str]) -> ExecRequest {
 /// Exit code and output of a finished command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Output {
-    pub code: i32,
+    pub exit_code: i32,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,
 }
@@ -336,7 +343,7 @@ pub async fn run(access: &dyn GuestAccess, id: InstanceId, request: ExecRequest,
     let join_threads =
         move || (input_thread.join(), stdout_thread.join().expect("reader"), stderr_thread.join().expect("reader"));
     let (_, stdout, stderr) = tokio::task::spawn_blocking(join_threads).await.expect("join");
-    Output { code, stdout, stderr }
+    Output { exit_code: code, stdout, stderr }
 }
 
 async fn exec_stopped<D: InstanceDriver + ?Sized>(driver: &D, access: &dyn GuestAccess, guest: &GuestSpec) {
@@ -347,17 +354,17 @@ async fn exec_stopped<D: InstanceDriver + ?Sized>(driver: &D, access: &dyn Guest
 
 async fn exec_pipes(access: &dyn GuestAccess, id: InstanceId) {
     let output = run(access, id, request(&["echo", "two words", "x"]), Vec::new()).await;
-    assert_eq!(output, Output { code: 0, stdout: b"two words x\n".to_vec(), stderr: Vec::new() });
+    assert_eq!(output, Output { exit_code: 0, stdout: b"two words x\n".to_vec(), stderr: Vec::new() });
     // More than a pipe can buffer, and bytes that a terminal would change.
     let blob: Vec<u8> = (0..3_000_000u32).map(|n| n.to_le_bytes()[(n % 3) as usize]).collect();
     let output = run(access, id, request(&["cat"]), blob.clone()).await;
-    assert_eq!((output.code, output.stdout.len()), (0, blob.len()));
+    assert_eq!((output.exit_code, output.stdout.len()), (0, blob.len()));
     assert!(output.stdout == blob, "bytes were altered in transit");
 }
 
 async fn exec_codes(access: &dyn GuestAccess, id: InstanceId) {
     for (command, code) in [("true", 0), ("false", 1), ("/bin/true", 0), ("no-such-program", 127)] {
-        assert_eq!(run(access, id, request(&[command]), Vec::new()).await.code, code, "{command}");
+        assert_eq!(run(access, id, request(&[command]), Vec::new()).await.exit_code, code, "{command}");
     }
 }
 

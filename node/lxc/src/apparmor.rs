@@ -27,25 +27,25 @@ const DENY_VSOCK_RULE: &str = "deny network vsock,";
 pub(crate) enum Support {
     None,
     /// Only the profiles that LXC generates.
-    Generated,
+    GeneratedProfilesOnly,
     /// The generated profiles and the shared profile.
-    Shared,
+    WithSharedProfile,
 }
 
 impl Support {
     /// Returns the support of a host that has AppArmor and its parser.
     pub(crate) fn with_parser() -> Self {
-        if fs::exists(BASE_ABSTRACTION_PATH) { Support::Shared } else { Support::Generated }
+        if fs::exists(BASE_ABSTRACTION_PATH) { Support::WithSharedProfile } else { Support::GeneratedProfilesOnly }
     }
 
     /// Whether a container gets the shared profile. Privileged ones need their own label, nesting needs rules that
     /// depend on the version of LXC, and the raw keys may add rules.
     pub(crate) fn uses_shared_profile(self, container: &Container) -> bool {
-        self == Support::Shared
+        self == Support::WithSharedProfile
             && !container.privileged
             && !container.nesting
             && container.raw_lxc.is_none()
-            && container.low_level.apparmor.is_none()
+            && container.low_level.raw_apparmor.is_none()
             && seccomp::denies_vsock(&container.low_level)
     }
 
@@ -61,7 +61,7 @@ impl Support {
         if container.nesting || !container.privileged {
             settings.push(("lxc.apparmor.allow_nesting", "1"));
         }
-        let raw_rules = container.low_level.apparmor.iter().flat_map(|rules| rules.lines()).map(str::trim);
+        let raw_rules = container.low_level.raw_apparmor.iter().flat_map(|rules| rules.lines()).map(str::trim);
         let rules = seccomp::denies_vsock(&container.low_level).then_some(DENY_VSOCK_RULE).into_iter().chain(raw_rules);
         settings.extend(rules.filter(|rule| !rule.is_empty()).map(|rule| ("lxc.apparmor.raw", rule)));
         settings

@@ -22,7 +22,7 @@ use crate::proxy::Proxy;
 use crate::{device_file, links, lxcfs, reboot, seccomp};
 use ids::id_map_values;
 use mount::{disk_entry, file_entry, mount};
-use network::network;
+use network::add_interface;
 
 /// Host facts that the config depends on.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct HostFacts {
     /// Whether the kernel can filter system calls.
     pub(crate) has_seccomp: bool,
     /// Host devices that guests get if they exist: fuse, tun.
-    pub(crate) devices: Vec<PathBuf>,
+    pub(crate) default_device_paths: Vec<PathBuf>,
     /// Directory in which lxcfs has its files while it runs.
     pub(crate) lxcfs_directory: PathBuf,
 }
@@ -47,7 +47,7 @@ impl HostFacts {
 #[derive(Debug, Clone)]
 pub(crate) struct GuestContext<'a> {
     /// The guest's runtime directory.
-    pub(crate) directory: &'a Path,
+    pub(crate) runtime_directory: &'a Path,
     /// The node's own cgroup prefix.
     pub(crate) cgroup_prefix: &'a str,
     pub(crate) init: Init,
@@ -97,7 +97,7 @@ pub(crate) const IDMAP_OPTION: &str = "idmap=container";
 pub(crate) struct Config {
     pub(crate) text: String,
     /// The omitted parts, with the reasons.
-    pub(crate) refused: Vec<(Section, Error)>,
+    pub(crate) refused_sections: Vec<(Section, Error)>,
 }
 
 /// A part of a config. Each is applied to a running guest independently.
@@ -124,7 +124,7 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostF
         config.add(Section::StartOnly, |config| add_default_device_rules(config, host));
     }
     let limits = start_settings(&guest.limits, &host.cgroup_layout).unwrap_or_else(|error| {
-        config.refused.push((Section::Limits, Error::Host(error.to_string())));
+        config.refused_sections.push((Section::Limits, Error::Host(error.to_string())));
         Vec::new()
     });
     for limit in limits.iter().filter(|limit| !limit.is_weight()) {
@@ -144,13 +144,13 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostF
 /// Refuses a container that the host cannot confine as its configuration says.
 fn check_confinement(guest: &GuestSpec, container: &Container, host: &HostFacts) -> Result<(), Error> {
     let low_level = &container.low_level;
-    let no_filter = Syscalls::Deny { default: false, more: String::new() };
-    let reason = if !host.has_seccomp && (low_level.syscalls != no_filter || low_level.deny_compat) {
+    let no_filter = Syscalls::Deny { includes_default_list: false, extra_rules: String::new() };
+    let reason = if !host.has_seccomp && (low_level.syscalls != no_filter || low_level.denies_compat_syscalls) {
         format!(
             "this host cannot filter system calls: use a kernel with seccomp filters, or remove the syscall rules and \
              set {SECURITY_SYSCALLS_DENY_DEFAULT}=false"
         )
-    } else if low_level.apparmor.is_some() && !host.has_apparmor() {
+    } else if low_level.raw_apparmor.is_some() && !host.has_apparmor() {
         format!(
             "{RAW_APPARMOR}: this host has no AppArmor: enable it and install the package apparmor, or unset the key"
         )
@@ -171,13 +171,13 @@ fn add_base_settings(
     container: &Container,
     context: &GuestContext<'_>,
 ) -> Result<(), Error> {
-    let runtime_file = |name: &str| context.directory.join(name).to_string_lossy().into_owned();
+    let runtime_file = |name: &str| context.runtime_directory.join(name).to_string_lossy().into_owned();
     config.text.push_str("# Written by Basalt before each start.\n");
     config.set("lxc.uts.name", &guest.hostname)?;
     config.set("lxc.arch", &guest.architecture)?;
     config.set("lxc.rootfs.path", &format!("dir:{}", container.root.path.to_string_lossy()))?;
     // The owners of a shifted root were already changed on disk, so it needs no id-mapped mount.
-    if container.id_map.is_some() && container.root.shifted.is_none() {
+    if container.id_map.is_some() && container.root.on_disk_id_map.is_none() {
         config.set("lxc.rootfs.options", IDMAP_OPTION)?;
     }
     config.set("lxc.signal.halt", context.init.halt_signal())?;
@@ -221,7 +221,7 @@ fn add_isolation(
     }
     config.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
     if host.has_seccomp {
-        config.set("lxc.seccomp.profile", &context.directory.join("seccomp").to_string_lossy())?;
+        config.set("lxc.seccomp.profile", &context.runtime_directory.join("seccomp").to_string_lossy())?;
         // Without this key, LXC silently skips the profile if it has inherited a filter, such as that of the agent's
         // systemd unit. The key allows the guest nothing more, because seccomp filters accumulate.
         config.set("lxc.seccomp.allow_nesting", "1")?;
@@ -254,7 +254,7 @@ fn add_default_device_rules(config: &mut Config, host: &HostFacts) -> Result<(),
     DEFAULT_DEVICE_RULES.iter().try_for_each(|device| config.set(&format!("{key_prefix}.devices.allow"), device))
 }
 
-/// Returns the key prefix for device rules. Version 2 has no `devices` controller: LXC loads a BPF program instead.
+/// Returns the key prefix for device rules. Version 2 has no `default_device_paths` controller: LXC loads a BPF program instead.
 fn device_rule_key_prefix(host: &HostFacts) -> &'static str {
     cgroup_key_prefix(host.cgroup_layout.version("devices").unwrap_or(Version::V2))
 }
@@ -271,15 +271,15 @@ fn add_devices(
         config.add(Section::StartOnly, |config| config.set("lxc.net.0.type", "empty"));
     }
     for (n, nic) in guest.nics.iter().enumerate() {
-        config.add_device(&nic.device, |config| network(config, n, nic, context));
+        config.add_device(&nic.device, |config| add_interface(config, n, nic, context));
     }
-    for device in &host.devices {
+    for device in &host.default_device_paths {
         let entry = mount(device, &device.to_string_lossy(), "bind,create=file,optional");
         config.add(Section::StartOnly, |config| config.set("lxc.mount.entry", &entry));
     }
     for mount_point in API_MOUNT_POINTS {
         // Optional: a missing API directory must not keep the container from starting.
-        let entry = mount(&context.directory.join(API_DIRECTORY), mount_point, "bind,ro,create=dir,optional");
+        let entry = mount(&context.runtime_directory.join(API_DIRECTORY), mount_point, "bind,ro,create=dir,optional");
         config.add(Section::StartOnly, |config| config.set("lxc.mount.entry", &entry));
     }
     let mut disks: Vec<_> = guest.disks.iter().collect();
@@ -288,12 +288,12 @@ fn add_devices(
     disks.sort_by_cached_key(|disk| disk.path.as_ref().map(|path| links::resolve_in_root(root, Path::new(path))));
     for disk in disks {
         config.add_device(&disk.device, |config| {
-            config.set("lxc.mount.entry", &disk_entry(context.directory, guest, disk)?)
+            config.set("lxc.mount.entry", &disk_entry(context.runtime_directory, guest, disk)?)
         });
     }
     for file in &guest.device_files {
         config.add_device(&file.device, |config| {
-            let source = device_file::host_path(context.directory, container, file)?;
+            let source = device_file::host_path(context.runtime_directory, container, file)?;
             config.set("lxc.mount.entry", &file_entry(guest, &source, file)?)
         });
         if container.privileged {
@@ -303,13 +303,13 @@ fn add_devices(
     }
     for proxy in &guest.proxies {
         config.add(Section::Device(proxy.device.clone()), |config| {
-            let Proxy { device, settings } = Proxy::new(proxy)?;
+            let Proxy { device, settings_json: settings } = Proxy::new(proxy)?;
             config.set(&format!("{PROXY_KEY_PREFIX}{device}"), &settings)
         });
     }
     let missing_devices =
         guest.missing_devices.iter().map(|(name, reason)| (Section::Device(name.clone()), Error::Host(reason.clone())));
-    config.refused.extend(missing_devices);
+    config.refused_sections.extend(missing_devices);
 }
 
 /// Adds a start hook that sets the cgroup weights on the instance's group, which LXC does not configure. The hook must
@@ -358,7 +358,7 @@ fn cgroup_key_prefix(version: Version) -> &'static str {
 impl Config {
     /// Returns the text, or the first error if any part was omitted.
     pub(crate) fn into_text_if_complete(self) -> Result<String, Error> {
-        match self.refused.into_iter().next() {
+        match self.refused_sections.into_iter().next() {
             Some((_, error)) => Err(error),
             None => Ok(self.text),
         }
@@ -369,7 +369,7 @@ impl Config {
         let old_length = self.text.len();
         if let Err(error) = add_lines(self) {
             self.text.truncate(old_length);
-            self.refused.push((section, error));
+            self.refused_sections.push((section, error));
         }
     }
 

@@ -48,7 +48,7 @@ pub(crate) enum InterfaceKind {
 pub(crate) struct Interface {
     pub(crate) kind: InterfaceKind,
     /// Name of the host end; empty if there is none.
-    pub(crate) host_name: String,
+    pub(crate) host_interface_name: String,
     /// Name inside the guest.
     pub(crate) name: String,
     pub(crate) mac: String,
@@ -171,7 +171,8 @@ impl Interface {
     }
 
     fn conflicts_with(&self, other: &Interface) -> bool {
-        let has_same_host_end = !self.host_name.is_empty() && self.host_name == other.host_name;
+        let has_same_host_end =
+            !self.host_interface_name.is_empty() && self.host_interface_name == other.host_interface_name;
         // Two macvlan interfaces on the same parent cannot have the same MAC address.
         let share_macvlan_parent =
             [self, other].iter().all(|interface| interface.kind == InterfaceKind::Macvlan) && self.link == other.link;
@@ -214,7 +215,7 @@ impl Interface {
     fn parse_setting(&mut self, key: &str, value: &str) {
         let value = value.to_owned();
         match key {
-            "veth.pair" => self.host_name = value,
+            "veth.pair" => self.host_interface_name = value,
             "name" => self.name = value,
             "hwaddr" => self.mac = value,
             "mtu" => self.mtu = Some(value),

@@ -71,10 +71,11 @@ pub(crate) fn host_ids_of_root(container: &Container) -> [Option<u32>; 2] {
 /// Returns the id on the host of a user or group of the container; `None` if the container has no such id.
 fn to_host_id(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
     let Some(container_range) = container.id_map else { return Some(id) };
-    let contains_id = |ids: &&HostIds| ids.kind == kind && (ids.guest..ids.guest + ids.count).contains(&id);
+    let contains_id =
+        |ids: &&HostIds| ids.kind == kind && (ids.first_guest_id..ids.first_guest_id + ids.count).contains(&id);
     // The entries of `raw.idmap` replace parts of the container's range.
     match container.low_level.host_ids.iter().find(contains_id) {
-        Some(ids) => Some(ids.host + (id - ids.guest)),
+        Some(ids) => Some(ids.first_host_id + (id - ids.first_guest_id)),
         None => (id < container_range.size).then(|| container_range.base + id),
     }
 }

@@ -136,7 +136,7 @@ impl LxcDriver {
     /// ending.
     async fn status(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestStatus, Error> {
         let processes = self.discover(stamp, wait_for_transition).await?;
-        let is_same_boot = processes.last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
+        let is_same_boot = processes.last_start.as_ref().is_some_and(|last_start| last_start.boot_id == self.boot_id);
         let is_running = processes.is_running();
         let state = match () {
             () if !is_running => State::Stopped,
@@ -154,10 +154,10 @@ impl LxcDriver {
             id: stamp.id,
             epoch: stamp.epoch,
             state,
-            start: processes.last_start.as_ref().map_or(0, |last_start| last_start.start),
+            start_number: processes.last_start.as_ref().map_or(0, |last_start| last_start.start_number),
             generation: if is_changing { Generation::default() } else { stamp.generation },
             pid: processes.init.map(|init| init.pid),
-            started_at: processes.last_start.as_ref().map(|last_start| last_start.at),
+            started_at: processes.last_start.as_ref().map(|last_start| last_start.started_at),
             started_in_this_boot: is_same_boot,
             failure: if has_failed { self.logged_failure(stamp.id).map(Problem::other) } else { None },
         })
@@ -176,8 +176,10 @@ impl LxcDriver {
         if group.exists() {
             group.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
-        // `host_names` are the host ends of the guest's network interfaces.
-        stop::wait_for_links_gone(&stamp.host_names).await.map_err(step_error(id, "wait for the network interfaces"))
+        // `host_interface_names` are the host ends of the guest's network interfaces.
+        stop::wait_for_links_gone(&stamp.host_interface_names)
+            .await
+            .map_err(step_error(id, "wait for the network interfaces"))
     }
 
     /// Kills the guest, even one that is rebooting and about to come back.

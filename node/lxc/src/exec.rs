@@ -48,7 +48,7 @@ impl GuestAccess for LxcDriver {
         let invocation = self.attach_command(
             id,
             &request,
-            sealed_copy.as_ref().map_or(&self.programs.attach, |sealed_copy| &sealed_copy.path),
+            sealed_copy.as_ref().map_or(&self.programs.lxc_attach, |sealed_copy| &sealed_copy.path),
         )?;
         let (io, stdio) =
             open_terminal_or_pipes(request.terminal).map_err(step_error(id, "create a terminal or pipes"))?;
@@ -64,7 +64,7 @@ impl GuestAccess for LxcDriver {
         let (io, stdio) = open_terminal_or_pipes(Some((80, 24))).map_err(step_error(id, "make a terminal"))?;
         let invocation = Invocation::new("setsid")
             .args(["--ctty", "--wait"])
-            .arg(self.programs.console.to_string_lossy())
+            .arg(self.programs.lxc_console.to_string_lossy())
             .args(self.container_args(id))
             // Attaches to the console itself, without an escape key: closing the host's end detaches.
             .args(["-t", "0", "-e", "-1", "-q"]);
@@ -124,7 +124,7 @@ impl LxcDriver {
     /// of this guest is the host's root, or if there is no such copy.
     async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<SealedCopy>> {
         fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
-        self.sealed_attach_cache.get_or_create(&self.programs.attach, &*self.runner).await
+        self.sealed_attach_cache.get_or_create(&self.programs.lxc_attach, &*self.runner).await
     }
 
     fn attach_command(&self, id: InstanceId, request: &ExecRequest, program: &Path) -> Result<Invocation, Error> {
@@ -173,9 +173,9 @@ impl LxcDriver {
         io: &GuestIo,
         stdio: [OwnedFd; 3],
     ) -> Result<LxcProcess, Error> {
-        let attach_error = |error: basalt_runtime::ExecError| Error::Step {
+        let attach_error = |error: basalt_runtime::ExecError| Error::StepFailed {
             id,
-            doing: "attach",
+            action: "attach",
             detail: error.to_string(),
             source: Some(Box::new(error)),
         };
@@ -260,7 +260,7 @@ impl LxcProcess {
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
                 let has_started = !needs_guest_process
                     || self.guest_process.is_some()
-                    || self.terminal.is_some() && lxc_program.has_zombie_inside();
+                    || self.terminal.is_some() && lxc_program.has_namespaced_zombie_child();
                 // Switch to raw mode as early as possible: earlier output gets extra carriage returns.
                 is_ready = is_ready || has_started && self.try_make_raw()?;
                 // Waits for the exec, because LXC exits with 1 if a signal ends the process during its setup. The wait
@@ -336,9 +336,9 @@ impl GuestProcess for LxcProcess {
     async fn wait(&mut self) -> Result<i32, Error> {
         let lost_task_message = || "the task waiting for it was lost".to_owned();
         let code = self.exit_code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
-        code.unwrap_or_else(|| Err(lost_task_message())).map_err(|detail| Error::Step {
+        code.unwrap_or_else(|| Err(lost_task_message())).map_err(|detail| Error::StepFailed {
             id: self.id,
-            doing: "wait for a process",
+            action: "wait for a process",
             detail,
             source: None,
         })
@@ -353,7 +353,7 @@ impl Drop for LxcProcess {
         if let Some((guest_process, _)) = &self.guest_process
             && guest_process.is_alive()
             && let Some(group) =
-                guest_process.group().filter(|group| *group == guest_process.pid || *group == self.child_pid)
+                guest_process.process_group_id().filter(|group| *group == guest_process.pid || *group == self.child_pid)
         {
             // With a terminal, the process leads its own group; with pipes, it is in the group of `child`. Kill the
             // group here, because the waiter task cannot find it once `child` is dead.

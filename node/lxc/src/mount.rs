@@ -44,14 +44,14 @@ pub(crate) struct Disk {
 /// Mounts the disk in the guest, creating the mount point if needed. Cleans up after a failure. `init` is the guest's
 /// init process, and `directory` is the guest's runtime directory.
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
-    let created_mount_points = CreatedMountPoints::of(&directory);
+    let created_mount_points = CreatedMountPoints::in_directory(&directory);
     let path = disk.path.clone();
     let result = run_on_own_thread(move || {
         let user_namespace = File::open(format!("/proc/{}/ns/user", init.pid))?;
         // This also verifies that the pid, and so the user namespace opened above, belongs to the guest.
         let guest = GuestNamespaces::open(init)?;
         // The list of mount points is opened first, because it is unreachable from the guest's mount namespace.
-        let mut created_mount_points = CreatedMountPoints::of(&directory).open_for_append()?;
+        let mut created_mount_points = CreatedMountPoints::in_directory(&directory).open_for_append()?;
         let is_dir = disk.source.is_dir();
         let tree = clone_mount_tree(&disk).map_err(error_with_field("source", &disk.source))?;
         if disk.is_id_mapped {
@@ -102,7 +102,7 @@ pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::R
         Ok(DEFAULT_DEVICES.iter().any(|default_device| disk.path == Path::new(default_device)) && !is_device())
     })
     .await?;
-    let created_mount_points = CreatedMountPoints::of(directory);
+    let created_mount_points = CreatedMountPoints::in_directory(directory);
     if !lacks_default_device {
         return remove_mount_point(init, &created_mount_points, path).await;
     }

@@ -22,7 +22,7 @@ pub(crate) struct CreatedMountPoints(PathBuf);
 
 impl CreatedMountPoints {
     /// `directory` is the guest's runtime directory.
-    pub(crate) fn of(directory: &Path) -> Self {
+    pub(crate) fn in_directory(directory: &Path) -> Self {
         CreatedMountPoints(directory.join("made"))
     }
 
@@ -87,7 +87,7 @@ mod tests {
     fn only_what_the_guest_lacks_is_made_for_a_device() {
         let place = tempfile::tempdir().unwrap();
         let root = place.path().join("root");
-        let made = CreatedMountPoints::of(place.path());
+        let made = CreatedMountPoints::in_directory(place.path());
         std::fs::create_dir_all(root.join("srv")).unwrap();
         // Leads to /srv of the guest, not to that of the host.
         std::os::unix::fs::symlink("/srv", root.join("link")).unwrap();

@@ -27,7 +27,7 @@ pub(crate) fn read_host_facts() -> io::Result<HostFacts> {
         cgroup_layout: Layout::read_from_host()?,
         apparmor,
         has_seccomp,
-        devices,
+        default_device_paths: devices,
         lxcfs_directory: "/var/lib/lxcfs".into(),
     })
 }
@@ -67,7 +67,7 @@ pub(crate) async fn probe(host: &HostFacts, programs: &Programs, runner: &dyn Co
     ];
     let features =
         features.into_iter().map(|(name, is_present)| (name.to_owned(), is_present)).collect::<BTreeMap<_, _>>();
-    Probe { version, missing: problems, features }
+    Probe { version, missing_facilities: problems, features }
 }
 
 async fn query_lxc_version(
@@ -75,9 +75,10 @@ async fn query_lxc_version(
     runner: &dyn CommandRunner,
     problems: &mut Vec<String>,
 ) -> Option<String> {
-    let command = Invocation::new(programs.start.to_string_lossy()).arg("--version").deadline(Duration::from_secs(20));
+    let command =
+        Invocation::new(programs.lxc_start.to_string_lossy()).arg("--version").time_limit(Duration::from_secs(20));
     match runner.run(command).await {
-        Ok(output) => Some(output.text().trim().to_owned()),
+        Ok(output) => Some(output.stdout_text().trim().to_owned()),
         Err(error) => {
             problems.push(format!("lxc-start does not run: {error}"));
             None
@@ -119,7 +120,7 @@ fn add_missing_facilities(host: &HostFacts, problems: &mut Vec<String>) {
         problems.push(format!("no lxcfs: containers see the host's CPUs, memory and uptime; {remedy}"));
     }
     for device in ["/dev/fuse", "/dev/net/tun"] {
-        if !host.devices.iter().any(|path| path == Path::new(device)) {
+        if !host.default_device_paths.iter().any(|path| path == Path::new(device)) {
             let module = device.rsplit('/').next().unwrap_or(device);
             problems.push(format!("no {device}: it is unavailable to containers; modprobe {module}"));
         }

@@ -45,22 +45,23 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Proxy {
     pub(crate) device: String,
     /// [`device::Proxy`] as JSON.
-    pub(crate) settings: String,
+    #[serde(rename = "settings")]
+    pub(crate) settings_json: String,
 }
 
 impl Proxy {
     pub(crate) fn new(proxy: &basalt_driver::Proxy) -> Result<Self, Error> {
         let settings = serde_json::to_string(&proxy.settings).map_err(|error| Error::Host(error.to_string()))?;
-        Ok(Proxy { device: proxy.device.clone(), settings })
+        Ok(Proxy { device: proxy.device.clone(), settings_json: settings })
     }
 
     fn parse_settings(&self) -> io::Result<device::Proxy> {
-        Ok(serde_json::from_str(&self.settings)?)
+        Ok(serde_json::from_str(&self.settings_json)?)
     }
 
     /// Whether the proxy listens in the guest. Only an attempt shows whether it can listen there.
     pub(crate) fn listens_in_guest(&self) -> bool {
-        self.parse_settings().is_ok_and(|settings| settings.bind == Side::Instance)
+        self.parse_settings().is_ok_and(|settings| settings.listening_side == Side::Instance)
     }
 
     /// Path of the socket's file, if it has one, and the side that has the file.
@@ -69,7 +70,7 @@ impl Proxy {
         // file.
         let settings = self.parse_settings().ok()?;
         match settings.listen {
-            Endpoint::Unix(path) if path.starts_with('/') => Some((settings.bind, path)),
+            Endpoint::Unix(path) if path.starts_with('/') => Some((settings.listening_side, path)),
             Endpoint::Unix(_) | Endpoint::Tcp(_) | Endpoint::Udp(_) => None,
         }
     }
@@ -85,11 +86,11 @@ impl Proxy {
     /// the guest runs.
     pub(crate) fn listen(&self) -> io::Result<Listener> {
         let settings = self.parse_settings()?;
-        let (sockets, file) = match settings.bind {
+        let (sockets, file) = match settings.listening_side {
             Side::Member => (listen::on_host(&settings)?, self.socket_file().map(|(_, path)| path)),
             Side::Instance => (Vec::new(), None),
         };
-        Ok(Listener { proxy: self.clone(), side: settings.bind, sockets, host_socket_path: file })
+        Ok(Listener { proxy: self.clone(), side: settings.listening_side, sockets, host_socket_path: file })
     }
 
     /// Whether a process serves the proxy for the guest with this init. `directory` is the guest's runtime directory.
@@ -97,7 +98,10 @@ impl Proxy {
         let socket_inode = self.socket_inode_in_guest(init);
         let has_file = socket_inode.is_some() || !matches!(self.socket_file(), Some((Side::Instance, _)));
         let serves_this_proxy = |record: &Record| {
-            record.proxy == *self && record.init == init && record.is_process_alive() && record.file == socket_inode
+            record.proxy == *self
+                && record.init == init
+                && record.is_process_alive()
+                && record.socket_device_and_inode == socket_inode
         };
         has_file
             && read_records(directory).is_ok_and(|records| records.iter().any(|(_, record)| serves_this_proxy(record)))
@@ -149,7 +153,7 @@ impl Listener {
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, SUBCOMMAND, &directory.to_string_lossy(), &self.proxy.device])
-            .args([serde_json::to_string(&init)?, self.proxy.settings.clone()])
+            .args([serde_json::to_string(&init)?, self.proxy.settings_json.clone()])
             .directory("/");
         let (sender, input) = UnixStream::pair()?;
         hand_over::send(sender, &self.sockets)?;

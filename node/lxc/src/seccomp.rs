@@ -1,7 +1,7 @@
 //! System calls that a container may make, as an LXC profile of version 2. `lxc-start` translates it for every
 //! architecture that the kernel runs.
 //!
-//! LXC has no setting for `security.syscalls.deny_compat`, which denies the system calls of other architectures. LXC
+//! LXC has no setting for `security.syscalls.denies_compat_syscalls`, which denies the system calls of other architectures. LXC
 //! applies each rule to all architectures, whichever section of the profile it is in. But it queries the kernel for the
 //! host architecture (uname(2)). On a 32-bit host, it translates the profile only for the architecture that LXC itself
 //! is built for, and the kernel kills any process that makes a system call of another architecture. So, to implement
@@ -46,7 +46,7 @@ const SETARCH: &str = "/usr/bin/setarch";
 
 /// Whether a container has the default rules, which deny vsock. LXC skips that rule for 32-bit programs.
 pub(crate) fn denies_vsock(settings: &LowLevelSettings) -> bool {
-    matches!(settings.syscalls, Syscalls::Deny { default: true, .. })
+    matches!(settings.syscalls, Syscalls::Deny { includes_default_list: true, .. })
 }
 
 /// Whether only seccomp blocks a container's access to vsock. Then the filter must also deny the ways around its rule:
@@ -59,16 +59,16 @@ pub(crate) fn blocks_vsock_without_apparmor(settings: &LowLevelSettings, has_app
 /// Returns the profile of a container.
 pub(crate) fn profile(settings: &LowLevelSettings, has_apparmor: bool) -> String {
     let is_only_vsock_barrier = blocks_vsock_without_apparmor(settings, has_apparmor);
-    let denies_compat = settings.deny_compat || (is_only_vsock_barrier && cfg!(target_arch = "x86_64"));
+    let denies_compat = settings.denies_compat_syscalls || (is_only_vsock_barrier && cfg!(target_arch = "x86_64"));
     let native_marker = if denies_compat { format!("{NATIVE_CALLS_MARKER}\n") } else { String::new() };
     match &settings.syscalls {
-        Syscalls::Deny { more: extra_rules, .. } if is_only_vsock_barrier => {
+        Syscalls::Deny { extra_rules, .. } if is_only_vsock_barrier => {
             format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{DENY_IO_URING_RULE}{extra_rules}")
         }
-        Syscalls::Deny { default: true, more: extra_rules } => {
+        Syscalls::Deny { includes_default_list: true, extra_rules } => {
             format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{extra_rules}")
         }
-        Syscalls::Deny { default: false, more: extra_rules } => {
+        Syscalls::Deny { includes_default_list: false, extra_rules } => {
             format!("2\ndenylist\n{native_marker}[all]\n{extra_rules}")
         }
         Syscalls::Allow(rules) => format!("2\nallowlist\n{native_marker}[all]\n{rules}"),
@@ -111,9 +111,12 @@ mod tests {
         assert!(
             default.starts_with("2\ndenylist\nreject_force_umount\n[all]\n") && default.ends_with("acct errno 1\n")
         );
-        let all = Syscalls::Deny { default: true, more: more.clone() };
+        let all = Syscalls::Deny { includes_default_list: true, extra_rules: more.clone() };
         assert_eq!(profile(all), format!("{default}{more}"));
-        assert_eq!(profile(Syscalls::Deny { default: false, more }), "2\ndenylist\n[all]\nkeyctl errno 38\n");
+        assert_eq!(
+            profile(Syscalls::Deny { includes_default_list: false, extra_rules: more }),
+            "2\ndenylist\n[all]\nkeyctl errno 38\n"
+        );
         assert_eq!(profile(Syscalls::Allow("read\n".into())), "2\nallowlist\n[all]\nread\n");
     }
 
@@ -130,7 +133,8 @@ mod tests {
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
         for deny_compat in [false, true] {
-            let rules = profile(&LowLevelSettings { deny_compat, ..LowLevelSettings::default() }, true);
+            let rules =
+                profile(&LowLevelSettings { denies_compat_syscalls: deny_compat, ..LowLevelSettings::default() }, true);
             std::fs::write(directory.file("seccomp"), rules).unwrap();
             let command = lxc_command(&directory, Path::new("/usr/bin/lxc-start")).argv();
             assert_eq!(command.first().is_some_and(|program| program == SETARCH), deny_compat, "{command:?}");

@@ -53,7 +53,7 @@ async fn conforms_mapped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn guests_outlive_the_driver() {
     let Some(bed) = TestBed::new() else { return };
-    testing::adoption(|| async { bed.driver() }, bed.guest(RootKind::Mapped)).await;
+    testing::check_adoption(|| async { bed.driver() }, bed.guest(RootKind::Mapped)).await;
 }
 
 /// Another guest, of this node or its neighbour on the host, may be about to start there.
@@ -81,17 +81,17 @@ async fn exits_send_events() {
         let pid = nix::unistd::Pid::from_raw(i32::try_from(found.pid.unwrap()).unwrap());
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     };
-    testing::exit_event(&driver, &mut events, guest.id, kill).await;
+    testing::check_exit_event(&driver, &mut events, guest.id, kill).await;
     // Powered off from inside, and seen by a driver that adopted the guest.
-    guest.start = 2;
+    guest.start_number = 2;
     driver.start(&guest).await.unwrap();
     let adopting = bed.driver();
     let mut events = adopting.take_events().unwrap();
     assert_eq!(adopting.list().await.unwrap().len(), 1);
     // The shell may be killed before it reports its exit code.
     let off = |_| async { drop(sh(&adopting, guest.id, "poweroff").await) };
-    testing::exit_event(&adopting, &mut events, guest.id, off).await;
-    assert_eq!(adopting.inspect(guest.id).await.unwrap().unwrap().start, 2);
+    testing::check_exit_event(&adopting, &mut events, guest.id, off).await;
+    assert_eq!(adopting.inspect(guest.id).await.unwrap().unwrap().start_number, 2);
     adopting.destroy(guest.id).await.unwrap();
 }
 
@@ -104,7 +104,7 @@ async fn limits_are_applied_at_start_and_live() {
         cpu_set: Some(vec![0]),
         cpu_quota: Some((30_000, 100_000)),
         cpu_share_percent: Some(25),
-        memory: Some(64 << 20),
+        memory_bytes: Some(64 << 20),
         processes: Some(50),
         ..Limits::default()
     };
@@ -117,9 +117,9 @@ async fn limits_are_applied_at_start_and_live() {
     assert!(["256", "25"].contains(&cpu_weight(&bed, &guest).as_str()));
     let usage = driver.usage(guest.id).await.unwrap();
     assert_eq!(usage.memory_total, 64 << 20);
-    assert!(usage.memory > 0 && usage.processes >= 1 && usage.cpu_ns > 0, "{usage:?}");
+    assert!(usage.memory_used_bytes > 0 && usage.process_count >= 1 && usage.cpu_ns > 0, "{usage:?}");
 
-    guest.limits = Limits { memory: Some(128 << 20), cpu_share_percent: Some(50), ..Limits::default() };
+    guest.limits = Limits { memory_bytes: Some(128 << 20), cpu_share_percent: Some(50), ..Limits::default() };
     driver.prepare(&guest).await.unwrap();
     let read = |one, two| control(&bed, &guest, one, two);
     assert_eq!(read("memory.limit_in_bytes", "memory.max"), (128u64 << 20).to_string());
@@ -131,7 +131,7 @@ async fn limits_are_applied_at_start_and_live() {
 
     // What the host refuses costs nothing else, and is not in the config that a reboot uses.
     let config = || std::fs::read_to_string(driver_file(&bed, guest.id, "config")).unwrap();
-    let limits = Limits { memory: Some(96 << 20), processes: Some(u64::MAX), ..Limits::default() };
+    let limits = Limits { memory_bytes: Some(96 << 20), processes: Some(u64::MAX), ..Limits::default() };
     let impossible = GuestSpec { generation: Generation(9), limits, ..guest.clone() };
     for _ in 0..2 {
         assert!(driver.prepare(&impossible).await.unwrap_err().to_string().contains("pids.max"));
@@ -175,11 +175,11 @@ async fn a_failed_start_says_why_and_leaves_nothing() {
     driver.prepare(&guest).await.unwrap();
     let error = driver.start(&guest).await.unwrap_err();
     assert!(
-        matches!(&error, Error::Step { doing: "start", detail, .. } if detail.contains("no-such-bridge")),
+        matches!(&error, Error::StepFailed { action: "start", detail, .. } if detail.contains("no-such-bridge")),
         "{error}"
     );
     let found = testing::status(&driver, guest.id).await;
-    assert_eq!((found.state, found.start), (State::Stopped, 0));
+    assert_eq!((found.state, found.start_number), (State::Stopped, 0));
     assert_eq!(
         bed.cgroups()
             .iter()

@@ -34,7 +34,7 @@ use basalt_model::instance::{Engine, StopMode};
 use basalt_model::microvm::REMEDY;
 use basalt_runtime::{Invocation, fs};
 use basalt_vm::Options;
-use basalt_vm::process::{kill, process_of, steal_time_ns};
+use basalt_vm::process::{kill, process_from_pid_file, steal_time_ns};
 use basalt_vmm::protocol::{self, Counters, Request};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
@@ -100,7 +100,7 @@ impl MicroDriver {
             }
             let program = find_vmm_program().ok_or_else(|| format!("the program {VMM_PROGRAM} is missing"))?;
             let output = self.host.runner.run(Invocation::new(program.to_string_lossy()).arg("probe")).await;
-            let output = output.map_err(|error| basalt_runtime::chain(&error))?;
+            let output = output.map_err(|error| basalt_runtime::error_chain(&error))?;
             Ok((program, serde_json::from_slice(&output.stdout).map_err(|error| format!("{VMM_PROGRAM}: {error}"))?))
         };
         let result = self.probed_vmm.get_or_try_init(run_probe).await;
@@ -109,7 +109,7 @@ impl MicroDriver {
 
     /// Kills the VM, also one whose start was interrupted.
     async fn kill_guest(&self, id: InstanceId) -> Result<(), Error> {
-        if let Some(process) = process_of(&self.host.directory(id)) {
+        if let Some(process) = process_from_pid_file(&self.host.directory(id)) {
             kill(id, process).await?;
         }
         self.host.remove_cgroups(id).await
@@ -226,12 +226,12 @@ impl InstanceDriver for MicroDriver {
         let disks = hardware
             .disks
             .into_iter()
-            .filter_map(|disk| Some((to_disk_usage(*status.disks.get(&disk.name)?), disk.name)));
+            .filter_map(|disk| Some((to_disk_usage(*status.disk_counters.get(&disk.name)?), disk.name)));
         Ok(Usage {
-            memory_total: status.memory.min(hardware.memory),
-            cpus: hardware.processors,
+            memory_total: status.memory_after_balloon_bytes.min(hardware.memory_bytes),
+            cpu_count: hardware.vcpu_count,
             // The cgroup's processes are the monitor's, not the guest's.
-            processes: 0,
+            process_count: 0,
             steal_ns: steal_time_ns(Path::new(&format!("/proc/{}/task", process.pid))),
             disks: disks.map(|(disk_usage, name)| (name, disk_usage)).collect(),
             ..self.host.cgroup(id).usage()

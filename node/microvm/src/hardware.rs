@@ -9,7 +9,7 @@ use basalt_model::microvm::REMEDY;
 use basalt_runtime::fs;
 use basalt_vm::agent::cd;
 use basalt_vm::disk::serial;
-use basalt_vm::process::engine_user;
+use basalt_vm::process::engine_uid;
 use basalt_vm::tap::Tap;
 use basalt_vmm::protocol::{Config, Disk, Interface, Limits};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,8 @@ pub(crate) struct NetworkCard {
     /// The MTU that is reported to the guest.
     mtu: Option<u16>,
     /// Whether the guest may offload checksums to the host.
-    offloads: bool,
+    #[serde(rename = "offloads")]
+    allows_offloads: bool,
 }
 
 impl NetworkCard {
@@ -37,7 +38,7 @@ impl NetworkCard {
         let compared_fields = |card: &NetworkCard| {
             (
                 card.mac,
-                card.tap.host_name.clone(),
+                card.tap.host_interface_name.clone(),
                 card.tap.bridge.clone().map(|bridge_name| (bridge_name, card.tap.mtu, card.tap.vlans.clone())),
             )
         };
@@ -47,12 +48,15 @@ impl NetworkCard {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hardware {
-    pub(crate) processors: u32,
+    #[serde(rename = "processors")]
+    pub(crate) vcpu_count: u32,
     /// Bytes.
-    pub(crate) memory: u64,
+    #[serde(rename = "memory")]
+    pub(crate) memory_bytes: u64,
     /// The root disk comes first.
     pub(crate) disks: Vec<Disk>,
-    pub(crate) cards: Vec<NetworkCard>,
+    #[serde(rename = "cards")]
+    pub(crate) network_cards: Vec<NetworkCard>,
 }
 
 fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
@@ -61,22 +65,22 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let configured_limits = vm.disk_limits.get(name).copied().unwrap_or_default();
         // Each pair has the limit for reads, then that for writes.
         let limits = Limits {
-            bytes: [configured_limits.read_bytes, configured_limits.written_bytes],
-            requests: [configured_limits.reads, configured_limits.writes],
+            bytes_per_second: [configured_limits.read_bytes, configured_limits.written_bytes],
+            requests_per_second: [configured_limits.read_requests, configured_limits.write_requests],
         };
         let is_cd =
             medium == Medium::Cd || path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("iso"));
         let readonly = readonly || is_cd;
-        let shared = medium == Medium::Shared;
+        let shared = medium == Medium::SharedDisk;
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
     // A disk with qcow2 layers is a directory. `REMEDY` tells the user to switch to QEMU.
-    if fs::is_dir(&vm.disk) {
+    if fs::is_dir(&vm.root_disk_path) {
         return Err(Error::Unsupported(format!(
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
         )));
     }
-    let mut disks = vec![build_disk(ROOT_DISK_NAME, vm.disk.clone(), false, Medium::Disk)];
+    let mut disks = vec![build_disk(ROOT_DISK_NAME, vm.root_disk_path.clone(), false, Medium::Disk)];
     for extra_disk in &guest.disks {
         if extra_disk.path.is_some() || fs::is_dir(&extra_disk.source) {
             return Err(Error::Unsupported(format!(
@@ -86,8 +90,9 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         }
         disks.push(build_disk(&extra_disk.device, extra_disk.source.clone(), extra_disk.readonly, extra_disk.medium));
     }
-    disks
-        .extend(vm.agent_cd.iter().map(|name| build_disk(name, cd::image_path(&vm.state_directory), true, Medium::Cd)));
+    disks.extend(
+        vm.agent_cd_device.iter().map(|name| build_disk(name, cd::image_path(&vm.state_directory), true, Medium::Cd)),
+    );
     Ok(disks)
 }
 
@@ -97,15 +102,15 @@ impl Hardware {
         let build_card = |nic| {
             let tap = Tap::from_nic(nic)?;
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
-            // A tap with `registration` commands is on a userspace switch, which reads packets as the guest wrote them.
-            let offloads = tap.registration.is_empty();
-            Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
+            // A tap with `switch_registration_commands` commands is on a userspace switch, which reads packets as the guest wrote them.
+            let offloads = tap.switch_registration_commands.is_empty();
+            Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, allows_offloads: offloads })
         };
         Ok(Hardware {
-            processors: guest.vm()?.processors,
-            memory: guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) >> 20 << 20,
+            vcpu_count: guest.vm()?.vcpu_count,
+            memory_bytes: guest.limits.memory_bytes.unwrap_or(DEFAULT_VM_MEMORY) >> 20 << 20,
             disks: build_disks(guest)?,
-            cards: guest.nics.iter().map(build_card).collect::<Result<_, Error>>()?,
+            network_cards: guest.nics.iter().map(build_card).collect::<Result<_, Error>>()?,
         })
     }
 
@@ -121,11 +126,11 @@ impl Hardware {
         };
         let adapt_card = |saved_device: &NetworkCard| {
             let local_device = self
-                .cards
+                .network_cards
                 .iter()
                 .find(|local_device| local_device.name == saved_device.name)
                 .ok_or_else(|| missing_message(&saved_device.name))?;
-            if saved_device.offloads && !local_device.offloads {
+            if saved_device.allows_offloads && !local_device.allows_offloads {
                 return Err(format!(
                     "its device {} offloads checksums, which the switch here does not compute",
                     saved_device.name
@@ -139,7 +144,7 @@ impl Hardware {
         };
         Ok(Hardware {
             disks: saved_hardware.disks.iter().map(adapt_disk).collect::<Result<_, _>>()?,
-            cards: saved_hardware.cards.iter().map(adapt_card).collect::<Result<_, _>>()?,
+            network_cards: saved_hardware.network_cards.iter().map(adapt_card).collect::<Result<_, _>>()?,
             ..*saved_hardware
         })
     }
@@ -152,8 +157,8 @@ impl Hardware {
             };
             let disks =
                 first.disks.iter().filter(move |disk| !second.disks.iter().any(|candidate| is_same(disk, candidate)));
-            let cards = first.cards.iter().filter(|card| {
-                !second.cards.iter().any(|candidate| candidate.name == card.name && candidate.is_same(card))
+            let cards = first.network_cards.iter().filter(|card| {
+                !second.network_cards.iter().any(|candidate| candidate.name == card.name && candidate.is_same(card))
             });
             disks.map(|disk| disk.name.as_str()).chain(cards.map(|card| card.name.as_str()))
         };
@@ -168,7 +173,7 @@ impl Hardware {
     pub(crate) fn would_lose(&self, name: &str, desired_hardware: &Hardware) -> bool {
         let disk_path =
             |hardware: &Hardware| hardware.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
-        let has_card = |hardware: &Hardware| hardware.cards.iter().any(|card| card.name == name);
+        let has_card = |hardware: &Hardware| hardware.network_cards.iter().any(|card| card.name == name);
         disk_path(self).is_some_and(|current_path| disk_path(desired_hardware) != Some(current_path))
             || (has_card(self) && !has_card(desired_hardware))
     }
@@ -176,26 +181,26 @@ impl Hardware {
     /// Returns the monitor's configuration. `directory` is the runtime directory.
     pub(crate) fn monitor_config(&self, guest: &GuestSpec, directory: &Path) -> Result<Config, Error> {
         let vm = guest.vm()?;
-        let micro = vm.micro.clone().unwrap_or_default();
+        let micro = vm.microvm.clone().unwrap_or_default();
         let to_interface = |card: &NetworkCard| Interface {
-            tap: card.tap.host_name.clone(),
+            tap_name: card.tap.host_interface_name.clone(),
             mac: card.mac.0,
             mtu: card.mtu,
-            offloads: card.offloads,
+            allows_offloads: card.allows_offloads,
         };
         Ok(Config {
-            directory: directory.to_owned(),
-            user: engine_user(guest.id),
-            processors: self.processors,
-            memory: self.memory,
+            runtime_directory: directory.to_owned(),
+            monitor_uid: engine_uid(guest.id),
+            vcpu_count: self.vcpu_count,
+            memory_bytes: self.memory_bytes,
             generation: vm.generation_id.into_bytes(),
             kernel: micro.kernel,
             initrd: micro.initrd,
-            arguments: micro.arguments,
+            kernel_arguments: micro.kernel_arguments,
             disks: self.disks.clone(),
-            interfaces: self.cards.iter().map(to_interface).collect(),
+            interfaces: self.network_cards.iter().map(to_interface).collect(),
             // The directory that the guest can read over 9P.
-            share: vm.state_directory.join("config"),
+            shared_directory: vm.state_directory.join("config"),
         })
     }
 }
@@ -212,14 +217,19 @@ mod tests {
             Disk { name, serial, path: path.into(), readonly: false, shared: false, limits }
         };
         let tap = Tap {
-            host_name: "tap0".into(),
+            host_interface_name: "tap0".into(),
             mtu: None,
             bridge: Some("br0".into()),
-            registration: Vec::new(),
+            switch_registration_commands: Vec::new(),
             vlans: basalt_model::device::Vlans::default(),
         };
-        let card = NetworkCard { name: "eth0".into(), tap, mac: Mac([mac; 6]), mtu: None, offloads: true };
-        Hardware { processors: 1, memory, disks: disks.iter().map(disk).collect(), cards: vec![card] }
+        let card = NetworkCard { name: "eth0".into(), tap, mac: Mac([mac; 6]), mtu: None, allows_offloads: true };
+        Hardware {
+            vcpu_count: 1,
+            memory_bytes: memory,
+            disks: disks.iter().map(disk).collect(),
+            network_cards: vec![card],
+        }
     }
 
     /// The firewall confines a guest by this name.
@@ -230,15 +240,15 @@ mod tests {
         guest.nics = vec![Nic {
             device: "eth0".into(),
             name: "eth0".into(),
-            host_name: "bst0123456789".into(),
+            host_interface_name: "bst0123456789".into(),
             attachment: Attachment::Bridge("lab".into()),
             mac: Mac([2; 6]),
             mtu: None,
         }];
         let hardware = Hardware::for_boot(&guest).unwrap();
-        assert_eq!(hardware.cards[0].tap.bridge.as_deref(), Some("lab"));
+        assert_eq!(hardware.network_cards[0].tap.bridge.as_deref(), Some("lab"));
         let interfaces = hardware.monitor_config(&guest, Path::new("/run")).unwrap().interfaces;
-        let taps: Vec<_> = interfaces.iter().map(|interface| (interface.tap.as_str(), interface.mac)).collect();
+        let taps: Vec<_> = interfaces.iter().map(|interface| (interface.tap_name.as_str(), interface.mac)).collect();
         assert_eq!(taps, [("bst0123456789", [2; 6])]);
     }
 
@@ -261,7 +271,7 @@ mod tests {
         assert_eq!(had.adapt_to_saved(&here, false), Err("it had the device a, which was removed or changed".into()));
         assert_eq!(had.changed_devices(&here), ["a", "b", "eth0"]);
         assert_eq!(["a", "b", "eth0"].map(|name| had.would_lose(name, &here)), [false, true, false]);
-        let bare = Hardware { cards: Vec::new(), ..hardware(1, &[(ROOT_DISK_NAME, "/old")], 2) };
+        let bare = Hardware { network_cards: Vec::new(), ..hardware(1, &[(ROOT_DISK_NAME, "/old")], 2) };
         assert!(had.would_lose("b", &bare) && had.would_lose("eth0", &bare));
         assert_eq!(had.changed_devices(&hardware(9, &[(ROOT_DISK_NAME, "/new"), ("b", "/old/b")], 2)), [""; 0]);
     }

@@ -90,12 +90,14 @@ impl Monitor {
             },
         };
         Err(match (sanitize_message(&message), cause) {
-            (message, Cause::Full) => step_error(self.id, action)(io::Error::new(io::ErrorKind::StorageFull, message)),
+            (message, Cause::StorageFull) => {
+                step_error(self.id, action)(io::Error::new(io::ErrorKind::StorageFull, message))
+            }
             // The size limit in the request was too low.
-            (message, Cause::Limit) => {
+            (message, Cause::LimitTooLow) => {
                 Error::OverLimit(format!("cannot {action}: {message}, which is size.state of its root disk"))
             }
-            (detail, Cause::Other) => Error::Step { id: self.id, doing: action, detail, source: None },
+            (detail, Cause::Other) => Error::StepFailed { id: self.id, action, detail, source: None },
         })
     }
 

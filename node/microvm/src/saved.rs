@@ -35,7 +35,8 @@ pub(crate) struct Description {
     /// Distinguishes this description from QEMU's.
     pub(crate) engine: String,
     /// The instance whose identity the guest has. `None` for a copy that has not received its own identity yet.
-    pub(crate) identity: Option<InstanceId>,
+    #[serde(rename = "identity")]
+    pub(crate) identity_instance_id: Option<InstanceId>,
     pub(crate) processor: Processor,
     pub(crate) hardware: Hardware,
 }
@@ -45,9 +46,10 @@ pub(crate) struct Header {
     /// The agent's name for the memory, which may be reused.
     pub(crate) name: Uuid,
     /// Identifies the content: equal only for copies of the same file.
-    pub(crate) content: Uuid,
+    #[serde(rename = "content")]
+    pub(crate) content_id: Uuid,
     #[serde(rename = "machine")]
-    pub(crate) vm: Description,
+    pub(crate) vm_description: Description,
 }
 
 pub(crate) fn read_header(directory: &Path) -> io::Result<Option<Header>> {
@@ -80,7 +82,7 @@ pub(crate) fn open(directory: &Path) -> io::Result<File> {
     File::open(directory.join(MEMORY_FILE))
 }
 
-/// The memory that copies of one saved VM share, by [`Header::content`].
+/// The memory that copies of one saved VM share, by [`Header::content_id`].
 ///
 /// Each copy has its own file, which the host would cache separately. So all copies map one sealed memfd instead.
 /// Mapping a sibling's file would keep that sibling's volume from being deleted.

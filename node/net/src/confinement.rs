@@ -56,15 +56,15 @@ pub type ResolverPorts = BTreeMap<GroupId, u16>;
 pub struct Group {
     pub ports: Vec<Port>,
     /// The interfaces on the same bridge, of any host, that the group may reach.
-    pub peers: BTreeSet<HwAddr>,
+    pub reachable_macs: BTreeSet<HwAddr>,
     /// The addresses of guests, on any bridge, that the group may reach.
-    pub addresses: BTreeSet<IpAddr>,
+    pub reachable_addresses: BTreeSet<IpAddr>,
     /// Subnets that the group may reach: those that its project allows, and those that are routed to reachable guests.
-    pub subnets: Vec<IpNet>,
+    pub reachable_subnets: Vec<IpNet>,
     /// The interfaces whose DNS queries the group's resolver answers.
     pub dns_clients: BTreeSet<HwAddr>,
     /// The only instance names that the group's resolver knows, below the bridge's domain.
-    pub names: Vec<(DnsName, IpAddr)>,
+    pub resolvable_names: Vec<(DnsName, IpAddr)>,
     /// Whether the guest of one of the `dns_clients` may be running.
     pub is_active: bool,
 }
@@ -74,7 +74,7 @@ pub struct Group {
 pub struct Port {
     pub name: IfName,
     /// `None` if the guest may send from any address.
-    pub sources: Option<Sources>,
+    pub allowed_sources: Option<Sources>,
 }
 
 /// The addresses from which a confined interface may send.

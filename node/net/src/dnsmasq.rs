@@ -78,7 +78,7 @@ pub(crate) async fn ensure(
     let build_arguments = || -> Result<(Vec<String>, String), Error> {
         let lines = state.read(lines::ACCEPTED_LINES)?;
         let files = file_paths(state, lines.is_some().then_some(lines::ACCEPTED_LINES));
-        Ok((argv::args(spec, &files, &user), argv::tag(spec, index, lines.as_deref())))
+        Ok((argv::args(spec, &files, &user), argv::environment_tag(spec, index, lines.as_deref())))
     };
     let (args, tag) = build_arguments()?;
     if let Some(daemon) = process::from_pid_file(&state.path(PID_FILE))
@@ -105,7 +105,7 @@ pub(crate) async fn ensure(
     if let Some(text) = state.read(LEASES_FILE)? {
         let remaining_leases = lease::without_clients(&text, &removed_clients);
         // dnsmasq resolves the names in the lease file, including those left from an earlier `dns.mode`.
-        let remaining_leases = if spec.dns_client_names {
+        let remaining_leases = if spec.allows_client_host_names {
             remaining_leases
         } else {
             lease::without_names(&remaining_leases, &hosts.assigned_names())
@@ -238,9 +238,9 @@ fn file_paths(state: &StateDirectory, user_lines_file: Option<&str>) -> Files {
     Files {
         pid: pid_file,
         leases,
-        hosts,
+        static_leases: hosts,
         names,
-        all_names,
+        cluster_names: all_names,
         options,
         tags,
         user_lines: user_lines_file.map(|file| state.path(file)),

@@ -18,14 +18,14 @@ pub enum Error {
     },
     /// The bridge works, but not as the specification says.
     #[error("bridge {bridge}: {mistake}")]
-    Partial {
+    PartlyApplied {
         bridge: IfName,
         /// What is not applied, and why.
         mistake: String,
     },
     /// An interface that Basalt does not manage has the requested name.
     #[error("interface {name} exists and is not ours; it was not changed")]
-    Foreign { name: IfName },
+    UnmanagedInterface { name: IfName },
     /// The interface does not exist.
     #[error("interface {name} does not exist")]
     NotFound { name: IfName },

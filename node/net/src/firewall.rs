@@ -20,7 +20,7 @@ pub(crate) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, b
 }
 
 fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
-    Table { family: "inet", name: format!("basalt_{bridge}"), state, error_interface: bridge }
+    Table { family: "inet", name: format!("basalt_{bridge}"), state_directory: state, interface_for_errors: bridge }
 }
 
 /// Returns the chains of the bridge's table, which may be none.

@@ -44,8 +44,8 @@ type Uplinks<'a> = [Option<&'a str>; 2];
 /// members' addresses.
 #[derive(Debug, Clone)]
 pub(crate) struct Underlay {
-    pub(crate) link: String,
-    pub(crate) local: IpAddr,
+    pub(crate) interface: String,
+    pub(crate) local_address: IpAddr,
     pub(crate) peers: Vec<IpAddr>,
 }
 
@@ -100,7 +100,7 @@ async fn list_foreign_tables(runner: &dyn CommandRunner) -> Result<Vec<Listing>,
         };
         // iptables-save leaves out tables that also have native nft rules.
         let contains_table = |text: &String| text.lines().any(|line| line.strip_prefix('*') == Some(table));
-        listings.push(match save_output.map(|save_output| save_output.text()).filter(contains_table) {
+        listings.push(match save_output.map(|save_output| save_output.stdout_text()).filter(contains_table) {
             Some(text) => Listing::IptablesSave { family: family.to_owned(), text },
             None => Listing::Nft(nft_list(&["table", family, table]).await?.stdout),
         });
@@ -109,7 +109,7 @@ async fn list_foreign_tables(runner: &dyn CommandRunner) -> Result<Vec<Listing>,
         if fs::read_to_string(tables_file).is_ok_and(|table_names| !table_names.is_empty())
             && let Ok(save_output) = runner.run(Invocation::new(format!("{program}-save"))).await
         {
-            listings.push(Listing::IptablesSave { family: program.to_owned(), text: save_output.text() });
+            listings.push(Listing::IptablesSave { family: program.to_owned(), text: save_output.stdout_text() });
         }
     }
     Ok(listings)
@@ -160,10 +160,10 @@ fn describe_blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<Str
     underlay.peers.iter().find_map(|peer| {
         let packet = Packet {
             is_ipv4: peer.is_ipv4(),
-            input_interface: &underlay.link,
+            input_interface: &underlay.interface,
             output_interface: None,
             source: Some((*peer).into()),
-            destination: Some(underlay.local.into()),
+            destination: Some(underlay.local_address.into()),
             protocol: "udp",
             port: PORT,
             is_reply: false,

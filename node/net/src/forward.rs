@@ -28,24 +28,24 @@ pub(crate) fn rule(forward: &Forward) -> String {
 
 /// Returns the DNAT rule of a forward with an additional `condition`, which is empty or ends in a space.
 pub(crate) fn rule_with_condition(forward: &Forward, condition: &str) -> String {
-    let family = if forward.listen.is_ipv4() { "ip" } else { "ip6" };
+    let family = if forward.listen_address.is_ipv4() { "ip" } else { "ip6" };
     let ports = match forward.ports {
         None => String::new(),
         Some((transport, first, last)) if first == last => format!("{} dport {first} ", transport.as_str()),
         Some((transport, first, last)) => format!("{} dport {first}-{last} ", transport.as_str()),
     };
-    let target = match (forward.target, forward.target_port) {
+    let target = match (forward.target_address, forward.target_port) {
         (target, None) => target.to_string(),
         (IpAddr::V4(ip), Some(port)) => format!("{ip}:{port}"),
         (IpAddr::V6(ip), Some(port)) => format!("[{ip}]:{port}"),
     };
-    format!("{family} daddr {} {condition}{ports}dnat {family} to {target}", forward.listen)
+    format!("{family} daddr {} {condition}{ports}dnat {family} to {target}", forward.listen_address)
 }
 
 /// Source NAT for connections that a forward sends from one guest to another on the same bridge: the reply must come
 /// from the address that the client contacted.
 pub(crate) fn hairpin_rules(spec: &BridgeSpec) -> Vec<String> {
-    let has_forwards = |is_ipv4: bool| spec.forwards.iter().any(|f| f.listen.is_ipv4() == is_ipv4);
+    let has_forwards = |is_ipv4: bool| spec.forwards.iter().any(|f| f.listen_address.is_ipv4() == is_ipv4);
     let format_rule = |family: &str, net: String| {
         format!("ct status dnat {family} saddr {net} {family} daddr {net} oifname \"{}\" masquerade", spec.name)
     };
@@ -65,9 +65,9 @@ mod tests {
     #[test]
     fn forwards_with_ports_come_first() {
         let forward = |listen: &str, ports, target: &str, port| Forward {
-            listen: listen.parse().unwrap(),
+            listen_address: listen.parse().unwrap(),
             ports,
-            target: target.parse().unwrap(),
+            target_address: target.parse().unwrap(),
             target_port: port,
         };
         let spec = BridgeSpec {

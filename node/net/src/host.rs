@@ -60,12 +60,12 @@ pub struct Host {
     runner: Arc<dyn CommandRunner>,
     state_dir: PathBuf,
     /// The interface alias that marks the bridges of this agent.
-    alias: String,
-    bridge_changes: Mutex<()>,
-    acl_changes: Mutex<()>,
-    port_changes: Mutex<()>,
+    bridge_alias: String,
+    bridge_lock: Mutex<()>,
+    acl_lock: Mutex<()>,
+    port_lock: Mutex<()>,
     /// The state of the VXLAN tunnels that join bridges to those of other members.
-    spans: span::TunnelState,
+    tunnel_state: span::TunnelState,
 }
 
 impl Host {
@@ -78,19 +78,19 @@ impl Host {
         Self {
             runner,
             state_dir,
-            alias,
-            bridge_changes: Mutex::new(()),
-            acl_changes: Mutex::new(()),
-            port_changes: Mutex::new(()),
-            spans: span::TunnelState::default(),
+            bridge_alias: alias,
+            bridge_lock: Mutex::new(()),
+            acl_lock: Mutex::new(()),
+            port_lock: Mutex::new(()),
+            tunnel_state: span::TunnelState::default(),
         }
     }
 
-    /// Brings the bridge to the state in the specification, changing only what differs. After [`Error::Partial`], the
+    /// Brings the bridge to the state in the specification, changing only what differs. After [`Error::PartlyApplied`], the
     /// bridge can be used.
     pub async fn ensure_bridge(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let state = StateDirectory::new(&self.state_dir, &spec.name);
         if spec.span.is_none() {
             // This comes first: the rules that keep the gateway's frames out of the tunnel match its hardware address,
@@ -99,7 +99,7 @@ impl Host {
         }
         let link = self.ensure_link(&state, spec).await?;
         // Make the bridge's ACLs, if it has any, see the traffic between its ports.
-        let filter_result = self.filter_bridged(&spec.name).await;
+        let filter_result = self.apply_acls_between_ports(&spec.name).await;
         sysctl::apply(spec)?;
         ensure_addresses(&link, spec).await?;
         firewall::ensure(&*self.runner, &state, spec).await?;
@@ -115,10 +115,11 @@ impl Host {
             .and(tunnels_result)
             .and(routes_result)
             .map_err(|error| match error {
-                Error::Partial { .. } => error,
-                other_error => {
-                    Error::Partial { bridge: spec.name.clone(), mistake: basalt_runtime::chain(&other_error) }
-                }
+                Error::PartlyApplied { .. } => error,
+                other_error => Error::PartlyApplied {
+                    bridge: spec.name.clone(),
+                    mistake: basalt_runtime::error_chain(&other_error),
+                },
             })
     }
 
@@ -126,13 +127,13 @@ impl Host {
     /// of the specification must be the same as in the last [`Host::ensure_bridge`].
     pub async fn ensure_leases(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let state = StateDirectory::new(&self.state_dir, &spec.name);
         let Some(link) = find_link(&spec.name).await? else {
             return Err(Error::NotFound { name: spec.name.clone() });
         };
         if !self.owns_bridge(&state, &link) {
-            return Err(Error::Foreign { name: spec.name.clone() });
+            return Err(Error::UnmanagedInterface { name: spec.name.clone() });
         }
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await
     }
@@ -140,26 +141,26 @@ impl Host {
     /// Lets dnsmasq check the `raw.dnsmasq` lines of a specification, and changes nothing. Returns dnsmasq's reason if
     /// it rejects them.
     pub async fn check_dnsmasq(&self, spec: &BridgeSpec) -> Result<Option<String>, Error> {
-        let _lock = self.bridge_changes.lock().await;
-        dnsmasq::check_user_lines(&*self.runner, &StateDirectory::for_checks(&self.state_dir), spec).await
+        let _lock = self.bridge_lock.lock().await;
+        dnsmasq::check_user_lines(&*self.runner, &StateDirectory::for_dnsmasq_checks(&self.state_dir), spec).await
     }
 
     /// Makes the DNS server of a bridge that spans hosts resolve these names, which are below its domain.
-    pub async fn ensure_names(&self, spec: &BridgeSpec, names: &[(DnsName, IpAddr)]) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+    pub async fn ensure_dns_names(&self, spec: &BridgeSpec, names: &[(DnsName, IpAddr)]) -> Result<(), Error> {
+        let _lock = self.bridge_lock.lock().await;
         dnsmasq::ensure_names(&StateDirectory::new(&self.state_dir, &spec.name), spec, names).await
     }
 
     /// Removes the bridge and everything that belongs to it; succeeds if it does not exist. Its ports are detached, not
     /// removed.
     pub async fn remove_bridge(&self, name: &IfName) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let state = StateDirectory::new(&self.state_dir, name);
         let link = find_link(name).await?;
         if let Some(link) = &link
             && !self.owns_bridge(&state, link)
         {
-            return Err(Error::Foreign { name: name.clone() });
+            return Err(Error::UnmanagedInterface { name: name.clone() });
         }
         dnsmasq::stop(&state, name).await?;
         self.release_span(&state, name).await?;
@@ -178,24 +179,24 @@ impl Host {
     pub async fn list_bridges(&self) -> Result<Vec<IfName>, Error> {
         let mut names: BTreeSet<IfName> = state::list_bridges(&self.state_dir)?.into_iter().collect();
         let links = self.list_links().await?;
-        let managed_links = links.iter().filter(|link| link.alias.as_deref() == Some(&self.alias));
+        let managed_links = links.iter().filter(|link| link.alias.as_deref() == Some(&self.bridge_alias));
         names.extend(managed_links.filter_map(|link| IfName::new(link.name.as_str()).ok()));
         Ok(names.into_iter().collect())
     }
 
     /// Attaches an existing interface (a tap, or the host's end of a veth pair) to a bridge, and brings it up.
     pub async fn ensure_port(&self, bridge: &IfName, port: &IfName, mtu: Option<u32>) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let not_found_error = |name: &IfName| Error::NotFound { name: name.clone() };
         let master = find_link(bridge).await?.ok_or_else(|| not_found_error(bridge))?;
         let link = find_link(port).await?.ok_or_else(|| not_found_error(port))?;
         let change = LinkChange {
             mtu: mtu.filter(|mtu| *mtu != link.mtu),
-            master: (link.master != Some(master.index)).then_some(master.index),
-            up: !link.up,
+            master_index: (link.master_index != Some(master.index)).then_some(master.index),
+            brings_up: !link.up,
             ..LinkChange::default()
         };
-        if change.mtu.is_none() && change.master.is_none() && !change.up {
+        if change.mtu.is_none() && change.master_index.is_none() && !change.brings_up {
             return Ok(());
         }
         netlink::change(link.index, change).await.map_err(netlink_error(port, "attach it to its bridge"))
@@ -204,25 +205,25 @@ impl Host {
     /// Applies these rules to guest interfaces on bridges, and removes all others. Rules match the name of the
     /// interface on the host, so they also hold for an interface that does not exist yet or is recreated.
     pub async fn ensure_port_rules(&self, ports: &[PortRules]) -> Result<(), Error> {
-        let _lock = self.port_changes.lock().await;
+        let _lock = self.port_lock.lock().await;
         ports::ensure(&*self.runner, &StateDirectory::for_ports(&self.state_dir), ports).await
     }
 
     /// Applies these NAT translations of proxy devices, and removes all others.
-    pub async fn ensure_translations(&self, translations: &[Translation]) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+    pub async fn ensure_proxy_nat(&self, translations: &[Translation]) -> Result<(), Error> {
+        let _lock = self.bridge_lock.lock().await;
         proxy_nat::ensure(&*self.runner, &StateDirectory::for_proxies(&self.state_dir), translations).await
     }
 
     /// Returns a predicate that tests whether a translation was in the last applied set, even by an earlier process.
-    pub fn last_translations(&self) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
+    pub fn was_applied_predicate(&self) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
         proxy_nat::was_applied_predicate(&StateDirectory::for_proxies(&self.state_dir))
     }
 
     /// Creates a veth pair with both ends on this host, and brings both up. [`Host::remove_port`] of one end removes
     /// it.
     pub async fn ensure_veth_pair(&self, first_end: &IfName, second_end: &IfName) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         if find_link(first_end).await?.is_none() {
             info!(one = %first_end, other = %second_end, "creating a veth pair");
             netlink::create_veth_pair(first_end, second_end).await.map_err(netlink_error(first_end, "create it"))?;
@@ -230,7 +231,7 @@ impl Host {
         for name in [first_end, second_end] {
             let link = find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
             if !link.is_kind("veth") {
-                return Err(Error::Foreign { name: name.clone() });
+                return Err(Error::UnmanagedInterface { name: name.clone() });
             }
             bring_up(name, &link).await?;
         }
@@ -239,17 +240,17 @@ impl Host {
 
     /// Brings an existing interface up, even if Basalt does not manage it.
     pub async fn ensure_up(&self, name: &IfName) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let link = find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
         bring_up(name, &link).await
     }
 
     /// Deletes a leaked veth or tap; succeeds if it does not exist. Interfaces of other kinds are refused.
     pub async fn remove_port(&self, port: &IfName) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let Some(link) = find_link(port).await? else { return Ok(()) };
         if !["veth", "tun", "netkit"].iter().any(|kind| link.is_kind(kind)) {
-            return Err(Error::Foreign { name: port.clone() });
+            return Err(Error::UnmanagedInterface { name: port.clone() });
         }
         netlink::delete(link.index).await.map_err(netlink_error(port, "delete it"))
     }
@@ -261,7 +262,7 @@ impl Host {
             return Ok(Vec::new());
         };
         let index = Some(master.index);
-        Ok(links.into_iter().filter(|link| link.master == index).collect())
+        Ok(links.into_iter().filter(|link| link.master_index == index).collect())
     }
 
     /// All interfaces of the host, including those that Basalt does not manage.
@@ -285,10 +286,12 @@ impl Host {
         bridges: Vec<BridgeSpec>,
     ) -> Result<BTreeMap<IfName, Blockage>, ExecError> {
         let mut blockages = BTreeMap::new();
-        for (bridge, text) in foreign::find_blocked_bridges(&*self.runner, bridges, self.spans.underlay()).await? {
+        for (bridge, text) in
+            foreign::find_blocked_bridges(&*self.runner, bridges, self.tunnel_state.underlay()).await?
+        {
             blockages.insert(bridge, Blockage { text, is_caused_by_firewall: true });
         }
-        for (bridge, problem) in self.spans.problems() {
+        for (bridge, problem) in self.tunnel_state.problems() {
             blockages
                 .entry(bridge)
                 .and_modify(|blockage| blockage.text = format!("{}; {problem}", blockage.text))
@@ -298,7 +301,7 @@ impl Host {
     }
 
     fn owns_bridge(&self, state: &StateDirectory, link: &Link) -> bool {
-        link.is_kind("bridge") && (link.alias.as_deref() == Some(&self.alias) || state.exists())
+        link.is_kind("bridge") && (link.alias.as_deref() == Some(&self.bridge_alias) || state.exists())
     }
 
     /// Creates the bridge interface if it is missing, sets its MAC address, MTU and alias, and brings it up.
@@ -308,7 +311,7 @@ impl Host {
         if let Some(link) = &existing_link
             && !self.owns_bridge(state, link)
         {
-            return Err(Error::Foreign { name: name.clone() });
+            return Err(Error::UnmanagedInterface { name: name.clone() });
         }
         // This comes first, because a bridge without an alias counts as Basalt's only if the directory exists.
         state.create()?;
@@ -324,14 +327,14 @@ impl Host {
         let change = LinkChange {
             mac: (link.mac != Some(mac)).then_some(mac),
             mtu: spec.mtu.filter(|mtu| *mtu != link.mtu),
-            alias: (link.alias.as_deref() != Some(&self.alias)).then(|| self.alias.clone()),
-            master: None,
-            up: !link.up,
+            alias: (link.alias.as_deref() != Some(&self.bridge_alias)).then(|| self.bridge_alias.clone()),
+            master_index: None,
+            brings_up: !link.up,
         };
         if change.mac.is_some() {
             sysctl::announce_mac(name);
         }
-        if change.mac.is_some() || change.mtu.is_some() || change.alias.is_some() || change.up {
+        if change.mac.is_some() || change.mtu.is_some() || change.alias.is_some() || change.brings_up {
             netlink::change(link.index, change).await.map_err(netlink_error(name, "change it"))?;
         }
         Ok(link)
@@ -342,7 +345,7 @@ async fn bring_up(name: &IfName, link: &Link) -> Result<(), Error> {
     if link.up {
         Ok(())
     } else {
-        netlink::change(link.index, LinkChange { up: true, ..LinkChange::default() })
+        netlink::change(link.index, LinkChange { brings_up: true, ..LinkChange::default() })
             .await
             .map_err(netlink_error(name, "bring it up"))
     }
@@ -353,7 +356,7 @@ async fn ensure_addresses(link: &Link, spec: &BridgeSpec) -> Result<(), Error> {
     let mut missing_addresses: Vec<IpNet> =
         spec.ipv4.map(IpNet::V4).into_iter().chain(spec.ipv6.map(IpNet::V6)).collect();
     for address in link.addresses.iter().filter(|address| address.scope != Scope::Link) {
-        let is_same_address = |net: &IpNet| net.addr() == address.ip && net.prefix_len() == address.prefix;
+        let is_same_address = |net: &IpNet| net.addr() == address.ip && net.prefix_len() == address.prefix_length;
         match missing_addresses.iter().position(is_same_address) {
             Some(index) => {
                 missing_addresses.swap_remove(index);

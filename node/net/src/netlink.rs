@@ -57,7 +57,7 @@ impl fmt::Display for Scope {
 pub struct Address {
     pub ip: IpAddr,
     /// The subnet's prefix length.
-    pub prefix: u8,
+    pub prefix_length: u8,
     pub scope: Scope,
 }
 
@@ -95,9 +95,9 @@ pub struct Link {
     /// Whether it has a carrier.
     pub has_carrier: bool,
     /// The index of the bridge or bond that it is a port of.
-    pub master: Option<u32>,
+    pub master_index: Option<u32>,
     /// The index of a veth's other end, in that end's namespace.
-    pub peer: Option<u32>,
+    pub peer_index: Option<u32>,
     pub alias: Option<String>,
     pub addresses: Vec<Address>,
     pub counters: Counters,
@@ -116,9 +116,9 @@ pub(crate) struct LinkChange {
     pub(crate) mtu: Option<u32>,
     pub(crate) alias: Option<String>,
     /// The index of the bridge to attach the link to; 0 detaches it.
-    pub(crate) master: Option<u32>,
+    pub(crate) master_index: Option<u32>,
     /// Whether to bring the link up. `false` leaves its state as it is.
-    pub(crate) up: bool,
+    pub(crate) brings_up: bool,
 }
 
 /// All links with their addresses.
@@ -161,7 +161,7 @@ pub(crate) async fn create_bridge(name: &IfName, mac: HwAddr) -> io::Result<()> 
 }
 
 /// Makes a bridge pass the packets between its ports through the firewall rules for routed packets (br_netfilter).
-pub(crate) async fn filter_bridged(name: &IfName) -> io::Result<()> {
+pub(crate) async fn enable_bridge_netfilter(name: &IfName) -> io::Result<()> {
     let message = LinkBridge::new(name.as_str()).nf_call_iptables(true).nf_call_ip6tables(true).build();
     with_socket(async |handle| handle.link().change(message).execute().await).await
 }
@@ -205,10 +205,10 @@ pub(crate) async fn change(index: u32, change: LinkChange) -> io::Result<()> {
         if let Some(alias) = change.alias {
             message = message.alias(alias);
         }
-        if let Some(master) = change.master {
+        if let Some(master) = change.master_index {
             message = message.controller(master);
         }
-        if change.up {
+        if change.brings_up {
             message = message.up();
         }
         handle.link().change(LinkMessageBuilder::build(message)).execute().await
@@ -240,7 +240,9 @@ pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
 
 /// Removes an address; succeeds if the link does not have it.
 pub(crate) async fn remove_address(index: u32, address: Address) -> io::Result<()> {
-    match with_socket(async |handle| handle.address().del_ip(index, address.ip, address.prefix).execute().await).await {
+    match with_socket(async |handle| handle.address().del_ip(index, address.ip, address.prefix_length).execute().await)
+        .await
+    {
         Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
         result => result,
     }
@@ -304,8 +306,8 @@ fn link_from(message: LinkMessage) -> Link {
         mtu: 0,
         up: flags.contains(LinkFlags::Up),
         has_carrier: flags.contains(LinkFlags::LowerUp),
-        master: None,
-        peer: None,
+        master_index: None,
+        peer_index: None,
         alias: None,
         addresses: Vec::new(),
         counters: Counters::default(),
@@ -315,8 +317,8 @@ fn link_from(message: LinkMessage) -> Link {
             LinkAttribute::IfName(name) => link.name = name,
             LinkAttribute::Mtu(mtu) => link.mtu = mtu,
             LinkAttribute::IfAlias(alias) => link.alias = Some(alias),
-            LinkAttribute::Controller(index) => link.master = Some(index),
-            LinkAttribute::Link(index) => link.peer = Some(index),
+            LinkAttribute::Controller(index) => link.master_index = Some(index),
+            LinkAttribute::Link(index) => link.peer_index = Some(index),
             LinkAttribute::Address(bytes) => {
                 link.mac = <[u8; 6]>::try_from(bytes).ok().map(HwAddr);
             }
@@ -359,5 +361,5 @@ fn address_from(message: &AddressMessage) -> Option<Address> {
         AddressScope::Host => Scope::Host,
         _ => Scope::Global,
     };
-    Some(Address { ip: local_address.or(plain_address)?, prefix: message.header.prefix_len, scope })
+    Some(Address { ip: local_address.or(plain_address)?, prefix_length: message.header.prefix_len, scope })
 }

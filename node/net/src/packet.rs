@@ -59,14 +59,15 @@ pub(crate) struct ArpRequest {
     pub(crate) source: HwAddr,
     pub(crate) destination: HwAddr,
     pub(crate) sender_mac: HwAddr,
-    pub(crate) sender: Ipv4Addr,
-    pub(crate) target: Ipv4Addr,
+    pub(crate) sender_ip: Ipv4Addr,
+    pub(crate) target_ip: Ipv4Addr,
 }
 
 impl ArpRequest {
     pub(crate) fn frame(&self) -> Vec<u8> {
         let header = [&self.destination.0[..], &self.source.0, &ETHERTYPE_ARP].concat();
-        [&header[..], &ARP_REQUEST, &self.sender_mac.0, &self.sender.octets(), &[0; 6], &self.target.octets()].concat()
+        [&header[..], &ARP_REQUEST, &self.sender_mac.0, &self.sender_ip.octets(), &[0; 6], &self.target_ip.octets()]
+            .concat()
     }
 }
 

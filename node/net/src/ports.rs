@@ -30,11 +30,11 @@ pub struct PortRules {
     /// The directions are the guest's: ingress is what the guest receives.
     pub rates: Rates,
     /// Allowed source addresses; `None` for any.
-    pub source: Option<SourceFilter>,
+    pub source_filter: Option<SourceFilter>,
     /// Whether the interface is cut off from other isolated interfaces.
     pub isolated: bool,
     /// The kind of an interface that has no bridge; `None` for a port of a bridge.
-    pub unbridged: Option<Unbridged>,
+    pub unbridged_kind: Option<Unbridged>,
 }
 
 /// Allowed source addresses of a guest.
@@ -70,10 +70,15 @@ pub(crate) async fn ensure(
 ) -> Result<(), Error> {
     let table_name = IfName::new(TABLE_NAME).expect("the table's name is a valid interface name");
     state.create()?;
-    let table = Table { family: "bridge", name: table_name.to_string(), state, error_interface: &table_name };
+    let table = Table {
+        family: "bridge",
+        name: table_name.to_string(),
+        state_directory: state,
+        interface_for_errors: &table_name,
+    };
     table.ensure(runner, &chains(ports)).await?;
     let unbridged_ports: Vec<_> =
-        ports.iter().filter_map(|port| Some((&port.name, port.unbridged?, port.rates))).collect();
+        ports.iter().filter_map(|port| Some((&port.name, port.unbridged_kind?, port.rates))).collect();
     unbridged::ensure(runner, &state.subdirectory("unbridged"), &unbridged_ports).await
 }
 
@@ -124,17 +129,18 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
 }
 
 fn rules_from_guest(port: &PortRules) -> Vec<String> {
-    let mut rules = port.source.as_ref().map(|source| source_filter_rules(&port.name, source)).unwrap_or_default();
+    let mut rules =
+        port.source_filter.as_ref().map(|source| source_filter_rules(&port.name, source)).unwrap_or_default();
     rules.extend(rates::egress_rules(port.rates));
     rules
 }
 
 fn rules_to_guest(port: &PortRules) -> Vec<String> {
     // A VLAN tag would take a packet past the access lists, and guests accept the tag 0 without being set up for it.
-    let is_filtered = port.source.as_ref().is_some_and(|source| source.mac.is_some() && source.ipv4.is_some());
+    let is_filtered = port.source_filter.as_ref().is_some_and(|source| source.mac.is_some() && source.ipv4.is_some());
     let drop_vlan_tags = is_filtered.then(|| "ether type { 8021q, 8021ad } drop".to_owned());
     // From a router advertisement, the guest would configure an IPv6 address that it may not use.
-    let lacks_ipv6 = port.source.as_ref().is_some_and(|source| source.ipv6.as_ref().is_some_and(Vec::is_empty));
+    let lacks_ipv6 = port.source_filter.as_ref().is_some_and(|source| source.ipv6.as_ref().is_some_and(Vec::is_empty));
     let drop_advertisements = lacks_ipv6.then(|| "icmpv6 type nd-router-advert drop".to_owned());
     drop_vlan_tags.into_iter().chain(drop_advertisements).chain(rates::ingress_rule(port.rates)).collect()
 }
@@ -197,7 +203,7 @@ fn foreign_link_local_rules(mac: HwAddr) -> [String; 2] {
 /// The rules that limit the addresses that a guest may announce by neighbour advertisement. They match by offset,
 /// because nft 1.0 has no name for the target address.
 fn advertisement_rules(port: &PortRules) -> Option<Vec<String>> {
-    let source = port.source.as_ref().filter(|source| source.mac.is_some())?;
+    let source = port.source_filter.as_ref().filter(|source| source.mac.is_some())?;
     let allowed_addresses = source.ipv6.as_ref()?;
     let mut rules = vec!["@nh,384,16 and 0xffc0 == 0xfe80 return".to_owned()];
     rules.extend(allowed_addresses.iter().map(|ip| format!("@nh,384,128 0x{:032x} return", u128::from(*ip))));
@@ -222,9 +228,9 @@ mod tests {
         PortRules {
             name: IfName::new(name).unwrap(),
             rates: Rates::default(),
-            source: None,
+            source_filter: None,
             isolated: false,
-            unbridged: None,
+            unbridged_kind: None,
         }
     }
 
@@ -274,7 +280,7 @@ mod tests {
             routes: Vec::new(),
             serves_dhcp: true,
         };
-        let ports = [PortRules { source: Some(source), isolated: true, ..port("v0") }, port("v1")];
+        let ports = [PortRules { source_filter: Some(source), isolated: true, ..port("v0") }, port("v1")];
         let all = chains(&ports).join("");
         for rule in [
             "ether saddr != 00:16:3e:01:02:03 drop",
@@ -293,7 +299,7 @@ mod tests {
     fn everything_is_dropped_without_a_hardware_address() {
         let source =
             SourceFilter { mac: None, ipv4: None, ipv6: Some(Vec::new()), routes: Vec::new(), serves_dhcp: true };
-        let all = chains(&[PortRules { source: Some(source), ..port("v0") }]).join("");
+        let all = chains(&[PortRules { source_filter: Some(source), ..port("v0") }]).join("");
         assert!(all.contains("\tchain from_v0 {\n\t\tdrop\n\t}\n") && !all.contains("nd_v0"), "{all}");
     }
 }

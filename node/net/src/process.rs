@@ -3,7 +3,7 @@
 use basalt_runtime::fs;
 
 /// Whether a process is in the calling thread's namespace of this kind, such as `net`.
-pub(crate) fn same_namespace(pid: i32, kind: &str) -> bool {
+pub(crate) fn is_in_same_namespace(pid: i32, kind: &str) -> bool {
     // Not /proc/self: namespaces belong to threads, and the calling thread's are the ones that count.
     let thread_namespace = fs::read_link(format!("/proc/thread-self/ns/{kind}"));
     let process_namespace = fs::read_link(format!("/proc/{pid}/ns/{kind}"));
@@ -11,7 +11,7 @@ pub(crate) fn same_namespace(pid: i32, kind: &str) -> bool {
 }
 
 /// Splits the content of `cmdline` or `environ`.
-pub(crate) fn words(bytes: &[u8]) -> Vec<String> {
+pub(crate) fn split_nul_separated(bytes: &[u8]) -> Vec<String> {
     let bytes = bytes.trim_suffix(b"\0");
     bytes.split(|&byte| byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }
@@ -22,6 +22,6 @@ mod tests {
 
     #[test]
     fn argument_lists_keep_empty_arguments() {
-        assert_eq!(words(b"dnsmasq\0--conf-file=\0\0x\0"), ["dnsmasq", "--conf-file=", "", "x"]);
+        assert_eq!(split_nul_separated(b"dnsmasq\0--conf-file=\0\0x\0"), ["dnsmasq", "--conf-file=", "", "x"]);
     }
 }

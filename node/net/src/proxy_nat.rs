@@ -26,7 +26,7 @@ const TABLE_NAME: &str = "basalt__proxies";
 pub struct Translation {
     pub forward: Forward,
     /// The guest's subnet: the addresses that reach the guest without being routed by this host.
-    pub neighbours: IpNet,
+    pub guest_subnet: IpNet,
 }
 
 pub(crate) async fn ensure(
@@ -53,7 +53,7 @@ fn name() -> IfName {
 }
 
 fn table<'a>(state: &'a StateDirectory, table_name: &'a IfName) -> Table<'a> {
-    Table { family: "inet", name: table_name.to_string(), state, error_interface: table_name }
+    Table { family: "inet", name: table_name.to_string(), state_directory: state, interface_for_errors: table_name }
 }
 
 fn chains(translations: &[Translation]) -> Vec<String> {
@@ -69,7 +69,7 @@ fn chains(translations: &[Translation]) -> Vec<String> {
 }
 
 fn hairpin_rule(translation: &Translation) -> String {
-    let Translation { forward: Forward { target, .. }, neighbours } = translation;
+    let Translation { forward: Forward { target_address: target, .. }, guest_subnet: neighbours } = translation;
     let family = if target.is_ipv4() { "ip" } else { "ip6" };
     format!("ct status dnat {family} saddr {neighbours} {family} daddr {target} masquerade")
 }
@@ -84,12 +84,12 @@ mod tests {
     fn answers_to_neighbours_come_back_through_the_host() {
         let one = |listen: &str, port, target: &str, neighbours: &str| Translation {
             forward: Forward {
-                listen: listen.parse().unwrap(),
+                listen_address: listen.parse().unwrap(),
                 ports: Some((Transport::Tcp, port, port)),
-                target: target.parse().unwrap(),
+                target_address: target.parse().unwrap(),
                 target_port: None,
             },
-            neighbours: neighbours.parse().unwrap(),
+            guest_subnet: neighbours.parse().unwrap(),
         };
         let all = [
             one("192.0.2.1", 80, "10.1.0.5", "10.1.0.0/24"),

@@ -35,11 +35,11 @@ pub struct StaticLease {
 /// Forwards traffic for one listen address to one target.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Forward {
-    pub listen: IpAddr,
+    pub listen_address: IpAddr,
     /// The transport, and the first and last port; `None` for all ports that no other forward of the address covers.
     pub ports: Option<(Transport, u16, u16)>,
-    /// The target address, of the same family as `listen`.
-    pub target: IpAddr,
+    /// The target address, of the same family as `listen_address`.
+    pub target_address: IpAddr,
     /// The target port; `None` for the original one.
     pub target_port: Option<u16>,
 }
@@ -59,12 +59,12 @@ pub enum NatOrder {
 pub struct ExternalPort {
     pub name: IfName,
     /// The parent interface and the VLAN ID from which Basalt creates the interface; `None` for an existing interface.
-    pub vlan: Option<(IfName, u16)>,
+    pub vlan_parent_and_id: Option<(IfName, u16)>,
 }
 
 impl fmt::Display for ExternalPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.vlan {
+        match &self.vlan_parent_and_id {
             None => self.name.fmt(f),
             Some((parent, vlan)) => write!(f, "{}/{parent}/{vlan}", self.name),
         }
@@ -81,11 +81,11 @@ pub struct Span {
     /// `HOST:PORT` of this host. The port is ignored.
     pub own_endpoint: String,
     /// `HOST:PORT` of the other hosts. The ports are ignored.
-    pub peers: BTreeSet<String>,
+    pub peer_endpoints: BTreeSet<String>,
     /// The common prefix of the names of all guest interfaces on this host, on any network.
-    pub guest_prefix: &'static str,
+    pub guest_interface_prefix: &'static str,
     /// The isolated interfaces on this host, and the hardware addresses of the isolated interfaces on all hosts.
-    pub isolated: (Vec<IfName>, Vec<HwAddr>),
+    pub isolated_ports_and_macs: (Vec<IfName>, Vec<HwAddr>),
 }
 
 /// Configuration of one bridge. Start from [`BridgeSpec::new`] and set what differs.
@@ -139,7 +139,7 @@ pub struct BridgeSpec {
     /// Additional subnets behind the bridge, which the host routes to it.
     pub routes: Vec<IpNet>,
     /// Interfaces of the host that are ports of the bridge; they must have no addresses.
-    pub external: Vec<ExternalPort>,
+    pub external_ports: Vec<ExternalPort>,
     /// Tunnels that are ports of the bridge, by the names of their interfaces. A tunnel is skipped if this host does
     /// not have its `local` address.
     pub tunnels: BTreeMap<IfName, Tunnel>,
@@ -152,7 +152,7 @@ pub struct BridgeSpec {
     /// Domains in which clients look up short names; if empty, `dns_domain`.
     pub dns_search: Vec<DnsName>,
     /// Let clients choose their own host names, unless a static lease names them.
-    pub dns_client_names: bool,
+    pub allows_client_host_names: bool,
     /// The domain of the guests' names; DNS answers for it without asking upstream.
     pub dns_domain: Option<DnsName>,
     /// Fixed addresses and names. When one is removed, the client's leases end.
@@ -190,13 +190,13 @@ impl BridgeSpec {
             ipv6_nat_address: None,
             ipv6_nat_order: NatOrder::default(),
             routes: Vec::new(),
-            external: Vec::new(),
+            external_ports: Vec::new(),
             tunnels: BTreeMap::new(),
             span: None,
             raw_dnsmasq: String::new(),
             dns_servers: Vec::new(),
             dns_search: Vec::new(),
-            dns_client_names: false,
+            allows_client_host_names: false,
             dns_domain: None,
             static_leases: Vec::new(),
             forwards: Vec::new(),

@@ -51,12 +51,12 @@ impl StateDirectory {
     }
 
     /// The directory for the confinement of restricted projects.
-    pub(crate) fn for_tenants(root: &Path) -> Self {
+    pub(crate) fn for_confinement(root: &Path) -> Self {
         Self { dir: root.join(".tenants") }
     }
 
     /// The directory for the files with which dnsmasq checks `raw.dnsmasq` lines that are not saved yet.
-    pub(crate) fn for_checks(root: &Path) -> Self {
+    pub(crate) fn for_dnsmasq_checks(root: &Path) -> Self {
         Self { dir: root.join(".checks") }
     }
 

@@ -27,8 +27,8 @@ pub(crate) fn apply(spec: &BridgeSpec) -> Result<(), Error> {
     // By default, Linux answers ARP for all of its addresses on every interface. If the bridge is on a LAN that the
     // host also reaches by another interface, other machines would then send the host's traffic to this bridge, where
     // the firewall rules of the tunnels drop it.
-    // `external` lists the host's interfaces that are ports of the bridge.
-    if spec.ipv4.is_none() || !spec.external.is_empty() {
+    // `external_ports` lists the host's interfaces that are ports of the bridge.
+    if spec.ipv4.is_none() || !spec.external_ports.is_empty() {
         set_optional(bridge, &format!("ipv4/conf/{bridge}/arp_ignore"), "1");
     }
     if spec.ipv4.is_some() && spec.ipv4_routing {

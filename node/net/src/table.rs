@@ -21,16 +21,16 @@ pub(crate) const MARKER_TABLE: &str = "basaltd";
 pub(crate) struct Table<'a> {
     pub(crate) family: &'static str,
     pub(crate) name: String,
-    pub(crate) state: &'a StateDirectory,
+    pub(crate) state_directory: &'a StateDirectory,
     /// The interface that errors name.
-    pub(crate) error_interface: &'a IfName,
+    pub(crate) interface_for_errors: &'a IfName,
 }
 
 impl Table<'_> {
     /// Makes the table contain exactly these chains; removes it if there are none.
     pub(crate) async fn ensure(&self, runner: &dyn CommandRunner, chains: &[String]) -> Result<(), Error> {
         if chains.is_empty() {
-            return match self.state.read(SCRIPT_FILE)? {
+            return match self.state_directory.read(SCRIPT_FILE)? {
                 Some(_) => self.remove(runner).await,
                 None => Ok(()),
             };
@@ -39,7 +39,7 @@ impl Table<'_> {
         // Listing a large table is slow, and pointless if the table is replaced anyway.
         if self.last_loaded_script()?.is_none_or(|last_script| last_script == script) {
             let listing = self.list(runner).await?;
-            let recorded_listing = self.state.read(LISTING_FILE)?;
+            let recorded_listing = self.state_directory.read(LISTING_FILE)?;
             if listing.is_some() && listing == recorded_listing {
                 return Ok(());
             }
@@ -47,29 +47,29 @@ impl Table<'_> {
                 tracing::info!(table = self.name, "the firewall table was missing; reloading it");
             }
         }
-        self.state.remove_file(LISTING_FILE)?;
-        self.state.write(SCRIPT_FILE, &script)?;
+        self.state_directory.remove_file(LISTING_FILE)?;
+        self.state_directory.write(SCRIPT_FILE, &script)?;
         self.load(runner, &script, "load firewall rules").await?;
         if let Some(listing) = self.list(runner).await? {
-            self.state.write(LISTING_FILE, &listing)?;
+            self.state_directory.write(LISTING_FILE, &listing)?;
         }
         Ok(())
     }
 
     /// The script that was loaded last; `None` if the table was removed since.
     pub(crate) fn last_loaded_script(&self) -> Result<Option<String>, Error> {
-        self.state.read(SCRIPT_FILE)
+        self.state_directory.read(SCRIPT_FILE)
     }
 
     /// Removes the table, if it exists.
     pub(crate) async fn remove(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
         match self.load(runner, &self.deletion_script(), "remove firewall rules").await {
             // Without nft, the table was never loaded.
-            Err(Error::MissingProgram { .. }) if self.state.read(SCRIPT_FILE)?.is_none() => {}
+            Err(Error::MissingProgram { .. }) if self.state_directory.read(SCRIPT_FILE)?.is_none() => {}
             result => result?,
         }
-        self.state.remove_file(LISTING_FILE)?;
-        self.state.remove_file(SCRIPT_FILE)
+        self.state_directory.remove_file(LISTING_FILE)?;
+        self.state_directory.remove_file(SCRIPT_FILE)
     }
 
     /// A script that replaces the table, whether it exists or not.
@@ -89,16 +89,16 @@ impl Table<'_> {
     async fn load(&self, runner: &dyn CommandRunner, script: &str, step: &'static str) -> Result<(), Error> {
         let marked_script = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
         let nft = Invocation::new("nft").args(["-f", "-"]).stdin(marked_script);
-        runner.run(nft).await.map(drop).map_err(|source| command_error(self.error_interface, step, source))
+        runner.run(nft).await.map(drop).map_err(|source| command_error(self.interface_for_errors, step, source))
     }
 
     /// The table as nft lists it, without counters; `None` if it does not exist.
     pub(crate) async fn list(&self, runner: &dyn CommandRunner) -> Result<Option<String>, Error> {
         let nft = Invocation::new("nft").args(["-s", "list", "table", self.family, &self.name]);
         match runner.run(nft).await {
-            Ok(output) => Ok(Some(output.text())),
+            Ok(output) => Ok(Some(output.stdout_text())),
             Err(error @ ExecError::Failed { .. }) if error.stderr().contains("No such file or directory") => Ok(None),
-            Err(error) => Err(command_error(self.error_interface, "list firewall rules", error)),
+            Err(error) => Err(command_error(self.interface_for_errors, "list firewall rules", error)),
         }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn ensure(
     if !chains.is_empty() {
         state.create()?;
     }
-    Table { family: "inet", name: table_name.to_string(), state, error_interface: &table_name }
+    Table { family: "inet", name: table_name.to_string(), state_directory: state, interface_for_errors: &table_name }
         .ensure(runner, &chains)
         .await
 }

@@ -76,7 +76,7 @@ fn serves_a_guest_and_cleans_up() {
         let link = links.iter().find(|link| link.name == "bas0").unwrap();
         assert!(link.up && link.mtu == 1400 && link.kind.as_deref() == Some("bridge"), "{link:?}");
         let addresses: Vec<String> =
-            link.addresses.iter().map(|a| format!("{}/{} {}", a.ip, a.prefix, a.scope)).collect();
+            link.addresses.iter().map(|a| format!("{}/{} {}", a.ip, a.prefix_length, a.scope)).collect();
         assert_eq!(addresses, ["10.83.7.1/24 global"]);
         assert_eq!(fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap().trim(), "1");
         assert!(out("nft list table inet basalt_bas0").contains("masquerade"));
@@ -109,7 +109,7 @@ fn serves_a_guest_and_cleans_up() {
         assert!(eth0.counters.rx_bytes > 0 && eth0.mac == Some(MAC), "{eth0:?}");
         let ports = host.list_ports(&name("bas0")).await.unwrap();
         assert_eq!(ports.iter().map(|p| p.name.as_str()).collect::<Vec<_>>(), ["vhost0"]);
-        assert_eq!((ports[0].mtu, ports[0].peer), (1400, Some(eth0.index)));
+        assert_eq!((ports[0].mtu, ports[0].peer_index), (1400, Some(eth0.index)));
 
         // A new static lease reaches the running dnsmasq.
         let fixed = StaticLease {
@@ -257,7 +257,7 @@ fn leaves_foreign_interfaces_alone() {
         let bed = TestBed::new();
         let host = bed.host();
         out("ip link add bas0 type bridge");
-        let refused = |error: Error| assert!(matches!(error, Error::Foreign { .. }), "{error:?}");
+        let refused = |error: Error| assert!(matches!(error, Error::UnmanagedInterface { .. }), "{error:?}");
         refused(host.ensure_bridge(&spec()).await.unwrap_err());
         refused(host.remove_bridge(&name("bas0")).await.unwrap_err());
         refused(host.remove_port(&name("bas0")).await.unwrap_err());
@@ -294,7 +294,7 @@ fn advertises_ipv6() {
             let got = inside
                 .iter()
                 .flat_map(|link| &link.addresses)
-                .any(|address| address.ip.to_string().starts_with("fd83:7:") && address.prefix == 64);
+                .any(|address| address.ip.to_string().starts_with("fd83:7:") && address.prefix_length == 64);
             if got {
                 break;
             }
@@ -369,7 +369,7 @@ fn veth_pairs_are_created_once_and_removed_together() {
         assert!(host.list_bridges().await.unwrap().is_empty());
         out("ip link add dummy7 type bridge");
         let foreign = host.ensure_veth_pair(&name("dummy7"), &other).await;
-        assert!(matches!(foreign, Err(Error::Foreign { .. })), "{foreign:?}");
+        assert!(matches!(foreign, Err(Error::UnmanagedInterface { .. })), "{foreign:?}");
         host.ensure_up(&name("dummy7")).await.unwrap();
         assert!(index(&host.list_links().await.unwrap(), "dummy7").unwrap().1);
         assert!(matches!(host.ensure_up(&name("nowhere")).await, Err(Error::NotFound { .. })));

@@ -32,10 +32,12 @@ const SUCCESS_EXIT_CODE: i32 = (42 << 1) | 1;
 #[derive(Debug, Serialize, Deserialize)]
 struct TestResult {
     /// The host's boot id.
-    boot: String,
+    #[serde(rename = "boot")]
+    boot_id: String,
     works: bool,
     /// The time of the test, in seconds since 1970.
-    at: u64,
+    #[serde(rename = "at")]
+    tested_at_secs: u64,
 }
 
 /// Runs the test, or uses the last result.
@@ -46,13 +48,13 @@ pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
     let saved_result = fs::read(RESULT_FILE).ok().and_then(|bytes| serde_json::from_slice::<TestResult>(&bytes).ok());
     let works = match saved_result
-        .filter(|result| result.boot == boot_id && (result.works || result.at + RETEST_AFTER_SECS > now))
+        .filter(|result| result.boot_id == boot_id && (result.works || result.tested_at_secs + RETEST_AFTER_SECS > now))
     {
         Some(result) => result.works,
         None => {
             let works = test_guest_works(runner, qemu, directory, "kvm", "host").await;
             tracing::info!(works, "tested /dev/kvm with a guest");
-            if let Err(error) = save_result(&TestResult { boot: boot_id.to_owned(), works, at: now }) {
+            if let Err(error) = save_result(&TestResult { boot_id: boot_id.to_owned(), works, tested_at_secs: now }) {
                 tracing::warn!(%error, "cannot write {RESULT_FILE}; the next agent will test again");
             }
             works
@@ -78,7 +80,7 @@ async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &P
         .args(["-nodefaults", "-no-user-config", "-no-reboot", "-display", "none"])
         .args(["-machine", "q35", "-accel", accel, "-cpu", cpu, "-m", "16", "-device", "isa-debug-exit"])
         .args(["-bios".to_owned(), path.to_string_lossy().into_owned()])
-        .deadline(TEST_TIMEOUT);
+        .time_limit(TEST_TIMEOUT);
     let run_result = runner.run(invocation).await;
     matches!(run_result, Err(error) if error.exit_code() == Some(SUCCESS_EXIT_CODE))
 }

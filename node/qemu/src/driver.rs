@@ -54,7 +54,7 @@ use basalt_driver::{
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::reason::{Cause, Problem, UNRESPONSIVE};
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{CommandRunner, Task, chain, fs, spawn};
+use basalt_runtime::{CommandRunner, Task, error_chain, fs, spawn};
 use basalt_vm::{Options, console};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell, mpsc};
@@ -205,7 +205,7 @@ impl QemuDriver {
         let query = async || {
             let path = probe::find_qemu().ok_or_else(probe::no_qemu_message)?;
             let version = probe::query_version(&*self.host.runner, &path).await;
-            let version = version.map_err(|error| format!("QEMU does not run: {}", chain(&error)))?;
+            let version = version.map_err(|error| format!("QEMU does not run: {}", error_chain(&error)))?;
             version.ok_or_else(|| format!("{} does not report its version", path.display()))
         };
         self.version.get_or_try_init(query).await.copied()
@@ -253,11 +253,11 @@ impl QemuDriver {
             id: stamp.id,
             epoch: stamp.epoch,
             state,
-            start: last_start.map_or(0, |last_start| last_start.start),
+            start_number: last_start.map_or(0, |last_start| last_start.start_number),
             generation: if lacks_device { Generation::default() } else { stamp.generation },
             pid: if state == State::Stopped { None } else { discovered.process.map(|process| process.pid) },
-            started_at: last_start.map(|last_start| last_start.at),
-            started_in_this_boot: last_start.is_some_and(|last_start| last_start.boot == self.boot_id),
+            started_at: last_start.map(|last_start| last_start.started_at),
+            started_in_this_boot: last_start.is_some_and(|last_start| last_start.boot_id == self.boot_id),
             failure,
         })
     }
@@ -274,16 +274,16 @@ impl QemuDriver {
                 (State::Running, Some(Problem::new(Cause::Unresponsive, UNRESPONSIVE)))
             }
             Err(error) => {
-                tracing::warn!(instance = %id, error = chain(&error), "cannot query QEMU for the state of its guest");
+                tracing::warn!(instance = %id, error = error_chain(&error), "cannot query QEMU for the state of its guest");
                 (State::Running, None)
             }
         }
     }
 }
 
-/// Maps an error of QMP to [`Error::Step`].
+/// Maps an error of QMP to [`Error::StepFailed`].
 fn qmp_error(id: InstanceId, action: &'static str) -> impl FnOnce(QmpError) -> Error {
-    move |error| Error::Step { id, doing: action, detail: chain(&error), source: Some(Box::new(error)) }
+    move |error| Error::StepFailed { id, action, detail: error_chain(&error), source: Some(Box::new(error)) }
 }
 
 async fn rotate_console_logs(root: PathBuf) {

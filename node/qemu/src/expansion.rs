@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_runtime::{CommandRunner, Invocation, chain};
+use basalt_runtime::{CommandRunner, Invocation, error_chain};
 use serde_json::{Value, json};
 
 /// Time limit, enough for QEMU to start on a busy host.
@@ -45,8 +45,8 @@ impl CpuModelExpander<'_> {
             .args(["-nodefaults", "-no-user-config", "-display", "none", "-machine", "none"])
             .args(["-accel", self.accelerator, "-qmp", "stdio"])
             .stdin(commands.map(|command| format!("{command}\n")).concat())
-            .deadline(TIMEOUT);
-        let output = self.runner.run(invocation).await.map_err(|error| chain(&error))?.text();
+            .time_limit(TIMEOUT);
+        let output = self.runner.run(invocation).await.map_err(|error| error_chain(&error))?.stdout_text();
         let mut messages = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let response = messages.find(|message| message["id"] == expansion_type).unwrap_or_default();
         let Some(properties) = response["return"]["model"]["props"].as_object() else {

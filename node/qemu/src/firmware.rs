@@ -12,8 +12,8 @@ use basalt_runtime::fs;
 /// The paths of a firmware build's code and of its template for the variables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Firmware {
-    pub(crate) code: &'static str,
-    pub(crate) variables: &'static str,
+    pub(crate) code_path: &'static str,
+    pub(crate) variables_template_path: &'static str,
     /// Whether it accepts only signed boot loaders.
     pub(crate) has_secure_boot: bool,
 }
@@ -28,7 +28,7 @@ const KNOWN_FIRMWARE: [Firmware; 5] = [
 ];
 
 const fn firmware_at(code: &'static str, variables: &'static str, has_secure_boot: bool) -> Firmware {
-    Firmware { code, variables, has_secure_boot }
+    Firmware { code_path: code, variables_template_path: variables, has_secure_boot }
 }
 
 /// The value recorded for a VM with a BIOS, instead of the path of its firmware.
@@ -66,14 +66,15 @@ pub(crate) fn value_to_record(
     };
     match (kind, chosen_firmware.filter(is_new)) {
         (FirmwareKind::Bios, _) => Some(BIOS_RECORD_VALUE.to_owned()),
-        (FirmwareKind::SecureUefi | FirmwareKind::Uefi, Some(new_firmware)) => Some(new_firmware.code.to_owned()),
+        (FirmwareKind::SecureUefi | FirmwareKind::Uefi, Some(new_firmware)) => Some(new_firmware.code_path.to_owned()),
         (FirmwareKind::SecureUefi | FirmwareKind::Uefi, None) => last_recorded,
     }
 }
 
 /// Returns the firmware that is installed on this host.
 fn list_installed() -> impl Iterator<Item = Firmware> {
-    let is_present = |firmware: &Firmware| fs::exists(firmware.code) && fs::exists(firmware.variables);
+    let is_present =
+        |firmware: &Firmware| fs::exists(firmware.code_path) && fs::exists(firmware.variables_template_path);
     KNOWN_FIRMWARE.into_iter().filter(is_present)
 }
 
@@ -84,7 +85,11 @@ fn choose(
 ) -> Option<Firmware> {
     let matching_builds: Vec<Firmware> =
         candidates.filter(|firmware| firmware.has_secure_boot == has_secure_boot).collect();
-    matching_builds.iter().find(|firmware| last_recorded == Some(firmware.code)).or(matching_builds.first()).copied()
+    matching_builds
+        .iter()
+        .find(|firmware| last_recorded == Some(firmware.code_path))
+        .or(matching_builds.first())
+        .copied()
 }
 
 impl Firmware {
@@ -95,7 +100,7 @@ impl Firmware {
 
     /// Whether this firmware is of another kind than the `last_recorded` one, so that the VM needs new variables.
     pub(crate) fn changes_kind_from(&self, last_recorded: Option<&str>) -> bool {
-        let last_firmware = KNOWN_FIRMWARE.iter().find(|last_firmware| last_recorded == Some(last_firmware.code));
+        let last_firmware = KNOWN_FIRMWARE.iter().find(|last_firmware| last_recorded == Some(last_firmware.code_path));
         last_recorded == Some(BIOS_RECORD_VALUE)
             || last_firmware.is_some_and(|last_firmware| last_firmware.has_secure_boot != self.has_secure_boot)
     }
@@ -104,10 +109,10 @@ impl Firmware {
     /// is set. The copy has the template's name, so another firmware gets its own copy, which inherits the VM's
     /// variables.
     pub(crate) fn ensure_variables_file(&self, state_directory: &Path, must_reset: bool) -> io::Result<PathBuf> {
-        let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
+        let name = self.variables_template_path.rsplit('/').next().unwrap_or(self.variables_template_path);
         let path = state_directory.join(name);
         if must_reset || !path.exists() {
-            let mut variables = fs::read(self.variables)?;
+            let mut variables = fs::read(self.variables_template_path)?;
             if self.has_secure_boot {
                 certificates::enroll(&mut variables)?;
             }
@@ -134,33 +139,37 @@ mod tests {
             let chosen = choose(all.iter().copied(), false, last).unwrap();
             (chosen, value_to_record(FirmwareKind::Uefi, Some(chosen), last.map(str::to_owned)).unwrap())
         };
-        assert_eq!(start(&KNOWN_FIRMWARE, None), (best, best.code.to_owned()));
+        assert_eq!(start(&KNOWN_FIRMWARE, None), (best, best.code_path.to_owned()));
         assert_eq!(
-            start(&KNOWN_FIRMWARE, Some(other.code)),
-            (other, other.code.to_owned()),
+            start(&KNOWN_FIRMWARE, Some(other.code_path)),
+            (other, other.code_path.to_owned()),
             "although a better one has come"
         );
-        let elsewhere = start(&[best], Some(other.code));
-        assert_eq!(elsewhere, (best, other.code.to_owned()), "it goes back to its own where there is one");
-        assert!(!best.changes_kind_from(None) && !best.changes_kind_from(Some(other.code)));
+        let elsewhere = start(&[best], Some(other.code_path));
+        assert_eq!(elsewhere, (best, other.code_path.to_owned()), "it goes back to its own where there is one");
+        assert!(!best.changes_kind_from(None) && !best.changes_kind_from(Some(other.code_path)));
     }
 
     #[test]
     fn another_kind_of_firmware_has_new_variables() {
         let [secure, open] = [KNOWN_FIRMWARE[0], KNOWN_FIRMWARE[2]];
-        assert!(open.changes_kind_from(Some(secure.code)) && secure.changes_kind_from(Some(open.code)));
+        assert!(open.changes_kind_from(Some(secure.code_path)) && secure.changes_kind_from(Some(open.code_path)));
         let record = |kind, chosen, last: &str| value_to_record(kind, chosen, Some(last.to_owned()));
-        assert_eq!(record(FirmwareKind::Uefi, Some(open), secure.code).as_deref(), Some(open.code));
-        assert_eq!(record(FirmwareKind::Bios, None, open.code).as_deref(), Some(BIOS_RECORD_VALUE));
+        assert_eq!(record(FirmwareKind::Uefi, Some(open), secure.code_path).as_deref(), Some(open.code_path));
+        assert_eq!(record(FirmwareKind::Bios, None, open.code_path).as_deref(), Some(BIOS_RECORD_VALUE));
         assert!(open.changes_kind_from(Some(BIOS_RECORD_VALUE)));
-        assert_eq!(record(FirmwareKind::Uefi, Some(open), BIOS_RECORD_VALUE).as_deref(), Some(open.code));
-        assert_eq!(record(FirmwareKind::Uefi, None, open.code).as_deref(), Some(open.code), "raw.qemu has another one");
+        assert_eq!(record(FirmwareKind::Uefi, Some(open), BIOS_RECORD_VALUE).as_deref(), Some(open.code_path));
+        assert_eq!(
+            record(FirmwareKind::Uefi, None, open.code_path).as_deref(),
+            Some(open.code_path),
+            "raw.qemu has another one"
+        );
 
         let directory = tempfile::tempdir().unwrap();
         let source = directory.path().join("VARS.fd");
         std::fs::write(&source, "new").unwrap();
         let variables: &'static str = source.to_str().unwrap().to_owned().leak();
-        let firmware = Firmware { variables, ..open };
+        let firmware = Firmware { variables_template_path: variables, ..open };
         let state = directory.path().join("state");
         std::fs::create_dir(&state).unwrap();
         let path = firmware.ensure_variables_file(&state, false).unwrap();

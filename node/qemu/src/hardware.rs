@@ -48,7 +48,7 @@ use crate::screens::{ScreenProtocols, VNC_SOCKET};
 use crate::tpm;
 use crate::vsock::{self, Vsock};
 use arguments::{Arguments, escape_commas, memory_backend, split_shell_words};
-pub(crate) use basalt_vm::process::engine_user;
+pub(crate) use basalt_vm::process::engine_uid;
 pub(crate) use device::{Device, PluggedDevice};
 pub(crate) use drive::{Drive, REMOTE_NODE, name_in_guest};
 pub(crate) use features::HostCpu;
@@ -71,7 +71,7 @@ const MIN_VERSION_FOR_RUN_WITH: Version = Version(9, 1, 0);
 #[derive(Debug)]
 pub(crate) struct LaunchSettings<'a> {
     /// The guest's runtime directory.
-    pub(crate) directory: &'a Path,
+    pub(crate) runtime_directory: &'a Path,
     pub(crate) version: Version,
     pub(crate) accelerator: Accelerator,
     /// QEMU's name of the machine type.
@@ -96,10 +96,10 @@ pub(crate) struct LaunchSettings<'a> {
 }
 
 /// Returns the identity under which a guest takes the passthrough devices among `devices` from the host.
-pub(crate) fn passthrough_owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> ClaimingVm {
+pub(crate) fn claiming_vm_for<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> ClaimingVm {
     let functions = devices.into_iter().filter_map(Device::as_pci).flat_map(|device| &device.functions);
     let functions = functions.map(|function| function.address).collect();
-    ClaimingVm { id: guest.id, name: guest.hostname.clone(), user: engine_user(guest.id), functions }
+    ClaimingVm { id: guest.id, name: guest.hostname.clone(), qemu_uid: engine_uid(guest.id), pci_functions: functions }
 }
 
 /// The guest's memory at its start, in bytes.
@@ -107,7 +107,7 @@ pub(crate) fn boot_memory_bytes(guest: &GuestSpec) -> u64 {
     let has_huge_pages = guest.vm().is_ok_and(|vm| vm.huge_pages);
     // QEMU needs whole pages, and users give whole megabytes.
     let page_bytes: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
-    guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) & !(page_bytes - 1)
+    guest.limits.memory_bytes.unwrap_or(DEFAULT_VM_MEMORY) & !(page_bytes - 1)
 }
 
 /// Whether `raw.qemu` replaces the firmware, or boots a kernel without it.
@@ -164,7 +164,7 @@ pub(crate) fn build_arguments(guest: &GuestSpec, settings: &LaunchSettings<'_>) 
     arguments.option("-uuid", vm.uuid.to_string());
     arguments.device(json!({ "driver": "vmgenid", "guid": vm.generation_id.to_string() }));
     add_sockets(&mut arguments, settings);
-    let ports = (0..settings.devices.ports).map(|n| format!("port{n}"));
+    let ports = (0..settings.devices.pcie_port_count).map(|n| format!("port{n}"));
     let vsock_port = matches!(settings.vsock, Vsock::Helper(_)).then(|| VSOCK_PORT.to_owned());
     for (n, id) in ports.chain(vsock_port).enumerate() {
         let slot = 1 + n / 8;
@@ -188,14 +188,14 @@ pub(crate) fn build_arguments(guest: &GuestSpec, settings: &LaunchSettings<'_>) 
 }
 
 fn add_process_options(arguments: &mut Arguments, guest: &GuestSpec, settings: &LaunchSettings<'_>) {
-    let user = engine_user(guest.id);
+    let user = engine_uid(guest.id);
     arguments.flags(&["-S", "-nodefaults", "-no-user-config"]);
     if settings.resumes_from_memory {
         arguments.option("-incoming", "defer");
     }
     arguments.option("-display", "none");
     arguments.option("-name", format!("guest={},debug-threads=on", escape_commas(&guest.hostname)));
-    arguments.option("-pidfile", settings.directory.join("pid").to_string_lossy());
+    arguments.option("-pidfile", settings.runtime_directory.join("pid").to_string_lossy());
     // QEMU opens what it needs as root, then switches to its own user, which may start no programs.
     arguments.option("-sandbox", "on,obsolete=deny,elevateprivileges=allow,spawn=deny,resourcecontrol=deny");
     if settings.version >= MIN_VERSION_FOR_RUN_WITH {
@@ -207,7 +207,7 @@ fn add_process_options(arguments: &mut Arguments, guest: &GuestSpec, settings: &
 
 fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, settings: &LaunchSettings<'_>) {
     let memory_bytes = boot_memory_bytes(guest);
-    let processors = vm.processors;
+    let processors = vm.vcpu_count;
     let (accelerator, processor) = match settings.accelerator {
         Accelerator::Kvm => ("kvm", format!("host{}", settings.cpu_options)),
         Accelerator::Tcg => ("tcg", "max".to_owned()),
@@ -220,7 +220,7 @@ fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, se
             arguments.option("-smp", format!("cpus={processors},sockets=1,cores={processors},threads=1"));
             arguments.option("-m", format!("{}M", memory_bytes >> 20));
         }
-        Some(Headroom { processors: max_cpus, memory: extra_memory }) => {
+        Some(Headroom { max_vcpu_count: max_cpus, max_hotplug_bytes: extra_memory }) => {
             arguments
                 .option("-smp", format!("cpus={processors},maxcpus={max_cpus},sockets=1,cores={max_cpus},threads=1"));
             arguments.option("-m", format!("{}M,maxmem={}M", memory_bytes >> 20, (memory_bytes + extra_memory) >> 20));
@@ -242,17 +242,17 @@ fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, se
     arguments.option("-boot", "strict=on");
     arguments.option("-global", "ICH9-LPC.disable_s3=1");
     arguments.option("-smbios", "type=2,manufacturer=LinuxContainers,product=Incus");
-    for (name, value) in &vm.smbios {
+    for (name, value) in &vm.smbios_oem_strings {
         arguments.option("-smbios", format!("type=11,value={}", escape_commas(&format!("{name}={value}"))));
     }
     // A VM keeps the hardware revision of its first start. In revision 0, the clock of Windows uses UTC.
-    if vm.windows && settings.devices.revision > 0 {
+    if vm.is_windows && settings.devices.hardware_revision > 0 {
         arguments.option("-rtc", "base=localtime");
     }
     let Some((firmware, variables)) = settings.firmware else { return };
     let file_node = |path: &str| json!({ "driver": "file", "filename": path });
     let code_node =
-        json!({ "driver": "raw", "node-name": "code", "read-only": true, "file": file_node(firmware.code) });
+        json!({ "driver": "raw", "node-name": "code", "read-only": true, "file": file_node(firmware.code_path) });
     let variables_node =
         json!({ "driver": "raw", "node-name": "variables", "file": file_node(&variables.to_string_lossy()) });
     arguments.option("-blockdev", code_node.to_string());
@@ -266,7 +266,7 @@ fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, se
 
 /// Sockets for QEMU's control and events, and for the guest's serial port and screen.
 fn add_sockets(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
-    let escaped_path = |name: &str| escape_commas(&settings.directory.join(name).to_string_lossy());
+    let escaped_path = |name: &str| escape_commas(&settings.runtime_directory.join(name).to_string_lossy());
     arguments.option("-chardev", "socket,id=qmp,fd=3,server=on,wait=off");
     arguments.option("-mon", "chardev=qmp,mode=control");
     arguments.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", escaped_path("events.sock")));
@@ -288,8 +288,8 @@ fn add_sockets(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
 
 /// Devices on the board that a VM has only if its user wants them.
 fn add_tpm_and_watchdog(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
-    if settings.devices.tpm.is_some() {
-        let control = tpm::control_socket(settings.directory);
+    if settings.devices.tpm_device.is_some() {
+        let control = tpm::control_socket(settings.runtime_directory);
         arguments.option("-chardev", format!("socket,id=tpm,path={}", escape_commas(&control.to_string_lossy())));
         arguments.option("-tpmdev", "emulator,id=tpm0,chardev=tpm");
         arguments.device(json!({ "driver": "tpm-crb", "tpmdev": "tpm0" }));
@@ -319,7 +319,7 @@ fn add_standard_devices(arguments: &mut Arguments, settings: &LaunchSettings<'_>
         // This device cannot be migrated: it was unplugged on the source, and is plugged in again afterwards.
         Vsock::Helper(_) if settings.resumes_from_memory => {}
         Vsock::Helper(_) => {
-            let control = vsock::control_socket(settings.directory);
+            let control = vsock::control_socket(settings.runtime_directory);
             arguments.option("-chardev", format!("socket,id=vsock,path={}", escape_commas(&control.to_string_lossy())));
             arguments.device(json!({
                 "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock",
@@ -358,7 +358,7 @@ fn add_scsi_and_graphics(arguments: &mut Arguments, vm: &Vm, devices: &Devices) 
             device["addr"] = slot.into();
         }
     }
-    devices.set_queues(&mut scsi);
+    devices.apply_disk_queue_count(&mut scsi);
     arguments.device(graphics);
     arguments.device(scsi);
 }

@@ -14,7 +14,7 @@ const SYSFS_NODES: &str = "/sys/devices/system/node";
 struct Node {
     cpus: Vec<u32>,
     /// In bytes.
-    memory: u64,
+    memory_bytes: u64,
 }
 
 /// All nodes of a host, by their numbers.
@@ -46,7 +46,7 @@ impl Topology {
             let kib = meminfo.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
             let kib: u64 =
                 kib.and_then(|kib| kib.parse().ok()).ok_or_else(|| read_error(&name, &"it has no MemTotal"))?;
-            Ok((number, Node { cpus: read_set(&format!("node{number}/cpulist"))?, memory: kib << 10 }))
+            Ok((number, Node { cpus: read_set(&format!("node{number}/cpulist"))?, memory_bytes: kib << 10 }))
         };
         read_set("online")?.into_iter().map(read_node).collect::<Result<_, String>>().map(Topology)
     }
@@ -63,8 +63,9 @@ impl Topology {
         used_bytes: &BTreeMap<u32, u64>,
     ) -> Result<Vec<u32>, String> {
         let error_message = |reason: String| format!("{LIMITS_CPU_NODES}: {reason}");
-        let free_bytes =
-            |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used_bytes.get(number).copied().unwrap_or(0));
+        let free_bytes = |(number, node): &(&u32, &Node)| {
+            node.memory_bytes.saturating_sub(used_bytes.get(number).copied().unwrap_or(0))
+        };
         let chosen_nodes = match configured_nodes {
             NumaNodes::Set(set) => set.clone(),
             // Reversed, so that the lowest node wins a tie: `max_by_key` returns the last maximum.
@@ -81,7 +82,7 @@ impl Topology {
             )));
         }
         let total_bytes: u64 =
-            chosen_nodes.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
+            chosen_nodes.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory_bytes).sum();
         if total_bytes < memory_bytes {
             Err(error_message(format!(
                 "{chosen_nodes:?} has {} MiB of the {} MiB needed: name more nodes",
@@ -108,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_vm_gets_the_emptiest_node_that_has_cpus() {
-        let node = |cpus: &[u32], memory| Node { cpus: cpus.to_vec(), memory };
+        let node = |cpus: &[u32], memory| Node { cpus: cpus.to_vec(), memory_bytes: memory };
         let host = Topology([(0, node(&[0, 2], 8)), (1, node(&[1, 3], 8)), (2, node(&[], 64))].into());
         let choose = |wanted: &str, memory, used| host.choose(&wanted.parse().unwrap(), memory, &[(0, used)].into());
         assert_eq!([choose("balanced", 4, 0), choose("balanced", 4, 1)], [Ok(vec![0]), Ok(vec![1])]);
@@ -126,7 +127,10 @@ mod tests {
         write("online", "0\n");
         write("node0/cpulist", "\n");
         write("node0/meminfo", "Node 0 MemTotal:  4 kB\n");
-        assert_eq!(Topology::read(directory.path()).unwrap().0, [(0, Node { cpus: Vec::new(), memory: 4096 })].into());
+        assert_eq!(
+            Topology::read(directory.path()).unwrap().0,
+            [(0, Node { cpus: Vec::new(), memory_bytes: 4096 })].into()
+        );
         write("node0/meminfo", "Node 0 MemTotal:  much\n");
         let why = Topology::read(directory.path()).unwrap_err();
         assert!(why.starts_with("limits.cpu.nodes: cannot read node0/meminfo"), "{why}");

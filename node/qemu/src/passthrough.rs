@@ -36,9 +36,9 @@ pub(crate) struct ClaimingVm {
     /// The instance name, for the error that another VM gets if it wants the same device.
     pub(crate) name: String,
     /// The user that its QEMU runs as.
-    pub(crate) user: u32,
+    pub(crate) qemu_uid: u32,
     /// All PCI functions to assign to it: those of one IOMMU group are detached from the host together.
-    pub(crate) functions: BTreeSet<PciAddress>,
+    pub(crate) pci_functions: BTreeSet<PciAddress>,
 }
 
 /// Hardware that the host has.
@@ -98,7 +98,7 @@ pub(crate) async fn return_to_host(id: InstanceId, devices_in_use: &[HostDevice]
     }
     let release_claims = move || {
         unused_claims.into_iter().try_for_each(|(key, claim)| {
-            pci::return_to_host(Path::new(SYSFS), &claim.functions)?;
+            pci::return_to_host(Path::new(SYSFS), &claim.pci_functions)?;
             claim.usb.iter().try_for_each(|device| device.return_to_host(Path::new(SYSFS)))?;
             claims.remove(&key)
         })
@@ -114,7 +114,9 @@ pub(crate) fn has_claims(id: InstanceId) -> bool {
 /// Returns the keys of the claims that a device needs.
 fn claim_keys(device: &HostDevice) -> Vec<String> {
     match device {
-        HostDevice::Pci(device) => device.functions.iter().map(|function| pci::claim_key(function.group)).collect(),
+        HostDevice::Pci(device) => {
+            device.functions.iter().map(|function| pci::claim_key(function.iommu_group)).collect()
+        }
         HostDevice::Usb(device) => vec![device.claim_key()],
     }
 }
@@ -170,8 +172,10 @@ pub(crate) struct UsbDevice {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
     /// The kernel's name of its physical port, such as `1-2.4`.
-    socket: String,
+    #[serde(rename = "socket")]
+    physical_port: String,
     bus: u16,
     /// The device number on its bus.
-    number: u16,
+    #[serde(rename = "number")]
+    device_number: u16,
 }

@@ -61,8 +61,8 @@ pub(crate) async fn has_spice(runner: &dyn CommandRunner, qemu: &Path) -> bool {
 
 async fn run_qemu(runner: &dyn CommandRunner, qemu: &Path, arguments: &[&str]) -> Result<String, ExecError> {
     let command =
-        Invocation::new(qemu.to_string_lossy()).args(arguments.iter().copied()).deadline(Duration::from_secs(20));
-    Ok(runner.run(command).await?.text())
+        Invocation::new(qemu.to_string_lossy()).args(arguments.iter().copied()).time_limit(Duration::from_secs(20));
+    Ok(runner.run(command).await?.stdout_text())
 }
 
 /// Checks that the host has enough huge pages for a VM with this memory.
@@ -154,7 +154,7 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     ];
     Probe {
         version,
-        missing: problems,
+        missing_facilities: problems,
         features: features.into_iter().map(|(name, is_present)| (name.to_owned(), is_present)).collect(),
     }
 }

@@ -37,12 +37,12 @@ pub(crate) fn control_socket(directory: &Path) -> PathBuf {
 #[derive(Debug)]
 pub(crate) struct Tpm<'a> {
     /// The guest's runtime directory.
-    pub(crate) directory: &'a Path,
+    pub(crate) runtime_directory: &'a Path,
     /// The directory for the VM's state.
     pub(crate) state_directory: &'a Path,
     pub(crate) cgroup_procs_files: &'a [PathBuf],
     /// The user that QEMU runs as.
-    pub(crate) user: u32,
+    pub(crate) qemu_uid: u32,
 }
 
 impl Tpm<'_> {
@@ -51,15 +51,17 @@ impl Tpm<'_> {
         let io_error = |source: io::Error| ExecError::Io { program: PROGRAM.to_owned(), source };
         let program = find_swtpm().map_err(|_| ExecError::NotFound { program: PROGRAM.to_owned() })?;
         let tpm_state_directory = self.state_directory.join(VM_TPM_DIRECTORY);
-        chown_state_directory(&tpm_state_directory, self.user).map_err(io_error)?;
-        let socket = control_socket(self.directory);
-        create_user_directory(&self.directory.join("tpm"), self.user).map_err(io_error)?;
-        let log = self.directory.join("tpm.log");
+        chown_state_directory(&tpm_state_directory, self.qemu_uid).map_err(io_error)?;
+        let socket = control_socket(self.runtime_directory);
+        create_user_directory(&self.runtime_directory.join("tpm"), self.qemu_uid).map_err(io_error)?;
+        let log = self.runtime_directory.join("tpm.log");
         let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
         let apparmor_profiles = fs::read_to_string(APPARMOR_PROFILES_PATH).unwrap_or_default();
-        let command = swtpm_command(&program, &tpm_state_directory, &socket, self.user, &apparmor_profiles);
+        let command = swtpm_command(&program, &tpm_state_directory, &socket, self.qemu_uid, &apparmor_profiles);
         // swtpm opens its own socket, so the descriptor that `Launch` passes to a program is a placeholder.
-        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
+        Launch { cgroup_procs_files: self.cgroup_procs_files, log_path: &log, socket: dev_null, command }
+            .run(runner)
+            .await?;
         wait_for_socket(PROGRAM, &socket, &log).await
     }
 }
@@ -177,8 +179,12 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         std::fs::set_permissions(directory.path(), Permissions::from_mode(0o711)).unwrap();
         std::fs::set_permissions(volume.path(), Permissions::from_mode(0o700)).unwrap();
-        let tpm =
-            Tpm { directory: directory.path(), state_directory: volume.path(), cgroup_procs_files: &[], user: USER };
+        let tpm = Tpm {
+            runtime_directory: directory.path(),
+            state_directory: volume.path(),
+            cgroup_procs_files: &[],
+            qemu_uid: USER,
+        };
         tpm.start(&HostRunner).await.unwrap();
         // The socket exists a moment before the program listens.
         let connected = async {

@@ -46,12 +46,12 @@ pub(crate) fn stop_unconnected_server(directory: &Path, port: usize) {
 #[derive(Debug)]
 pub(crate) struct Server<'a> {
     /// The guest's runtime directory.
-    pub(crate) directory: &'a Path,
+    pub(crate) runtime_directory: &'a Path,
     pub(crate) cgroup_procs_files: &'a [PathBuf],
     /// The user that QEMU runs as.
-    pub(crate) user: u32,
+    pub(crate) qemu_uid: u32,
     /// The PCIe port of the device.
-    pub(crate) port: usize,
+    pub(crate) pcie_port: usize,
     /// The host directory to serve: an absolute path without symbolic links.
     pub(crate) source: &'a Path,
     pub(crate) readonly: bool,
@@ -63,10 +63,10 @@ impl Server<'_> {
         let program = find_virtiofsd().ok_or_else(|| ExecError::NotFound { program: "virtiofsd".into() })?;
         let program = program.to_string_lossy().into_owned();
         let io_error = |source: io::Error| ExecError::Io { program: program.clone(), source };
-        let socket = socket_path(self.directory, self.port);
-        let name = format!("fs{}", self.port);
-        let mount_point = self.directory.join(&name);
-        let log = self.directory.join(format!("{name}.log"));
+        let socket = socket_path(self.runtime_directory, self.pcie_port);
+        let name = format!("fs{}", self.pcie_port);
+        let mount_point = self.runtime_directory.join(&name);
+        let log = self.runtime_directory.join(format!("{name}.log"));
         for stale_file in [&socket, &log] {
             ignore_missing(fs::remove_file(stale_file)).map_err(io_error)?;
         }
@@ -86,8 +86,10 @@ impl Server<'_> {
         let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
         // `Launch` passes `socket` to the program as descriptor 3. virtiofsd creates its own socket, so it gets
         // `/dev/null`.
-        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
+        Launch { cgroup_procs_files: self.cgroup_procs_files, log_path: &log, socket: dev_null, command }
+            .run(runner)
+            .await?;
         wait_for_socket(&program, &socket, &log).await?;
-        block_in_place(|| chown(&socket, Some(self.user), Some(self.user))).map_err(io_error)
+        block_in_place(|| chown(&socket, Some(self.qemu_uid), Some(self.qemu_uid))).map_err(io_error)
     }
 }

@@ -69,9 +69,9 @@ pub(crate) fn host_port_socket(directory: &Path, port: u32) -> PathBuf {
 pub(crate) struct VsockHelper<'a> {
     pub(crate) program: &'a Path,
     /// The guest's runtime directory.
-    pub(crate) directory: &'a Path,
+    pub(crate) runtime_directory: &'a Path,
     pub(crate) cgroup_procs_files: &'a [PathBuf],
-    pub(crate) user: u32,
+    pub(crate) qemu_uid: u32,
     pub(crate) guest_cid: u32,
 }
 
@@ -80,10 +80,10 @@ impl VsockHelper<'_> {
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let program = self.program.to_string_lossy().into_owned();
         let io_error = |source: io::Error| ExecError::Io { program: program.clone(), source };
-        let log = self.directory.join("vsock.log");
-        ensure_user_directory(&self.directory.join(SOCKET_DIRECTORY), self.user).map_err(io_error)?;
-        ignore_missing(fs::remove_file(control_socket(self.directory))).map_err(io_error)?;
-        let user = self.user;
+        let log = self.runtime_directory.join("vsock.log");
+        ensure_user_directory(&self.runtime_directory.join(SOCKET_DIRECTORY), self.qemu_uid).map_err(io_error)?;
+        ignore_missing(fs::remove_file(control_socket(self.runtime_directory))).map_err(io_error)?;
+        let user = self.qemu_uid;
         let command = vec![
             "setpriv".to_owned(),
             format!("--reuid={user}"),
@@ -92,13 +92,15 @@ impl VsockHelper<'_> {
             "--no-new-privs".to_owned(),
             program.clone(),
             format!("--guest-cid={}", self.guest_cid),
-            format!("--socket={}", control_socket(self.directory).display()),
-            format!("--uds-path={}", guest_socket(self.directory).display()),
+            format!("--socket={}", control_socket(self.runtime_directory).display()),
+            format!("--uds-path={}", guest_socket(self.runtime_directory).display()),
         ];
         let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
         // `Launch` passes `socket` as descriptor 3, which this program does not need.
-        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
-        wait_for_socket(&program, &control_socket(self.directory), &log).await
+        Launch { cgroup_procs_files: self.cgroup_procs_files, log_path: &log, socket: dev_null, command }
+            .run(runner)
+            .await?;
+        wait_for_socket(&program, &control_socket(self.runtime_directory), &log).await
     }
 }
 
@@ -134,8 +136,13 @@ mod tests {
             std::fs::write(control_socket(directory), "").unwrap();
         };
         let user = nix::unistd::getuid().as_raw();
-        let backend =
-            VsockHelper { program: Path::new("/vsock"), directory, cgroup_procs_files: &[], user, guest_cid: 5 };
+        let backend = VsockHelper {
+            program: Path::new("/vsock"),
+            runtime_directory: directory,
+            cgroup_procs_files: &[],
+            qemu_uid: user,
+            guest_cid: 5,
+        };
         let both = async { tokio::join!(backend.start(&runner), listen).0 };
         tokio::time::timeout(Duration::from_secs(60), both).await.unwrap().unwrap();
         assert!(runner.argvs()[0].contains(&"--guest-cid=5".to_owned()));

@@ -31,7 +31,7 @@ echo 1 >drivers_autoprobe
 fn client(bed: &TestBed, guest: &GuestSpec) -> Agent {
     let vm = guest.vm().unwrap();
     let transport = if bed.log(guest.id, "vsock").exists() {
-        Transport::Program(bed.log(guest.id, "vsock/guest"))
+        Transport::HelperSocket(bed.log(guest.id, "vsock/guest"))
     } else {
         Transport::Kernel(vm.vsock_id)
     };
@@ -40,7 +40,7 @@ fn client(bed: &TestBed, guest: &GuestSpec) -> Agent {
 
 async fn sh(driver: &QemuDriver, id: InstanceId, script: &str) -> String {
     let output = testing::run(access(driver), id, testing::request(&["sh", "-c", script]), Vec::new()).await;
-    assert_eq!((output.code, output.stderr.as_slice()), (0, &b""[..]), "{script}");
+    assert_eq!((output.exit_code, output.stderr.as_slice()), (0, &b""[..]), "{script}");
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn runs_a_program_despite_a_late_connection(bed: &TestBed, gues
         }
     });
     let keys = Keys::load_or_make(&guest.vm().unwrap().state_directory).unwrap();
-    let agent = Agent::new(guest.id, Transport::Program(proxy), &keys).unwrap();
+    let agent = Agent::new(guest.id, Transport::HelperSocket(proxy), &keys).unwrap();
     let script = "echo >>/run/runs; exit $(wc -l </run/runs)";
     let (_io, mut process) = agent.exec(testing::request(&["sh", "-c", script])).await.unwrap();
     assert_eq!(process.wait().await.unwrap(), 1);
@@ -134,7 +134,7 @@ pub(crate) async fn runs_a_program_despite_a_late_connection(bed: &TestBed, gues
 /// Checks that a guest gets another vsock device if it has missed one.
 async fn gets_another_device(driver: &QemuDriver, id: InstanceId) {
     let detached = ["sh", "-c", r#"setsid sh -c "$0" </dev/null >/dev/null 2>&1 & sleep 1"#, MISS_DEVICE];
-    assert_eq!(testing::run(access(driver), id, testing::request(&detached), Vec::new()).await.code, 0);
+    assert_eq!(testing::run(access(driver), id, testing::request(&detached), Vec::new()).await.exit_code, 0);
     // The device is unplugged before capacity is found to be insufficient.
     driver.stateful().unwrap().save(id, Uuid::new_v4(), Some(1)).await.unwrap_err();
     agent_answers(driver, id).await;
@@ -149,7 +149,7 @@ async fn a_vm_with_secure_boot_and_the_agent_from_its_share() {
     let driver = bed.driver();
     let mut guest = bed.guest();
     let id = guest.id;
-    (vm(&mut guest).firmware, vm(&mut guest).agent_cd) = (FirmwareKind::SecureUefi, None);
+    (vm(&mut guest).firmware, vm(&mut guest).agent_cd_device) = (FirmwareKind::SecureUefi, None);
     driver.prepare(&guest).await.unwrap();
     driver.start(&guest).await.unwrap();
     agent_answers(&driver, id).await;

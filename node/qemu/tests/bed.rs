@@ -34,15 +34,15 @@ const IDLE: Duration = Duration::from_secs(540);
 const METADATA: &str = "templates:\n  /etc/hostname:\n    when: [create]\n    template: hostname.tpl\n";
 /// QEMU must accept them; they slow nothing down.
 pub(crate) const LIMITS: DiskLimits =
-    DiskLimits { read_bytes: Some(1 << 40), reads: None, written_bytes: None, writes: Some(1_000_000) };
+    DiskLimits { read_bytes: Some(1 << 40), read_requests: None, written_bytes: None, write_requests: Some(1_000_000) };
 /// The least with which a VM can get more while it runs.
 pub(crate) const MEMORY: u64 = 1 << 30;
 pub(crate) const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(200) };
 pub(crate) const FORCE: StopMode = StopMode { force: true, timeout_secs: None };
 
 pub(crate) async fn run(program: &str, arguments: &[&str]) -> String {
-    let invocation = Invocation::new(program).args(arguments.iter().copied()).deadline(IDLE);
-    HostRunner.run(invocation).await.unwrap().text()
+    let invocation = Invocation::new(program).args(arguments.iter().copied()).time_limit(IDLE);
+    HostRunner.run(invocation).await.unwrap().stdout_text()
 }
 
 /// The first requirement that is missing here, if any.
@@ -106,15 +106,15 @@ impl TestBed {
         let vm = Vm {
             uuid: Uuid::new_v4(),
             generation_id: Uuid::new_v4(),
-            disk: self.directory.path().join("disk"),
-            rendered_templates: state.join("files"),
+            root_disk_path: self.directory.path().join("disk"),
+            rendered_templates_directory: state.join("files"),
             state_directory: state,
             firmware: FirmwareKind::Uefi,
-            processors: 1,
+            vcpu_count: 1,
             vsock_id: 4242,
             disk_limits: [("root".to_owned(), LIMITS)].into(),
             nic_buses: [("eth1".to_owned(), NicBus::E1000e), ("eth2".to_owned(), NicBus::Usb)].into(),
-            agent_cd: Some("agent".to_owned()),
+            agent_cd_device: Some("agent".to_owned()),
             iommu: true,
             numa_nodes: Some(NumaNodes::Balanced),
             ..Vm::default()
@@ -122,7 +122,7 @@ impl TestBed {
         let spec = testing::spec(InstanceId(Uuid::new_v4()), "v1", Guest::Vm(vm));
         GuestSpec {
             architecture: std::env::consts::ARCH.into(),
-            limits: Limits { memory: Some(MEMORY), ..Limits::default() },
+            limits: Limits { memory_bytes: Some(MEMORY), ..Limits::default() },
             nics: vec![nic(0)],
             ..spec
         }
@@ -167,7 +167,7 @@ pub(crate) fn nic(n: u8) -> Nic {
     Nic {
         device: format!("eth{n}"),
         name: format!("eth{n}"),
-        host_name: format!("tapbasalt{n}"),
+        host_interface_name: format!("tapbasalt{n}"),
         attachment: Attachment::Bridge("br0".into()),
         mac: format!("00:16:3e:00:00:0{n}").parse().unwrap(),
         mtu: Some(1400),
@@ -175,7 +175,7 @@ pub(crate) fn nic(n: u8) -> Nic {
 }
 
 pub(crate) fn vm(guest: &mut GuestSpec) -> &mut Vm {
-    match &mut guest.guest {
+    match &mut guest.kind_settings {
         Guest::Vm(vm) => vm,
         Guest::Container(_) => panic!("it is a VM"),
     }

@@ -31,20 +31,20 @@ async fn refusals(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     let error = driver.start(&bad).await.unwrap_err().to_string();
     assert!(error.contains("'no-such-device' is not a valid device model name"), "{error}");
     let mut bad = guest.clone();
-    bad.limits.memory = Some(1 << 50);
+    bad.limits.memory_bytes = Some(1 << 50);
     assert!(matches!(driver.start(&bad).await, Err(Error::Host(why)) if why.starts_with("limits.memory is")));
     let now = status(driver, guest.id).await;
-    assert_eq!((now.state, now.start, now.pid), (State::Stopped, 0, None));
+    assert_eq!((now.state, now.start_number, now.pid), (State::Stopped, 0, None));
 
     // The agent is killed in the middle of a start, a little later each time.
     for (start, wait) in [(2, 30), (3, 150), (4, 300)] {
-        let guest = GuestSpec { start, ..guest.clone() };
+        let guest = GuestSpec { start_number: start, ..guest.clone() };
         let cut = tokio::time::timeout(Duration::from_millis(wait), driver.start(&guest)).await;
         // No agent restarts faster.
         tokio::time::sleep(Duration::from_millis(500)).await;
         let next = bed.driver();
         let now = status(&next, guest.id).await;
-        assert_eq!(now.state == State::Running, now.start == start, "{cut:?}: {now:?}");
+        assert_eq!(now.state == State::Running, now.start_number == start, "{cut:?}: {now:?}");
         next.stop(guest.id, FORCE).await.unwrap();
     }
 }
@@ -98,12 +98,12 @@ async fn limits_change(driver: &QemuDriver, guest: &mut GuestSpec) {
     const SEEN: &str = "grep -c ^processor /proc/cpuinfo; awk '/^MemTotal/ { print ($2 > 1200000) }' /proc/meminfo";
     // As many as the host has, if it has only one.
     let processors = u32::try_from(std::thread::available_parallelism().unwrap().get().min(2)).unwrap();
-    vm(guest).processors = processors;
+    vm(guest).vcpu_count = processors;
     let model = testing::run(access(driver), guest.id, testing::request(&["cat", "/proc/cpuinfo"]), Vec::new()).await;
     let is_emulated = String::from_utf8_lossy(&model.stdout).contains("QEMU TCG");
     let deadline = Deadline::of(driver, guest.id).await;
     for (memory, has_more) in [(MEMORY + (512 << 20), u8::from(!is_emulated)), (MEMORY, 0)] {
-        guest.limits.memory = Some(memory);
+        guest.limits.memory_bytes = Some(memory);
         // On a busy host, the guest may need longer. Agents try again, too.
         while let Err(error) = driver.prepare(guest).await {
             let why = error.to_string();
@@ -151,7 +151,7 @@ async fn saves_its_state(driver: &QemuDriver, guest: &mut GuestSpec) {
     driver.pause(guest.id).await.unwrap();
     driver.resume(guest.id).await.unwrap();
     assert!(frozen.thaw().await);
-    testing::saving(driver, guest).await;
+    testing::check_saved_memory(driver, guest).await;
     assert_eq!(boot(guest.id).await, before);
 }
 
@@ -208,21 +208,22 @@ async fn a_vm_from_start_to_end() {
     refusals(&bed, &driver, &guest).await;
     agent::is_absent(&bed, &guest).await;
 
-    guest.start = 5;
+    guest.start_number = 5;
     driver.start(&guest).await.unwrap();
     let running = status(&driver, id).await;
-    assert_eq!((running.state, running.start), (State::Running, 5));
+    assert_eq!((running.state, running.start_number), (State::Running, 5));
     driver.start(&guest).await.unwrap();
     assert_eq!(status(&driver, id).await, running, "the second start did nothing");
     assert!(run("ip", &["link", "show", "master", "br0", "up"]).await.contains("tapbasalt0"));
     type_until(&driver, id, "echo /sys/class/net/e*\n", "/sys/class/net/enp5s0").await;
     assert!(driver.screens().unwrap().screenshot(id).await.unwrap().starts_with(b"\x89PNG"));
     let usage = driver.usage(id).await.unwrap();
-    assert!(usage.cpu_ns > 0 && usage.memory > 64 << 20 && usage.memory_total == MEMORY, "{usage:?}");
+    assert!(usage.cpu_ns > 0 && usage.memory_used_bytes > 64 << 20 && usage.memory_total == MEMORY, "{usage:?}");
 
     agent_answers(&driver, id).await;
     has_its_fixtures(&driver, id).await;
-    let Links::Reported { links, processes, measured } = driver.links(id).await.unwrap() else {
+    let Links::Reported { links, process_count: processes, guest_metrics: measured } = driver.links(id).await.unwrap()
+    else {
         panic!("the host sees none")
     };
     assert!(processes > 1);
@@ -251,13 +252,13 @@ async fn a_vm_from_start_to_end() {
     saves_its_state(&driver, &mut guest).await;
     driver.stop(id, CLEAN).await.unwrap();
     let stopped = status(&driver, id).await;
-    assert_eq!((stopped.state, stopped.start, stopped.pid), (State::Stopped, guest.start, None));
+    assert_eq!((stopped.state, stopped.start_number, stopped.pid), (State::Stopped, guest.start_number, None));
     assert_eq!(stopped.failure, None);
     let log = console_log(&driver, id).await;
     assert!(log.contains("ower"), "{log}");
 
     needs_its_machine_type(&driver, &guest).await;
-    guest.start += 1;
+    guest.start_number += 1;
     guest.nics.insert(0, nic(1));
     for (file, bus) in
         [("a.img", DiskBus::VirtioBlk), ("b.img", DiskBus::Nvme), ("c.iso", DiskBus::Usb), ("e.iso", DiskBus::Sata)]
@@ -266,8 +267,8 @@ async fn a_vm_from_start_to_end() {
     }
     vm(&mut guest).firmware = FirmwareKind::Bios;
     vm(&mut guest).watchdog = true;
-    vm(&mut guest).smbios.insert("greeting".to_owned(), "hello, world".to_owned());
-    vm(&mut guest).tpm = Some("tpm0".to_owned());
+    vm(&mut guest).smbios_oem_strings.insert("greeting".to_owned(), "hello, world".to_owned());
+    vm(&mut guest).tpm_device = Some("tpm0".to_owned());
     driver.start(&guest).await.unwrap();
     has_its_hardware(&status(&driver, id).await);
     let secrets = bed.directory.path().join("volume/tpm/tpm2-00.permall");
@@ -287,7 +288,7 @@ async fn a_vm_from_start_to_end() {
     driver.prepare(&guest).await.unwrap();
     let mut events = driver.take_events().unwrap();
     let kill = async |found: GuestStatus| drop(run("kill", &["-9", &found.pid.unwrap().to_string()]).await);
-    testing::exit_event(&driver, &mut events, id, kill).await;
+    testing::check_exit_event(&driver, &mut events, id, kill).await;
     let why = status(&driver, id).await.failure.expect("why it ended").text;
     assert!(why.starts_with("QEMU was killed (signal 9)"), "{why}");
     assert!(bed.log(id, "qemu.log").exists());

@@ -18,13 +18,13 @@ use crate::url::Url;
 pub(super) struct Download<'a> {
     import: Import,
     size_limit: u64,
-    notify: ProgressCallback<'a>,
+    on_progress: ProgressCallback<'a>,
 }
 
 impl<'a> Download<'a> {
     /// Writes at most `size_limit` bytes to `import`.
     pub(super) fn new(import: Import, size_limit: u64, notify: ProgressCallback<'a>) -> Self {
-        Download { import, size_limit, notify }
+        Download { import, size_limit, on_progress: notify }
     }
 
     /// Downloads all files of the offer, in the order that the fingerprint covers them.
@@ -73,7 +73,7 @@ impl<'a> Download<'a> {
     ) -> Result<(), Error> {
         let total_bytes = file.size.or(response.content_length());
         self.check_size_limit(&response.url, total_bytes.unwrap_or(0))?;
-        let mut meter = Meter::new(label, total_bytes, self.notify);
+        let mut meter = Meter::new(label, total_bytes, self.on_progress);
         let mut hasher = Sha256::new();
         let mut received_bytes = 0u64;
         while let Some(bytes) = response.chunk().await? {
@@ -118,7 +118,7 @@ impl<'a> Download<'a> {
         });
         let mut form =
             multipart::Reader::new(Box::pin(chunks), &content_type, |why| Error::invalid_response(&url, why))?;
-        let mut meter = Meter::new("rootfs", total_bytes, self.notify);
+        let mut meter = Meter::new("rootfs", total_bytes, self.on_progress);
         let mut part_count = 0;
         while let Some(part) = form.next_part().await? {
             match (part.name.as_str(), part_count) {

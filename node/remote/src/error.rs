@@ -41,7 +41,7 @@ impl Error {
 
 impl From<Error> for PortError {
     fn from(error: Error) -> Self {
-        let text = redact_for_response(basalt_runtime::chain(&error));
+        let text = redact_for_response(basalt_runtime::error_chain(&error));
         match error {
             Error::Missing(object) => PortError::NotFound(object),
             Error::Refused { .. } | Error::InvalidResponse { .. } => PortError::Invalid(text),

@@ -53,7 +53,7 @@ pub struct ServerAccess {
     pub tls: Arc<ClientConfig>,
     /// Networks that the operator allows although the checks against server-side request forgery (module `guard`) would
     /// refuse them.
-    pub allowed: Vec<IpNet>,
+    pub allowed_networks: Vec<IpNet>,
     pub proxies: Proxies,
     /// The project's restrictions on servers.
     pub policy: ServerPolicy,
@@ -148,7 +148,7 @@ impl Fetcher {
             .map_err(|e| Error::refused(url, e))?;
         let send_result = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await;
         let send_result = send_result.map_err(|_| Error::unreachable(url, "no answer in time"))?;
-        let response = send_result.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
+        let response = send_result.map_err(|e| Error::unreachable(url, basalt_runtime::error_chain(&e)))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (head, body) = response.into_parts();
             let open_response = OpenResponse {
@@ -159,7 +159,7 @@ impl Fetcher {
             };
             return Err(status_error(head.status, open_response).await);
         }
-        hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))
+        hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::error_chain(&e)))
     }
 
     async fn request_with_redirects(
@@ -242,7 +242,7 @@ impl Connection {
                 result.map_err(|_| Error::unreachable(url, "no answer in time"))?
             }
         };
-        let (head, body) = response.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?.into_parts();
+        let (head, body) = response.map_err(|e| Error::unreachable(url, basalt_runtime::error_chain(&e)))?.into_parts();
         Ok((head.status, OpenResponse { url: url.clone(), headers: head.headers, body, connection: self }))
     }
 }
@@ -264,19 +264,19 @@ async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>,
     let addresses = if proxy.is_some() { resolve_result.unwrap_or_default() } else { resolve_result? };
     // One refused address rules out the name: otherwise the server could choose which address is used.
     for address in &addresses {
-        guard::check_address(address.ip(), &access.allowed).map_err(|why| Error::refused(url, why))?;
+        guard::check_address(address.ip(), &access.allowed_networks).map_err(|why| Error::refused(url, why))?;
         guard::check_address_for_project(url, address.ip(), &access.policy).map_err(|why| Error::refused(url, why))?;
     }
     let name = ServerName::try_from(url.host().to_owned()).map_err(|e| Error::refused(url, e))?;
     if let Some(proxy) = proxy {
         let connection = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT_TIMEOUT).await;
-        return connection.map_err(|error| Error::unreachable(url, basalt_runtime::chain(&error)));
+        return connection.map_err(|error| Error::unreachable(url, basalt_runtime::error_chain(&error)));
     }
     let mut last_error = Error::unreachable(url, "its name has no address");
     for address in addresses {
         match https::open(address, name.clone(), access.tls.clone(), CONNECT_TIMEOUT).await {
             Ok(connection) => return Ok(connection),
-            Err(error) => last_error = Error::unreachable(url, basalt_runtime::chain(&error)),
+            Err(error) => last_error = Error::unreachable(url, basalt_runtime::error_chain(&error)),
         }
     }
     Err(last_error)
@@ -340,7 +340,7 @@ impl OpenResponse {
                 Some(Err(error)) => {
                     return Err(Error::invalid_response(
                         &self.url,
-                        format!("ended early: {}", basalt_runtime::chain(&error)),
+                        format!("ended early: {}", basalt_runtime::error_chain(&error)),
                     ));
                 }
                 Some(Ok(frame)) => {

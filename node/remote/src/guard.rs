@@ -47,7 +47,7 @@ pub(super) fn check_server(url: &Url, policy: &ServerPolicy) -> Result<(), Strin
 /// Checks an address of the server in `url` against the project's policy. The error omits the address: a tenant need
 /// not learn what internal names resolve to.
 pub(super) fn check_address_for_project(url: &Url, address: IpAddr, policy: &ServerPolicy) -> Result<(), String> {
-    if !policy.public_only || is_public(address) || is_listed(url, policy) {
+    if !policy.requires_public_addresses || is_public(address) || is_listed(url, policy) {
         return Ok(());
     }
     Err(format!("has a private address; {}", remedy(RESTRICTED_IMAGES_SERVERS.name())))
@@ -161,8 +161,10 @@ mod tests {
 
     #[test]
     fn tenants_reach_private_addresses_only_of_listed_servers() {
-        let policy =
-            ServerPolicy { allowed_servers: Some(["Mirror.invalid:443".to_owned()].into()), public_only: true };
+        let policy = ServerPolicy {
+            allowed_servers: Some(["Mirror.invalid:443".to_owned()].into()),
+            requires_public_addresses: true,
+        };
         let allows = |url: &str, address: &str| {
             check_address_for_project(&Url::parse(url).unwrap(), address.parse().unwrap(), &policy).is_ok()
         };

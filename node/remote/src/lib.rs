@@ -72,7 +72,7 @@ impl NodeRemotes {
         let allowed_networks = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
             tls: self.fetcher.tls_config(certificate).await?,
-            allowed: allowed_networks,
+            allowed_networks,
             proxies: Proxies::from_config(&view.config),
             policy: policy.clone(),
         })
@@ -103,7 +103,7 @@ impl NodeRemotes {
     }
 
     fn architectures(&self) -> Vec<String> {
-        architectures(&self.cluster.view(), self.cluster.raft_status().me)
+        architectures(&self.cluster.view(), self.cluster.raft_status().local_id)
     }
 
     async fn find_offer(&self, image: &RemoteImage) -> Result<Offer, Error> {
@@ -115,7 +115,7 @@ impl NodeRemotes {
                     name: &image.name,
                     kind: image.source.kind.unwrap_or(basalt_model::instance::Kind::Container),
                     architectures: &self.architectures(),
-                    squashfs: basalt_storage::image::squashfs_readable(),
+                    can_read_squashfs: basalt_storage::image::squashfs_readable(),
                 };
                 let products = simplestreams::fetch_products(&self.fetcher, &access, &base_url).await?;
                 simplestreams::find(&products, &base_url, &query)
@@ -169,7 +169,7 @@ impl Remotes for NodeRemotes {
         let view = self.cluster.view();
         let files = self
             .image_cache
-            .ensure_files(self.cluster.raft_status().me, image, |node| view.is_online(node))
+            .ensure_files(self.cluster.raft_status().local_id, image, |node| view.is_online(node))
             .await
             .map_err(|why| PortError::Unavailable(why.to_string()))?;
         Ok(push::send(&self.fetcher, &access, image, &files, target, notify).await?)

@@ -16,7 +16,7 @@ pub struct Meter<'a> {
     transferred_bytes: u64,
     started_at: Instant,
     last_reported_at: Option<Instant>,
-    notify: ProgressCallback<'a>,
+    on_progress: ProgressCallback<'a>,
 }
 
 impl<'a> Meter<'a> {
@@ -27,7 +27,7 @@ impl<'a> Meter<'a> {
             transferred_bytes: 0,
             started_at: Instant::now(),
             last_reported_at: None,
-            notify,
+            on_progress: notify,
         }
     }
 
@@ -35,7 +35,7 @@ impl<'a> Meter<'a> {
         self.transferred_bytes += byte_count as u64;
         if self.last_reported_at.is_none_or(|reported_at| reported_at.elapsed() >= REPORT_INTERVAL) {
             self.last_reported_at = Some(Instant::now());
-            (self.notify)(progress_text(
+            (self.on_progress)(progress_text(
                 self.label,
                 self.transferred_bytes,
                 self.total_bytes,
@@ -46,7 +46,7 @@ impl<'a> Meter<'a> {
 
     /// Reports that the transfer is complete.
     pub(super) fn end(&self) {
-        (self.notify)(progress_text(
+        (self.on_progress)(progress_text(
             self.label,
             self.transferred_bytes,
             self.total_bytes.map(|_| self.transferred_bytes),

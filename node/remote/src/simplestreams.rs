@@ -34,7 +34,7 @@ pub(super) struct Query<'a> {
     /// Architectures by their kernel names; the first is preferred.
     pub(super) architectures: &'a [String],
     /// Whether this host can read a squashfs root file system.
-    pub(super) squashfs: bool,
+    pub(super) can_read_squashfs: bool,
 }
 
 /// Downloads the catalog of a server.
@@ -69,7 +69,7 @@ pub(super) fn list(
         let aliases = product.aliases.split(',').map(str::trim).filter(|alias| !alias.is_empty());
         let aliases: Vec<String> = aliases.map(str::to_owned).collect();
         for kind in [Kind::Container, Kind::VirtualMachine] {
-            let query = Query { name: "", kind, architectures, squashfs: can_read_squashfs };
+            let query = Query { name: "", kind, architectures, can_read_squashfs };
             let newest_image = product.versions.iter().rev().find_map(|(serial, version)| {
                 let build = version.builds(&query).into_iter().next()?;
                 let offer = product.offer(base_url, serial, version, &build).ok()?;
@@ -162,7 +162,7 @@ struct Version {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Item {
-    /// The file's type, such as `squashfs` or `incus.tar.xz`.
+    /// The file's type, such as `can_read_squashfs` or `incus.tar.xz`.
     ftype: String,
     path: String,
     size: u64,
@@ -313,7 +313,7 @@ impl Version {
     fn builds(&self, query: &Query<'_>) -> Vec<Build<'_>> {
         let items_of_type =
             |ftype: &str| self.items.values().filter(move |item| item.ftype == ftype).collect::<Vec<_>>();
-        let root_types: &[&str] = match (query.kind, query.squashfs) {
+        let root_types: &[&str] = match (query.kind, query.can_read_squashfs) {
             (Kind::Container, true) => &["squashfs", "root.tar.xz"],
             (Kind::Container, false) => &["root.tar.xz"],
             (Kind::VirtualMachine, _) => &["disk-kvm.img", "disk1.img", "uefi1.img"],

@@ -32,7 +32,7 @@ pub struct Invocation {
     /// Working directory; by default the agent's own.
     pub directory: Option<PathBuf>,
     /// The child and its group are killed this long after the start.
-    pub deadline: Duration,
+    pub time_limit: Duration,
     /// Bytes for its stdin, which is closed after them; `None` for an empty stdin.
     pub stdin: Option<Vec<u8>>,
 }
@@ -45,7 +45,7 @@ impl Invocation {
             args: Vec::new(),
             env: Vec::new(),
             directory: None,
-            deadline: DEFAULT_DEADLINE,
+            time_limit: DEFAULT_DEADLINE,
             stdin: None,
         }
     }
@@ -84,8 +84,8 @@ impl Invocation {
 
     /// Replaces the deadline.
     #[must_use]
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+    pub fn time_limit(mut self, deadline: Duration) -> Self {
+        self.time_limit = deadline;
         self
     }
 
@@ -119,7 +119,7 @@ pub struct CommandOutput {
 
 impl CommandOutput {
     /// Stdout as text; bytes that are not UTF-8 are replaced.
-    pub fn text(&self) -> String {
+    pub fn stdout_text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 }

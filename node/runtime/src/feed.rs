@@ -25,12 +25,15 @@ pub struct BlockingReader {
     position: usize,
     has_ended: bool,
     /// Bytes that have arrived.
-    pub received: Arc<AtomicU64>,
+    pub received_bytes: Arc<AtomicU64>,
 }
 
 pub fn blocking_channel() -> (mpsc::Sender<Chunk>, BlockingReader) {
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
-    (sender, BlockingReader { chunks, chunk: Vec::new(), position: 0, has_ended: false, received: Arc::default() })
+    (
+        sender,
+        BlockingReader { chunks, chunk: Vec::new(), position: 0, has_ended: false, received_bytes: Arc::default() },
+    )
 }
 
 impl Read for BlockingReader {
@@ -41,7 +44,7 @@ impl Read for BlockingReader {
             self.chunk = next_chunk?;
             self.position = 0;
             self.has_ended = self.chunk.is_empty();
-            self.received.fetch_add(self.chunk.len() as u64, Ordering::Relaxed);
+            self.received_bytes.fetch_add(self.chunk.len() as u64, Ordering::Relaxed);
         }
         let length = buffer.len().min(self.chunk.len() - self.position);
         buffer[..length].copy_from_slice(&self.chunk[self.position..self.position + length]);

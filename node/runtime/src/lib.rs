@@ -53,7 +53,7 @@ pub use task::{Panicked, Task, block_in_place, spawn, spawn_blocking};
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
 
 /// An error with all its causes, for the log: `outer: inner: innermost`.
-pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

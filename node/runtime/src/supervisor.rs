@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
 use crate::task::{Panicked, catch_panic};
-use crate::{Backoff, BoxError, Shutdown, chain};
+use crate::{Backoff, BoxError, Shutdown, error_chain};
 
 const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
@@ -108,7 +108,7 @@ impl Supervisor {
                 let result = catch_panic(name, async { make_future().await }).await;
                 let reason = match result {
                     Ok(Ok(())) => break,
-                    Ok(Err(error)) => chain(&*error),
+                    Ok(Err(error)) => error_chain(&*error),
                     Err(Panicked { message, .. }) => format!("panicked: {message}"),
                 };
                 if started_at.elapsed() > MAX_RESTART_DELAY {

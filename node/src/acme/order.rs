@@ -26,7 +26,7 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::f
 pub(super) struct Settings {
     pub(super) domain: String,
     /// URL of the authority's ACME directory.
-    directory: String,
+    directory_url: String,
     email: Option<String>,
 }
 
@@ -34,12 +34,12 @@ impl Settings {
     /// Returns `None` if ACME is not configured.
     pub(super) fn from_config(config: &BTreeMap<String, String>) -> Option<Self> {
         let domain = ACME_DOMAIN.of(config)?.to_ascii_lowercase();
-        Some(Settings { domain, directory: ACME_CA_URL.of(config), email: ACME_EMAIL.of(config) })
+        Some(Settings { domain, directory_url: ACME_CA_URL.of(config), email: ACME_EMAIL.of(config) })
     }
 
-    /// Returns the value for [`WebCertificate::order`], which identifies the domain and the authority.
+    /// Returns the value for [`WebCertificate::acme_order`], which identifies the domain and the authority.
     pub(super) fn order_key(&self) -> String {
-        format!("{} {}", self.domain, self.directory)
+        format!("{} {}", self.domain, self.directory_url)
     }
 }
 
@@ -54,7 +54,8 @@ pub(super) async fn obtain_certificate(
     let new_account =
         NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
     let builder = Account::builder_with_http(Box::new(Client(https)));
-    let (account, _) = builder.create(&new_account, settings.directory.clone(), None).await.map_err(without_sources)?;
+    let (account, _) =
+        builder.create(&new_account, settings.directory_url.clone(), None).await.map_err(without_sources)?;
     let names = [Identifier::Dns(settings.domain.clone())];
     let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(without_sources)?;
     answer_challenge(cluster, &mut order, settings).await?;
@@ -71,7 +72,7 @@ pub(super) async fn obtain_certificate(
         Settings::from_config(&cluster.view().config).as_ref() == Some(settings),
         "the settings changed during the order"
     );
-    let web_certificate = WebCertificate { certificate, key, order: settings.order_key() };
+    let web_certificate = WebCertificate { certificate, key, acme_order: settings.order_key() };
     cluster.propose(Command::Cluster(ClusterCommand::SetWebCertificate(web_certificate))).await?;
     Ok(())
 }
@@ -100,7 +101,7 @@ fn challenge_certificate(settings: &Settings, digest: &[u8]) -> Result<WebCertif
     Ok(WebCertificate {
         certificate: params.self_signed(&key)?.pem(),
         key: key.serialize_pem(),
-        order: settings.order_key(),
+        acme_order: settings.order_key(),
     })
 }
 

@@ -16,7 +16,7 @@ use basalt_port::backup_targets::{BackupTargets as Port, StoredBackup, StoredFil
 use basalt_port::backups::{BackupFile, GrowthAllowance};
 use basalt_port::files::FileError;
 use basalt_port::volumes::IncomingVolume;
-use basalt_runtime::{IdleCache, chain};
+use basalt_runtime::{IdleCache, error_chain};
 use basalt_step::StepError;
 use basalt_step::port_error::{from_kind, from_step_error};
 use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
@@ -44,8 +44,8 @@ pub struct NodeBackupTargets {
 /// Converts an error with its full text, for administrators. The API hides the text from restricted clients.
 fn to_port_error(error: Error) -> PortError {
     match error.kind() {
-        ErrorKind::Host => PortError::Unavailable(chain(&error)),
-        kind => from_kind(kind, chain(&error)),
+        ErrorKind::Host => PortError::Unavailable(error_chain(&error)),
+        kind => from_kind(kind, error_chain(&error)),
     }
 }
 
@@ -72,9 +72,9 @@ async fn find_backup(
 
 /// Reads the index that describes the instance or volume of a backup.
 async fn read_index(repository: &Repository, series: VolumeId, entry: &BackupEntry) -> Result<Index, Error> {
-    let subject = repository.read_manifest(series, entry).await?.subject;
+    let subject = repository.read_manifest(series, entry).await?.subject_description;
     let invalid_backup =
-        |error: serde_json::Error| Error::Invalid { what: "the backup".into(), why: error.to_string() };
+        |error: serde_json::Error| Error::Invalid { object: "the backup".into(), why: error.to_string() };
     serde_json::from_value(subject).map_err(invalid_backup)
 }
 
@@ -97,7 +97,7 @@ async fn read_series(repository: &Repository, series: VolumeId) -> Result<Option
     let damaged_guids = repository.list_damaged(series, &entries).await?;
     let backups = entries.iter().map(|entry| StoredBackup {
         id: backup_id(series, entry.guid),
-        created_at: entry.at,
+        created_at: entry.taken_at,
         size: entry.bytes,
         incremental: entry.base.is_some(),
         damaged: damaged_guids.contains(&entry.guid),
@@ -158,7 +158,14 @@ impl Port for NodeBackupTargets {
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
         Ok(Box::new(OpenedBackup {
             index,
-            content: RestoreSource { repository, series, guid: entry.guid, verifies_data, pools, origin },
+            content: RestoreSource {
+                repository,
+                series,
+                guid: entry.guid,
+                verifies_data,
+                pools,
+                backup_target: origin,
+            },
             incoming_volumes,
         }))
     }
@@ -188,7 +195,7 @@ impl Port for NodeBackupTargets {
         self.backup_targets.request_check(name, series).await;
         let view = self.backup_targets.cluster.view();
         let running_backups: Vec<Guid> =
-            view.series.values().filter_map(|record| record.current.map(Guid::from)).collect();
+            view.backup_series.values().filter_map(|record| record.running_backup_id.map(Guid::from)).collect();
         // A `Guid` begins with its creation time. Older orphans (volume backups whose instance backup is deleted) may
         // have been kept as bases of this backup.
         let is_obsolete = |guid: Guid| guid <= entry.guid && !running_backups.contains(&guid);
@@ -227,7 +234,7 @@ struct RestoreSource {
     verifies_data: bool,
     pools: Arc<Pools>,
     /// The target, which is checked for damage if the restore fails.
-    origin: (Arc<BackupTargets>, BackupTargetName),
+    backup_target: (Arc<BackupTargets>, BackupTargetName),
 }
 
 #[derive(Debug)]
@@ -251,7 +258,7 @@ impl IncomingVolume for PendingRestore {
 impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore {
-            content: RestoreSource { repository, series, guid, verifies_data, pools, origin },
+            content: RestoreSource { repository, series, guid, verifies_data, pools, backup_target: origin },
             growth,
             ..
         } = *self;

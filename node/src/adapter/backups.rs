@@ -14,7 +14,7 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
 use basalt_port::backups::{BackupFile, Backups, ChunkStream, Export, GrowthAllowance};
 use basalt_port::volumes::IncomingVolume;
-use basalt_runtime::{OnPanic, chain, spawn_blocking};
+use basalt_runtime::{OnPanic, error_chain, spawn_blocking};
 use basalt_step::StepError;
 use basalt_step::port_error::{from_step_error, from_storage_error};
 use basalt_step::user_error::redact_for_response;
@@ -45,23 +45,23 @@ pub struct NodeBackups {
 #[async_trait]
 impl Backups for NodeBackups {
     async fn export(&self, export: Export) -> Result<ChunkStream, PortError> {
-        let Export { backup, pool, mut index, snapshots, enclosed: enclosed_files } = export;
+        let Export { backup, pool, mut index, snapshots, volume_exports: enclosed_files } = export;
         let id = backup.volume;
         let store = self.sender.pools.get(&pool).map_err(PortError::Unavailable)?;
         let subject = parse_subject(&index.kind)?;
         let config = (subject != Subject::Volume).then(|| index::write(&index.config)).transpose()?;
-        // An `in_place` backup has no snapshot: it reads the volume itself, which must be unused meanwhile.
-        let point = if backup.options.in_place { Point::Now } else { Point::Snapshot(backup.id) };
+        // An `reads_without_snapshot` backup has no snapshot: it reads the volume itself, which must be unused meanwhile.
+        let point = if backup.options.reads_without_snapshot { Point::Now } else { Point::Snapshot(backup.id) };
         let parts = index.snapshots.iter().zip(snapshots);
         let parts = parts.map(|(name, id)| Part { point: Point::Snapshot(id), name: name.clone(), config: None });
         let parts: Vec<Part> = parts.chain([Part { point, name: String::new(), config }]).collect();
-        let volume_lock = if backup.options.in_place {
+        let volume_lock = if backup.options.reads_without_snapshot {
             self.sender.lock_unused(id).await.map_err(from_step_error)?
         } else {
-            self.sender.pools.lock(id).read().await
+            self.sender.pools.volume_lock(id).read().await
         };
         self.sender.check_not_moving(id).map_err(from_step_error)?;
-        let streams = if backup.options.optimized {
+        let streams = if backup.options.uses_native_stream {
             Streams::measure(&store, id, &parts).await.map_err(from_storage_error)?
         } else {
             None
@@ -96,7 +96,7 @@ impl Backups for NodeBackups {
         let trailing_error = stream::once(result_receiver).filter_map(move |result| async move {
             let why = match result {
                 Ok(Ok(())) => return None,
-                Ok(Err(error)) => redact_for_response(chain(&error)),
+                Ok(Err(error)) => redact_for_response(error_chain(&error)),
                 Err(_) => "this member is stopping".to_owned(),
             };
             tracing::warn!(volume = %id, why, "cannot finish a backup file");
@@ -190,8 +190,9 @@ impl BackupFile for OpenedBackup {
     ) -> Box<dyn IncomingVolume> {
         let OpenedBackup { file, index, subject, id_mapping, snapshot_id_mappings, progress, backups } = *self;
         let snapshot_parts = index.snapshots.into_iter().zip(snapshots).zip(snapshot_id_mappings);
-        let snapshots = snapshot_parts.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
-        let contents = Contents { subject, snapshots, ids: id_mapping, backend: index.backend, max_disk_bytes: None };
+        let snapshots = snapshot_parts.map(|((name, id), ids)| Snapshot { name, id, id_map: ids }).collect();
+        let contents =
+            Contents { subject, snapshots, id_map: id_mapping, source_driver: index.backend, max_disk_bytes: None };
         Box::new(PendingRestore { id, file, contents, growth, progress, backups })
     }
 }
@@ -233,7 +234,7 @@ impl Fill for PendingRestore {
             )
             .await;
         // Record how many Btrfs subvolumes had to be stored as plain directories.
-        backups.sender.pools.transfers.record_flattened(new_volume.id, &progress);
+        backups.sender.pools.transfers.record_flattened_subvolumes(new_volume.id, &progress);
         growth::apply_final_size(store, new_volume, growth, restore_result).await
     }
 }

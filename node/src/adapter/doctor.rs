@@ -11,7 +11,7 @@ use basalt_model::{NetworkName, StateView};
 use basalt_net::Blockage;
 use basalt_port::HostFacts;
 use basalt_port::doctor::{Doctor, NETWORKS_CHECK};
-use basalt_runtime::{HostRunner, chain, fs};
+use basalt_runtime::{HostRunner, error_chain, fs};
 use basalt_storage::image::reserve;
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Link, NOTE, WARNING};
@@ -60,7 +60,7 @@ impl NodeDoctor {
 
     /// Sends a packet through the tunnel to each other member.
     async fn check_tunnels(&self, view: &StateView) -> Option<Finding> {
-        let local_member = self.backup_targets.cluster.raft_status().me;
+        let local_member = self.backup_targets.cluster.raft_status().local_id;
         let unreachable_members = match self.networks.unreachable_members(view, local_member).await {
             Ok(unreachable_members) if unreachable_members.is_empty() => return None,
             Ok(unreachable_members) => unreachable_members,
@@ -78,13 +78,13 @@ impl NodeDoctor {
     }
 
     async fn check_backup_keys(&self, view: &StateView) -> Vec<Finding> {
-        let local_member = self.backup_targets.cluster.raft_status().me;
+        let local_member = self.backup_targets.cluster.raft_status().local_id;
         let mut findings = Vec::new();
         for target in view.backup_targets.values() {
             let Err(error) = self.backup_targets.check_files(target).await else { continue };
             // Warn even if no instance here uses the target, because instances may move here.
             let severity = if view.backup_sources(local_member, &target.name).is_empty() { WARNING } else { ERROR };
-            let problem = format!("backups to {} cannot be made here: {}", target.name, chain(&error));
+            let problem = format!("backups to {} cannot be made here: {}", target.name, error_chain(&error));
             let remedy = format!(
                 "copy the file from another member, with mode 0600: see {}",
                 manual::path("scheduled-backups.md")
@@ -119,7 +119,7 @@ impl Doctor for NodeDoctor {
 
     /// Connects to the two addresses of another member, and returns the result.
     async fn probe_link(&self, cluster_address: &str, api_address: &str) -> Link {
-        crate::host_checks::link(cluster_address, api_address).await
+        crate::host_checks::probe_link(cluster_address, api_address).await
     }
 
     fn recent_log(&self) -> String {
@@ -132,7 +132,7 @@ pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: 
     let host = Host { root: "/".into(), state_dir: state_dir.to_owned(), facts, is_member };
     let (mut checkup, spare_result) = tokio::join!(
         crate::host_checks::examine(host, &HostRunner),
-        timeout(DEADLINE, reserve::spare_bytes(state_dir))
+        timeout(DEADLINE, reserve::bytes_above_reserve(state_dir))
     );
     let (severity, condition) = match spare_result {
         Ok(Ok(0)) => (ERROR, "is full, except for its reserve at most"),

@@ -98,7 +98,7 @@ impl Files for AllFiles {
     }
 
     async fn open(&self, tree: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
-        if !(options.write || options.append || options.truncate || options.create.is_some()) {
+        if !(options.write || options.append || options.truncate || options.create_mode.is_some()) {
             return self.files_for(tree, path)?.open(tree, path, options).await;
         }
         let file = self.writable_files_for(tree, path)?.open(tree, path, options).await?;

@@ -7,7 +7,7 @@
 
 use basalt_port::backups::GrowthAllowance;
 use basalt_step::StepError;
-use basalt_storage::volume::raised_size;
+use basalt_storage::volume::raised_size_limit;
 use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
 
 /// A limit so high that it has no effect. Btrfs accounts for all of a volume's data only if the volume has a limit.
@@ -35,7 +35,7 @@ pub(super) fn with_maximum_size(store: &Store, volume: &NewVolume, growth: &Grow
         return *volume;
     }
     let size = (volume.content == Content::Files).then(|| max_size(volume, growth).unwrap_or(UNLIMITED.max(size)));
-    NewVolume { size, accounting: Accounting { reserves_space: false, ..volume.accounting }, ..*volume }
+    NewVolume { size, size_accounting: Accounting { reserves_space: false, ..volume.size_accounting }, ..*volume }
 }
 
 /// Gives a volume from [`with_maximum_size`] its final size after a successful restore, and removes the volume if the
@@ -57,7 +57,9 @@ pub(super) async fn apply_final_size(
     let Some(size) = size_limit(volume) else { return Ok(()) };
     match resize(store, volume, size, max_size.unwrap_or(u64::MAX)).await {
         Ok(None) => Ok(()),
-        Ok(Some(larger_size)) => growth.new_size.send(larger_size).map_err(|_| "the restore was cancelled".into()),
+        Ok(Some(larger_size)) => {
+            growth.new_size_sender.send(larger_size).map_err(|_| "the restore was cancelled".into())
+        }
         Err(error) => {
             store.volumes.destroy(volume.id).await?;
             Err(explain_error(error, max_size))
@@ -67,22 +69,22 @@ pub(super) async fn apply_final_size(
 
 /// Applies the size limit. Returns the raised size if the content does not fit into `size`.
 async fn resize(store: &Store, volume: &NewVolume, size: u64, max_size: u64) -> Result<Option<u64>, Error> {
-    match store.volumes.resize(volume.id, Some(size), volume.accounting).await {
+    match store.volumes.resize(volume.id, Some(size), volume.size_accounting).await {
         Err(error) if error.kind() == ErrorKind::Invalid => {}
         result => return result.map(|()| None),
     }
     let needed_size = match store.volumes.open(volume.id).await? {
         Some(Attached::Device { size, .. }) => size,
-        Some(Attached::Directory(_)) | None => raised_size(store.volumes.usage(volume.id).await?.max(size)),
+        Some(Attached::Directory(_)) | None => raised_size_limit(store.volumes.usage(volume.id).await?.max(size)),
     };
     let larger_size = needed_size.min(max_size);
-    store.volumes.resize(volume.id, Some(larger_size), volume.accounting).await?;
+    store.volumes.resize(volume.id, Some(larger_size), volume.size_accounting).await?;
     Ok(Some(larger_size))
 }
 
 /// Names the project limit if it may be the cause. ZFS does not distinguish a limit from a full pool.
 fn explain_error(error: Error, max_size: Option<u64>) -> StepError {
-    let is_size_error = matches!(&error, Error::Invalid { what, .. } if what == "size");
+    let is_size_error = matches!(&error, Error::Invalid { object: what, .. } if what == "size");
     match max_size {
         Some(max_size) if is_size_error || error.kind() == ErrorKind::NoSpace => StepError::Refused(format!(
             "{error}; limits.disk of the project leaves {max_size} bytes for it: raise the limit, or wait for \

@@ -26,7 +26,7 @@ fn lifecycle_event(GuestExit { project, name, kind }: GuestExit) -> LifecycleEve
     };
     LifecycleEvent {
         action: action.into(),
-        source: format!("/1.0/instances/{name}"),
+        source_url: format!("/1.0/instances/{name}"),
         name: name.to_string(),
         project: Some(project),
         requestor: None,

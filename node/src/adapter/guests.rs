@@ -18,7 +18,7 @@ pub struct NodeGuests {
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
     /// Lets a request wait while a migration has paused its guest.
-    pub paused: Arc<PauseLocks>,
+    pub pause_locks: Arc<PauseLocks>,
 }
 
 impl NodeGuests {
@@ -51,10 +51,12 @@ pub(super) fn to_port_error(error: Error) -> PortError {
         // These messages are safe to show: they quote the user's request or the guest agent, with paths inside the
         // guest.
         Error::Unsupported(_) | Error::OverLimit(_) | Error::NoAgent { .. } => PortError::Invalid(error.to_string()),
-        Error::Epoch { .. } | Error::Timeout { .. } => PortError::Conflict(error.user_message()),
-        Error::Host(_) | Error::Frozen { .. } | Error::Step { .. } | Error::Deferred { .. } | Error::Changes(_) => {
-            PortError::Internal(redact_for_response(error.user_message()))
-        }
+        Error::EpochMismatch { .. } | Error::Timeout { .. } => PortError::Conflict(error.user_message()),
+        Error::Host(_)
+        | Error::Frozen { .. }
+        | Error::StepFailed { .. }
+        | Error::DeferredToNextStart { .. }
+        | Error::FailedChanges(_) => PortError::Internal(redact_for_response(error.user_message())),
     }
 }
 
@@ -100,7 +102,7 @@ impl Guests for NodeGuests {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<ProcessWithIo, PortError> {
         let guest_access = self.access(id)?;
         let start_process = || guest_access.exec(id, request.clone());
-        let (io, process) = self.paused.retry_after_pause(id, start_process).await.map_err(to_port_error)?;
+        let (io, process) = self.pause_locks.retry_after_pause(id, start_process).await.map_err(to_port_error)?;
         Ok(wrap_process(io, process))
     }
 

@@ -86,7 +86,7 @@ impl Images for NodeImages {
 
     async fn files(&self, image: &Image) -> Result<ImageFiles, PortError> {
         let view = self.cluster.view();
-        let local_member = self.cluster.raft_status().me;
+        let local_member = self.cluster.raft_status().local_id;
         let files = self.image_cache.ensure_files(local_member, image, |node| view.is_online(node)).await;
         let files = files.map_err(|why| PortError::Unavailable(why.to_string()))?;
         Ok(ImageFiles { metadata: files.metadata, rootfs: files.rootfs })

@@ -30,9 +30,9 @@ pub struct NodeMembership {
     pub facts: HostFacts,
     pub identity_dir: PathBuf,
     /// Where this node listens for clients.
-    pub listen: SocketAddr,
+    pub api_listen_address: SocketAddr,
     /// Where this node listens for other members.
-    pub cluster_listen: SocketAddr,
+    pub cluster_listen_address: SocketAddr,
     /// Allows only one attempt to bootstrap or join at a time.
     pub attempt_lock: tokio::sync::Mutex<()>,
     /// Receives each new identity of this node.
@@ -40,7 +40,7 @@ pub struct NodeMembership {
 }
 
 fn internal_error(error: impl std::error::Error + 'static) -> PortError {
-    PortError::Internal(basalt_runtime::chain(&error))
+    PortError::Internal(basalt_runtime::error_chain(&error))
 }
 
 /// Splits `host:port` or `[v6]:port`; the port defaults to 8443.
@@ -67,14 +67,15 @@ fn split_address(address: &str) -> Result<(String, u16), PortError> {
 impl NodeMembership {
     fn announcement(&self, api_address: &str) -> Result<Announcement, PortError> {
         let (host, port) = split_address(api_address)?;
-        Ok(self
-            .capabilities
-            .announcement(format!("{host}:{port}"), cluster_address(&host, self.listen, self.cluster_listen)))
+        Ok(self.capabilities.announcement(
+            format!("{host}:{port}"),
+            cluster_address(&host, self.api_listen_address, self.cluster_listen_address),
+        ))
     }
 
     /// Waits until the leader has reached this member. Until then, this node would answer from an empty state.
     async fn wait_for_leader(&self) -> Result<StateView, PortError> {
-        let local_member = self.raft.raft_status().me;
+        let local_member = self.raft.raft_status().local_id;
         let membership_replicated = async {
             let mut view = self.raft.view();
             while !view.members.contains_key(&local_member) {
@@ -92,7 +93,7 @@ impl NodeMembership {
     async fn check_repeated_join(&self, ticket: &JoinTicket) -> Result<(), PortError> {
         let view = self.wait_for_leader().await?;
         let cluster_fingerprint = pki::fingerprint(&view.secrets.api_certificate).map_err(internal_error)?;
-        let name = view.members.get(&self.raft.raft_status().me).map(|member| member.name.clone());
+        let name = view.members.get(&self.raft.raft_status().local_id).map(|member| member.name.clone());
         if cluster_fingerprint == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
             Ok(())
         } else {
@@ -128,21 +129,21 @@ impl Membership for NodeMembership {
             certificate: certificate.clone(),
             ca_certificate: secrets.ca_certificate.clone(),
             // No key for a rotation of the CA is prepared.
-            next: None,
+            next_key_and_certificate: None,
         };
         let now = self.clock.now();
         let member = Member {
             id,
             name: settings.name,
-            certificate: pki::fingerprint(&certificate).map_err(internal_error)?,
+            certificate_fingerprint: pki::fingerprint(&certificate).map_err(internal_error)?,
             certificate_pem: certificate,
             joined_at: now,
             // The first member has redeemed no join token, and the cluster does not await its first response.
-            redeemed: None,
-            awaited: false,
+            join_secret_hash: None,
+            awaits_first_contact: false,
             duty: Duty::Active,
-            order: None,
-            planned: Default::default(),
+            evacuation_order: None,
+            planned_members: Default::default(),
             health: Health::Online,
             failure_domain: "default".into(),
             description: String::new(),
@@ -175,7 +176,7 @@ impl Membership for NodeMembership {
 
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {
         // The member's recorded health can be `cluster.offline_threshold` old, so probe the member itself.
-        if force && (node == self.raft.raft_status().me || cluster_port_answers(node, &self.peers).await) {
+        if force && (node == self.raft.raft_status().local_id || cluster_port_answers(node, &self.peers).await) {
             return Err(PortError::Conflict(
                 "the member still answers, and force would forget its instances and volumes while they run: evacuate it \
                  and remove it without force, or stop basaltd on it first"

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The actual phase of a guest. It applies only while `report`, the outdated report, is still the latest.
 #[derive(Debug)]
 struct Correction {
-    report: Report,
-    phase: Phase,
+    outdated_report: Report,
+    actual_phase: Phase,
 }
 
 /// A cluster whose local view shows the actual phase of this member's guests.
@@ -44,7 +44,7 @@ impl CorrectedCluster {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 // The lease also ends for a member that receives the leader's messages, but whose own messages do not
                 // arrive.
-                let is_isolated = self.cluster.raft_status().stale || !leases.is_held();
+                let is_isolated = self.cluster.raft_status().is_view_stale || !leases.is_held();
                 // Require two consecutive checks, so that a brief election causes no corrections.
                 let corrections =
                     if is_isolated && was_isolated { self.inspect(&drivers).await } else { BTreeMap::new() };
@@ -57,7 +57,7 @@ impl CorrectedCluster {
 
     async fn inspect(&self, drivers: &Drivers) -> BTreeMap<InstanceId, Correction> {
         let view = self.cluster.view();
-        let instances: Vec<&Instance> = view.undeleted_instances_on(self.cluster.raft_status().me).collect();
+        let instances: Vec<&Instance> = view.undeleted_instances_on(self.cluster.raft_status().local_id).collect();
         let mut corrections = BTreeMap::new();
         for instance in instances {
             if let Some(correction) = find_correction(drivers, instance).await {
@@ -76,9 +76,9 @@ impl CorrectedCluster {
         for (id, correction) in corrections.iter() {
             if let Some(mut instance) = state.instances.get_mut(id)
                 && let Some(report) = &mut instance.report
-                && *report == correction.report
+                && *report == correction.outdated_report
             {
-                report.phase = correction.phase;
+                report.phase = correction.actual_phase;
             }
         }
         StateView::new(view.version, Arc::new(state))
@@ -97,8 +97,8 @@ async fn find_correction(drivers: &Drivers, instance: &Instance) -> Option<Corre
         Some(State::Frozen) => Phase::Frozen,
         Some(State::Stopped) | None => Phase::Stopped,
     };
-    let is_wrong = phase != report.phase && (phase.runs() || report.phase.runs());
-    is_wrong.then(|| Correction { report: report.clone(), phase })
+    let is_wrong = phase != report.phase && (phase.is_running_or_frozen() || report.phase.is_running_or_frozen());
+    is_wrong.then(|| Correction { outdated_report: report.clone(), actual_phase: phase })
 }
 
 #[async_trait]

@@ -35,8 +35,8 @@ impl NodeImages {
         let point = request.snapshot.map_or(Point::Now, Point::Snapshot);
         let tree = store.snapshots.view(instance.id.into(), point).await.map_err(from_storage_error)?;
         let info = self.pack(tree, &instance, &request, report_progress).await?;
-        // Every user request to start or stop changes `instance.run`, so even a short run is noticed.
-        if request.snapshot.is_none() && self.instance(&request)?.run != instance.run {
+        // Every user request to start or stop changes `instance.desired_run`, so even a short run is noticed.
+        if request.snapshot.is_none() && self.instance(&request)?.desired_run != instance.desired_run {
             self.discard(&info.fingerprint).await?;
             return Err(running_error());
         }
@@ -79,7 +79,7 @@ impl NodeImages {
 
     /// Removes the files of a discarded image, unless another image has the same files.
     async fn discard(&self, fingerprint: &Fingerprint) -> Result<(), PortError> {
-        match self.cluster.view().image_with(fingerprint) {
+        match self.cluster.view().image_with_fingerprint(fingerprint) {
             Some(_) => Ok(()),
             None => self.image_cache.store.remove(fingerprint).await.map_err(from_storage_error),
         }
@@ -92,5 +92,5 @@ impl NodeImages {
 }
 
 fn is_stopped(instance: &Instance) -> bool {
-    !instance.runs() && instance.is_settled()
+    !instance.is_running_or_frozen() && instance.is_settled()
 }

@@ -36,7 +36,7 @@ pub struct NodeTelemetry {
     pub traffic: PeerTraffic,
     pub networks: Arc<Networks>,
     pub heartbeats: Arc<Heartbeats>,
-    pub space: Arc<PoolSpace>,
+    pub measured_pool_space: Arc<PoolSpace>,
     /// Log file of ovn-controller.
     pub ovn_log: PathBuf,
     /// The state version that the northbound database holds, while this node leads.
@@ -73,7 +73,7 @@ impl Telemetry for NodeTelemetry {
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)> {
         // Start with the agent's figures, because the periodic measurement may not include a new pool yet.
         let mut space_by_pool = self.agent.get().map(|agent| agent.pool_space()).unwrap_or_default();
-        space_by_pool.extend(self.space.free_and_total());
+        space_by_pool.extend(self.measured_pool_space.free_and_total());
         space_by_pool
     }
 
@@ -161,7 +161,7 @@ impl Telemetry for NodeTelemetry {
 impl TrafficSums for NodeTelemetry {
     /// Returns the current month, and the traffic of all members in that month.
     async fn sums(&self) -> (u32, Traffic) {
-        let month = clock::month(clock::now());
+        let month = clock::year_and_month(clock::now());
         let local_traffic = match self.agent.get() {
             Some(agent) => agent.traffic_in_month(month).await,
             None => Traffic::new(),

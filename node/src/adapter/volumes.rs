@@ -50,7 +50,7 @@ impl Volumes for NodeVolumes {
             Some(Attached::Device { size, .. }) => Some(size),
         };
         let used_bytes = store.volumes.usage(id).await.map_err(from_storage_error)?;
-        Ok(Some(VolumeUsage { used: used_bytes, size }))
+        Ok(Some(VolumeUsage { used_bytes, size }))
     }
 
     async fn bytes_to_move(&self, id: VolumeId, member: NodeId, pool: &PoolName) -> Option<u64> {
@@ -91,7 +91,7 @@ impl Volumes for NodeVolumes {
         let incoming_volume =
             UploadedVolume { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
         let reserve_meter = store.volumes.directory_on_state_disk().map(ReserveMeter::new);
-        Ok(Box::new(Upload { pool, file, meter: reserve_meter, length: 0, incoming_volume }))
+        Ok(Box::new(Upload { pool, file, reserve_meter, written_bytes: 0, incoming_volume }))
     }
 
     async fn unpacked_images(&self, pool: &PoolName) -> Vec<Fingerprint> {
@@ -103,16 +103,16 @@ impl Volumes for NodeVolumes {
 
     async fn remove_image(&self, pool: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError> {
         let store = self.store(pool)?;
-        self.image_cache.discard(pool, &store, fingerprint).await.map_err(from_storage_error)
+        self.image_cache.discard_unpacked(pool, &store, fingerprint).await.map_err(from_storage_error)
     }
 
     async fn grow_pool(&self, pool: &PoolName, size: u64) -> Result<(), PortError> {
         self.store(pool)?;
-        self.pools.grow(self.cluster.raft_status().me, pool, size).await.map_err(from_storage_error)
+        self.pools.grow(self.cluster.raft_status().local_id, pool, size).await.map_err(from_storage_error)
     }
 
     async fn remount_pool(&self, pool: &PoolName, options: &str) -> Result<(), PortError> {
-        self.pools.remount(self.cluster.raft_status().me, pool, options).await.map_err(from_storage_error)
+        self.pools.remount(self.cluster.raft_status().local_id, pool, options).await.map_err(from_storage_error)
     }
 }
 
@@ -131,20 +131,20 @@ struct Upload {
     pool: PoolName,
     file: File,
     /// Protects the reserve of the state directory's disk, if the pool is on that disk.
-    meter: Option<ReserveMeter>,
+    reserve_meter: Option<ReserveMeter>,
     /// Bytes written so far.
-    length: u64,
+    written_bytes: u64,
     incoming_volume: UploadedVolume,
 }
 
 #[async_trait]
 impl VolumeUpload for Upload {
     async fn write(&mut self, bytes: Bytes) -> Result<(), PortError> {
-        if let Some(meter) = &mut self.meter {
-            meter.admit(bytes.len() as u64).await.map_err(from_storage_error)?;
+        if let Some(meter) = &mut self.reserve_meter {
+            meter.check_write(bytes.len() as u64).await.map_err(from_storage_error)?;
         }
         self.file.write_all(&bytes).await.map_err(|error| write_error(&self.pool, &error))?;
-        self.length += bytes.len() as u64;
+        self.written_bytes += bytes.len() as u64;
         Ok(())
     }
 
@@ -152,7 +152,7 @@ impl VolumeUpload for Upload {
         // The last chunk may not have reached the disk yet.
         self.file.flush().await.map_err(|error| write_error(&self.pool, &error))?;
         self.file.sync_all().await.map_err(|error| write_error(&self.pool, &error))?;
-        Ok((self.length, Box::new(self.incoming_volume)))
+        Ok((self.written_bytes, Box::new(self.incoming_volume)))
     }
 }
 

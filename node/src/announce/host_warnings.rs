@@ -52,7 +52,7 @@ impl FirewallScans {
 pub struct HostWarnings {
     pub cluster: Arc<dyn Cluster>,
     /// This member.
-    pub me: NodeId,
+    pub local_member: NodeId,
     /// What the host cannot do, each with the remedy.
     pub missing_facilities: Vec<String>,
     /// Whether its kernel discards soft limits on memory.
@@ -61,9 +61,9 @@ pub struct HostWarnings {
     /// Why Open vSwitch does not work.
     pub switch_error: watch::Receiver<Option<String>>,
     /// Health of the pools that have been checked.
-    pub pools: watch::Receiver<BTreeMap<PoolName, Health>>,
+    pub pool_health: watch::Receiver<BTreeMap<PoolName, Health>>,
     /// Standby copies that are too old.
-    pub late_copies: watch::Receiver<Option<OverdueCopies>>,
+    pub overdue_standby_copies: watch::Receiver<Option<OverdueCopies>>,
     pub clock: Clock,
 }
 
@@ -94,17 +94,17 @@ impl HostWarnings {
     /// `None`, and so do warnings about pools that have not been checked.
     async fn update_warnings(&self, blocked_networks: Option<&BlockedNetworks>) {
         let view = self.cluster.view();
-        if !view.members.contains_key(&self.me) {
+        if !view.members.contains_key(&self.local_member) {
             return;
         }
-        let pools = self.pools.borrow().clone();
+        let pools = self.pool_health.borrow().clone();
         let unchecked_pools = view.pools.keys().filter(|name| !pools.contains_key(*name)).map(pool_entity);
         let unchecked_pools: BTreeSet<String> = unchecked_pools.collect();
         let is_checked = |cause: &Cause| match cause.kind {
             Kind::NetworkFailure => blocked_networks.is_some(),
             Kind::PoolDegraded | Kind::PoolFilling | Kind::UnknownVolumes => !unchecked_pools.contains(&cause.entity),
-            Kind::StandbyCopy => self.late_copies.borrow().is_some(),
-            Kind::HostLacks => true,
+            Kind::StandbyCopy => self.overdue_standby_copies.borrow().is_some(),
+            Kind::MissingHostFacility => true,
             Kind::OfflineMember
             | Kind::PoolUnavailable
             | Kind::InstanceFailure
@@ -125,7 +125,7 @@ impl HostWarnings {
             | Kind::TrafficLimit => false,
         };
         let is_managed_cause =
-            |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.me) && is_checked(cause);
+            |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.local_member) && is_checked(cause);
         let problems = self.causes(&view, blocked_networks, &pools);
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
         for command in warning::update_commands(&view, &problems, is_managed_cause, self.clock.now(), new_warning_id) {
@@ -144,18 +144,19 @@ impl HostWarnings {
         blocked_networks: Option<&BlockedNetworks>,
         pools: &BTreeMap<PoolName, Health>,
     ) -> BTreeMap<Cause, String> {
-        let make_cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
+        let make_cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.local_member) };
         let mut causes = BTreeMap::new();
-        let member_entity = view.members.get(&self.me).map(|member| format!("/1.0/cluster/members/{}", member.name));
+        let member_entity =
+            view.members.get(&self.local_member).map(|member| format!("/1.0/cluster/members/{}", member.name));
         if !self.missing_facilities.is_empty()
             && let Some(entity) = member_entity.clone()
         {
-            causes.insert(make_cause(Kind::HostLacks, entity), self.missing_facilities.join("; "));
+            causes.insert(make_cause(Kind::MissingHostFacility, entity), self.missing_facilities.join("; "));
         }
         if self.discards_soft_limits {
-            for instance in view.assigned_to(self.me) {
+            for instance in view.instances_owned_by(self.local_member) {
                 let Some(why) = soft_limits::warning(view, instance) else { continue };
-                let cause_of_limit = make_cause(Kind::HostLacks, format!("/1.0/instances/{}", instance.name));
+                let cause_of_limit = make_cause(Kind::MissingHostFacility, format!("/1.0/instances/{}", instance.name));
                 causes.insert(Cause { project: Some(instance.project.clone()), ..cause_of_limit }, why);
             }
         }
@@ -168,10 +169,10 @@ impl HostWarnings {
         }
         for (name, health) in pools {
             let Some(pool) = view.pools.get(name) else { continue };
-            let warnings = pool_warnings(health, grow::cli_command(view, pool, self.me)).into_iter();
+            let warnings = pool_warnings(health, grow::grow_command_hint(view, pool, self.local_member)).into_iter();
             causes.extend(warnings.filter_map(|(kind, why)| Some((make_cause(kind, pool_entity(name)), why?))));
         }
-        for (id, why) in self.late_copies.borrow().iter().flatten() {
+        for (id, why) in self.overdue_standby_copies.borrow().iter().flatten() {
             let Some(instance) = view.instances.get(id) else { continue };
             let cause_of_copy = make_cause(Kind::StandbyCopy, format!("/1.0/instances/{}", instance.name));
             causes.insert(Cause { project: Some(instance.project.clone()), ..cause_of_copy }, why.clone());
@@ -204,7 +205,7 @@ fn pool_warnings(health: &Health, grow_command: Option<String>) -> [(Kind, Optio
     } else {
         space_message
     };
-    let unknown_volumes_message = match health.unknown_volumes {
+    let unknown_volumes_message = match health.unknown_volume_count {
         0 => None,
         1 => Some("The cluster does not know a volume in it: see `basalt recover`".to_owned()),
         count => Some(format!("The cluster does not know {count} volumes in it: see `basalt recover`")),
@@ -236,7 +237,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pool_keeps_its_warnings_until_it_is_looked_at() {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         for pool in ["default", "fast"] {
             cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool(pool)))).unwrap();
         }
@@ -249,13 +250,13 @@ mod tests {
         let copies = watch::channel(None).1;
         let warnings = HostWarnings {
             cluster: cluster.clone(),
-            me,
+            local_member: me,
             missing_facilities,
             discards_soft_limits: false,
             networks,
             switch_error: watch::channel(None).1,
-            pools,
-            late_copies: copies,
+            pool_health: pools,
+            overdue_standby_copies: copies,
             clock,
         };
         let ill = Health { fault: Some("a disk is missing".into()), ..Health::default() };
@@ -267,7 +268,7 @@ mod tests {
             (vec![], vec!["default", "fast"]),
             (vec![(&first, &Health::default())], vec!["fast"]),
             (
-                vec![(&first, &Health { unknown_volumes: 2, ..Health::default() }), (&second, &Health::default())],
+                vec![(&first, &Health { unknown_volume_count: 2, ..Health::default() }), (&second, &Health::default())],
                 vec!["default"],
             ),
         ] {
@@ -292,7 +293,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_blocked_network_has_a_warning_of_its_own() {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         let host = Host::new(Arc::new(ScriptedRunner::new()), std::env::temp_dir());
         let networks = Arc::new(Networks::new(Arc::new(host)));
         let missing_facilities = vec!["no lxcfs".to_owned()];
@@ -302,13 +303,13 @@ mod tests {
         let me = NodeId(1);
         let warnings = HostWarnings {
             cluster: cluster.clone(),
-            me,
+            local_member: me,
             missing_facilities,
             discards_soft_limits: false,
             networks,
             switch_error: watch::channel(None).1,
-            pools,
-            late_copies: copies,
+            pool_health: pools,
+            overdue_standby_copies: copies,
             clock,
         };
         let reported = || open(&cluster);

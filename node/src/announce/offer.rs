@@ -19,8 +19,8 @@ fn read_below(root: &Path, emulates_vms: bool, huge_page_bytes: u64) -> VmCapabi
     // `HugePages_Total` in /proc/meminfo is unsuitable: it includes surplus pages, whose number varies.
     let huge_page_count: u64 = read_text("proc/sys/vm/nr_hugepages").trim().parse().unwrap_or(0);
     VmCapabilities {
-        nested: !emulates_vms && ["kvm_intel", "kvm_amd"].into_iter().any(allows_nesting),
-        huge_pages: huge_page_count.saturating_mul(huge_page_bytes),
+        supports_nesting: !emulates_vms && ["kvm_intel", "kvm_amd"].into_iter().any(allows_nesting),
+        huge_page_bytes: huge_page_count.saturating_mul(huge_page_bytes),
     }
 }
 
@@ -41,7 +41,7 @@ mod tests {
         assert_eq!(offer(false), VmCapabilities::default());
         write("sys/module/kvm_amd/parameters/nested", "1\n");
         write("proc/sys/vm/nr_hugepages", "512\n");
-        assert_eq!(offer(false), VmCapabilities { nested: true, huge_pages: 1 << 30 });
-        assert!(!offer(true).nested, "KVM does not work there");
+        assert_eq!(offer(false), VmCapabilities { supports_nesting: true, huge_page_bytes: 1 << 30 });
+        assert!(!offer(true).supports_nesting, "KVM does not work there");
     }
 }

@@ -17,7 +17,7 @@ pub fn are_discarded() -> bool {
 /// Returns the warning for an instance on a host that ignores soft limits, if it is a running container with such a
 /// limit.
 pub(super) fn warning(view: &ClusterState, instance: &Instance) -> Option<String> {
-    if instance.spec.kind != Kind::Container || !instance.runs() {
+    if instance.spec.kind != Kind::Container || !instance.is_running_or_frozen() {
         return None;
     }
     let config = view.expanded_config(&instance.project, &instance.spec);

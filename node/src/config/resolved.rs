@@ -29,15 +29,15 @@ pub struct Config {
     pub cluster_listen: SocketAddr,
     pub socket_group: Option<Gid>,
     pub engine: Engine,
-    pub log: String,
+    pub log_filter: String,
     pub cgroup_prefix: String,
     pub image_ca_file: Option<PathBuf>,
-    pub backup_keys: PathBuf,
+    pub backup_keys_dir: PathBuf,
     pub web_dir: PathBuf,
     /// Raft's heartbeat interval.
-    pub heartbeat: Duration,
+    pub raft_heartbeat_interval: Duration,
     /// Minimum and maximum of Raft's election timeout.
-    pub election: (Duration, Duration),
+    pub election_timeout_range: (Duration, Duration),
     pub ovn: OvnConfig,
 }
 
@@ -108,13 +108,13 @@ impl TryFrom<Raw> for Config {
                 cluster_listen,
                 socket_group,
                 engine,
-                log,
+                log_filter: log,
                 cgroup_prefix,
                 image_ca_file: raw.image_ca_file,
-                backup_keys: raw.backup_keys.unwrap_or_else(|| "/etc/basalt/backup".into()),
+                backup_keys_dir: raw.backup_keys.unwrap_or_else(|| "/etc/basalt/backup".into()),
                 web_dir: raw.web_dir.unwrap_or_else(default_web_dir),
-                heartbeat,
-                election,
+                raft_heartbeat_interval: heartbeat,
+                election_timeout_range: election,
                 ovn,
             }),
             (_, _) => {
@@ -128,7 +128,7 @@ impl TryFrom<Raw> for Config {
 impl Config {
     /// Returns a likely mistake that does not keep the node from starting.
     pub fn warning(&self) -> Option<String> {
-        log_warning(&self.log)
+        log_warning(&self.log_filter)
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
         let check = |text: &str| Config::try_from(Raw { log: Some(text.into()), ..Raw::default() });
         for good in ["info", "DEBUG", "off", "info,basalt_raft=debug", "basalt_raft=debug", "info,basalt_raft", ""] {
             let config = check(good).unwrap();
-            assert_eq!((config.warning(), &*config.log), (None, good));
+            assert_eq!((config.warning(), &*config.log_filter), (None, good));
         }
         for silent in ["basalt_raft", "verbose", "basalt_raft=debug,verbose"] {
             let warning = check(silent).unwrap().warning().unwrap();

@@ -9,7 +9,7 @@ use basalt_ovn::Error;
 use basalt_ovn::northbound::Northbound;
 use basalt_ovn::session::Remote;
 use basalt_ovn::southbound::Southbound;
-use basalt_runtime::{Shutdown, chain};
+use basalt_runtime::{Shutdown, error_chain};
 use parking_lot::Mutex;
 
 /// Idle time after which a connection is closed.
@@ -44,7 +44,7 @@ impl OvnConnections {
     /// Returns a client of the cluster's northbound database.
     pub(super) fn northbound(&self, state: &ClusterState) -> Result<Arc<dyn Northbound>, String> {
         let settings = ConnectionSettings::from_state(state).ok_or("network.ovn.northbound_connection is not set")?;
-        get_or_open(&self.northbound, settings, ConnectionSettings::open).map_err(|e| chain(&e))
+        get_or_open(&self.northbound, settings, ConnectionSettings::open).map_err(|e| error_chain(&e))
     }
 
     /// Closes idle connections, until shutdown.

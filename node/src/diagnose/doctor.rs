@@ -16,7 +16,7 @@ use basalt_ovn::northbound::Northbound;
 use basalt_ovn::ovsdb::op::{Mutation, Mutator, OpResult, Operation};
 use basalt_ovn::ovsdb::value::Datum;
 use basalt_ovn::{Error, topology};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_types::diagnosis as wire;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,7 +45,7 @@ impl Diagnostics {
         };
         findings.extend(self.check_southbound(&view, &expected, requested_nb_cfg, hosts).await);
         let hosts = hosts.iter().map(|(name, host)| (name.clone(), host_from_wire(host))).collect();
-        findings.extend(doctor::hosts(&expected, &hosts));
+        findings.extend(doctor::check_hosts(&expected, &hosts));
         findings.sort();
         findings.dedup();
         findings.into_iter().map(finding_to_wire).collect()
@@ -56,17 +56,17 @@ impl Diagnostics {
         let northbound = self.connections.northbound(&self.cluster.view())?;
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         if timeout(LOAD_TIMEOUT, wait_until_loaded(&*northbound)).await.is_err() {
-            northbound.snapshot().map_err(|e| chain(&e))?;
+            northbound.snapshot().map_err(|e| error_chain(&e))?;
         }
         let differences = loop {
-            let differences = compare_rows(&self.cluster.view(), &*northbound, &expected.unit).await?;
+            let differences = compare_rows(&self.cluster.view(), &*northbound, &expected.unit_name).await?;
             if !differences.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= deadline {
                 break differences;
             }
             sleep(POLL_INTERVAL).await;
         };
         findings.extend(differences);
-        request_sync(&*northbound).await.map_err(|e| chain(&e))
+        request_sync(&*northbound).await.map_err(|e| error_chain(&e))
     }
 
     async fn check_southbound(
@@ -90,15 +90,15 @@ impl Diagnostics {
         };
         let southbound = match self.connections.southbound(view, &remotes) {
             Ok(southbound) => southbound,
-            Err(error) => return unreachable_finding(chain(&error)),
+            Err(error) => return unreachable_finding(error_chain(&error)),
         };
         let progress = requested_nb_cfg
             .map(|requested_nb_cfg| Progress { requested_nb_cfg, waited_secs: SETTLE_TIMEOUT.as_secs() });
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            let findings = match southbound.bindings(&expected.prefix).await {
-                Ok(bindings) => doctor::bindings(expected, &bindings, progress.as_ref()),
-                Err(error) => return unreachable_finding(chain(&error)),
+            let findings = match southbound.bindings(&expected.row_name_prefix).await {
+                Ok(bindings) => doctor::check_bindings(expected, &bindings, progress.as_ref()),
+                Err(error) => return unreachable_finding(error_chain(&error)),
             };
             if !findings.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= deadline {
                 return findings;
@@ -113,10 +113,10 @@ impl Diagnostics {
         let (Some(switch), Some(overlay)) = (&self.switch, &self.overlay) else {
             return wire::Host { lacking: "there is no Open vSwitch here".into(), ..wire::Host::default() };
         };
-        let (settings, ports) = match (switch.facts().await, switch.ports().await) {
+        let (settings, ports) = match (switch.settings().await, switch.ports().await) {
             (Ok(settings), Ok(ports)) => (settings, ports),
             (Err(error), _) | (_, Err(error)) => {
-                return wire::Host { lacking: chain(&error), ..wire::Host::default() };
+                return wire::Host { lacking: error_chain(&error), ..wire::Host::default() };
             }
         };
         let to_wire_port = |port: basalt_ovn::vswitch::BoundPort| {
@@ -145,11 +145,11 @@ async fn wait_until_loaded(northbound: &dyn Northbound) {
 async fn compare_rows(view: &StateView, northbound: &dyn Northbound, unit: &str) -> Result<Vec<Finding>, String> {
     let view = view.clone();
     let unit = unit.to_owned();
-    let snapshot = northbound.snapshot().map_err(|e| chain(&e))?;
+    let snapshot = northbound.snapshot().map_err(|e| error_chain(&e))?;
     let comparison = basalt_runtime::spawn_blocking("doctor", move || {
         let cluster_id = view.cluster_id;
-        let desired_rows = topology::rows(cluster_id, &topology::read(&view));
-        doctor::rows(&unit, &desired_rows, &snapshot.actual_rows(cluster_id))
+        let desired_rows = topology::desired_rows(cluster_id, &topology::read(&view));
+        doctor::check_rows(&unit, &desired_rows, &snapshot.actual_rows(cluster_id))
     });
     comparison.await.map_err(|panic| panic.to_string())
 }
@@ -171,13 +171,13 @@ async fn request_sync(northbound: &dyn Northbound) -> Result<i64, Error> {
 fn host_from_wire(host: &wire::Host) -> Host {
     let from_wire_port = |(name, port): (&String, &wire::HostPort)| {
         let wire::HostPort { interface, plugged, error, off } = port.clone();
-        (name.clone(), HostPort { interface, plugged, error, off })
+        (name.clone(), HostPort { interface, is_plugged: plugged, error, is_down: off })
     };
     Host {
         chassis: Some(host.chassis.clone()).filter(|name| !name.is_empty()),
         max_mtu: Some(host.room).filter(|mtu| *mtu > 0),
         ports: host.ports.iter().map(from_wire_port).collect(),
-        lacking: host.lacking.clone(),
+        inspection_error: host.lacking.clone(),
     }
 }
 

@@ -12,7 +12,7 @@ use basalt_ovn::topology;
 use basalt_ovn::trace::{self, Names, PROGRAM, PacketOutcome, PacketPath, Step};
 use basalt_port::PortError;
 use basalt_port::diagnostics::{Payload, TraceRequest};
-use basalt_runtime::{ExecError, Invocation, block_in_place, chain};
+use basalt_runtime::{ExecError, Invocation, block_in_place, error_chain};
 use basalt_types::diagnosis as wire;
 
 use super::Diagnostics;
@@ -25,10 +25,10 @@ impl Diagnostics {
         let view = self.cluster.view();
         let no_southbound_error = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
         let remotes = self.southbound_address().await.ok_or_else(no_southbound_error)?;
-        // `rows` are the desired rows of the northbound database. `names` translates OVN's names into names for the
+        // `desired_rows` are the desired rows of the northbound database. `names` translates OVN's names into names for the
         // user.
         let logical_topology = topology::read(&view);
-        let rows = topology::rows(view.cluster_id, &logical_topology);
+        let rows = topology::desired_rows(view.cluster_id, &logical_topology);
         let mut names = Names::new(&logical_topology, &rows);
         names.ports = request.port_names;
         let payload = match request.payload {
@@ -36,43 +36,45 @@ impl Diagnostics {
             Payload::Tcp(port) => trace::Payload::Tcp(port),
             Payload::Udp(port) => trace::Payload::Udp(port),
         };
-        let packet = match trace::packet(&logical_topology, &request.port, request.destination, payload) {
+        let packet = match trace::packet(&logical_topology, &request.source_logical_port, request.destination, payload)
+        {
             Ok(packet) => packet,
             Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
             Err(trace::PacketError::NoNeighbour(reason)) => {
                 return Ok(to_wire(
-                    PacketPath { steps: Vec::new(), end: PacketOutcome::Dropped { by: reason } },
+                    PacketPath { steps: Vec::new(), outcome: PacketOutcome::Dropped { by: reason } },
                     &names,
                     String::new(),
                 ));
             }
         };
-        let southbound = self.connections.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(chain(&e)))?;
+        let southbound =
+            self.connections.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(error_chain(&e)))?;
         // The network's objects in OVN have names that begin with this prefix. A binding assigns a port to a chassis
         // (host).
-        let prefix = network::northbound_prefix(request.network);
-        let bindings = southbound.bindings(&prefix).await.map_err(|e| PortError::Unavailable(chain(&e)))?;
+        let prefix = network::northbound_prefix(request.network_number);
+        let bindings = southbound.bindings(&prefix).await.map_err(|e| PortError::Unavailable(error_chain(&e)))?;
         let credential_arguments = self.write_credentials(&view, &remotes)?;
         let invocation = Invocation::new(PROGRAM).arg(format!("--db={remotes}")).args(credential_arguments);
-        let invocation = invocation.args(trace::arguments(&packet)).deadline(TRACE_TIMEOUT);
+        let invocation = invocation.args(trace::arguments(&packet)).time_limit(TRACE_TIMEOUT);
         let trace_output = match self.runner.run(invocation).await {
-            Ok(output) => output.text(),
+            Ok(output) => output.stdout_text(),
             Err(ExecError::NotFound { .. }) => {
                 let member_name =
-                    view.members.get(&self.cluster.raft_status().me).map_or("this member", |m| m.name.as_str());
+                    view.members.get(&self.cluster.raft_status().local_id).map_or("this member", |m| m.name.as_str());
                 let why = format!("ovn-trace is not installed on {member_name}: apt-get install ovn-common");
                 return Err(PortError::Unavailable(why));
             }
-            Err(error) => return Err(PortError::Unavailable(chain(&error))),
+            Err(error) => return Err(PortError::Unavailable(error_chain(&error))),
         };
-        if let Some(gateway) = bindings.gateway(&prefix) {
+        if let Some(gateway) = bindings.active_gateway(&prefix) {
             let uplink = logical_topology
                 .networks
                 .iter()
-                .find(|network_record| network_record.number == request.network)
+                .find(|network_record| network_record.number == request.network_number)
                 .and_then(|n| n.uplink.as_ref());
             let uplink = uplink.map(|connection| connection.uplink.as_str()).unwrap_or_default();
-            let member = view.members.values().find(|m| m.announced.chassis.as_deref() == Some(gateway));
+            let member = view.members.values().find(|m| m.announced.ovn_chassis.as_deref() == Some(gateway));
             let member = member.map_or(gateway, |m| m.name.as_str());
             names.ports.insert(format!("{prefix}-ls-ext-lsp-provider"), format!("{uplink}, through {member}"));
         }
@@ -126,19 +128,19 @@ fn correct_for_unbound_ports(
 ) -> PacketPath {
     let is_unbound = |port: &str| bindings.ports.get(port).is_some_and(|binding| binding.chassis.is_none());
     let dropped_path =
-        |reason: String, steps: Vec<Step>| PacketPath { steps, end: PacketOutcome::Dropped { by: reason } };
+        |reason: String, steps: Vec<Step>| PacketPath { steps, outcome: PacketOutcome::Dropped { by: reason } };
     if is_unbound(source_port) {
         return dropped_path(
             format!("{} is not plugged in, so it cannot send packets", names.port(source_port)),
             Vec::new(),
         );
     }
-    match &path.end {
+    match &path.outcome {
         PacketOutcome::Delivered { port } if is_unbound(port) => {
             dropped_path(format!("{} is not plugged in anywhere", names.port(port)), path.steps)
         }
         PacketOutcome::LeftThroughUplink { .. } | PacketOutcome::AwaitsNeighbour { .. }
-            if bindings.gateway(network_prefix).is_none() =>
+            if bindings.active_gateway(network_prefix).is_none() =>
         {
             dropped_path("no member is the gateway now, so packets cannot leave the network".into(), path.steps)
         }
@@ -152,7 +154,7 @@ fn correct_for_unbound_ports(
 }
 
 fn to_wire(path: PacketPath, names: &Names, trace_output: String) -> wire::Trace {
-    let (outcome, end) = match path.end {
+    let (outcome, end) = match path.outcome {
         PacketOutcome::Delivered { port } => ("delivered", format!("delivered to {}", names.port(&port))),
         PacketOutcome::LeftThroughUplink { port } => ("left", format!("leaves by {}", names.port(&port))),
         PacketOutcome::AwaitsNeighbour { neighbour } => {

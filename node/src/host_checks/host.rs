@@ -29,6 +29,6 @@ impl Host {
     }
 
     pub(crate) fn runs_vms(&self) -> bool {
-        self.facts.drivers.contains_key("qemu")
+        self.facts.engine_versions.contains_key("qemu")
     }
 }

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Opens and closes a TCP connection to each of a member's addresses.
-pub async fn link(cluster_address: &str, api_address: &str) -> Link {
+pub async fn probe_link(cluster_address: &str, api_address: &str) -> Link {
     let (cluster_connection, api_connection) = tokio::join!(connect(cluster_address), connect(api_address));
     let mtu = cluster_connection.as_ref().ok().and_then(|stream| ipv6_mtu(stream).or_else(|_| ip_mtu(stream)).ok());
     Link {
@@ -39,7 +39,7 @@ mod tests {
             socket.local_addr().unwrap().to_string()
         });
         let _listener = open.listen(1).unwrap();
-        let found = link(&addresses[0], &addresses[1]).await;
+        let found = probe_link(&addresses[0], &addresses[1]).await;
         assert!(found.cluster_error.is_empty() && found.mtu >= 1280, "{found:?}");
         assert!(found.api_error.starts_with(&addresses[1]), "{found:?}");
     }

@@ -41,11 +41,11 @@ pub(crate) fn engines(host: &Host) -> Vec<Finding> {
     let missing_facilities = host.facts.missing_facilities.iter();
     let mut findings: Vec<Finding> =
         missing_facilities.map(|problem| Finding::new(WARNING, "engines", problem, remedy)).collect();
-    if host.facts.drivers.is_empty() {
+    if host.facts.engine_versions.is_empty() {
         let remedy = "run `apt-get install lxc qemu-system-x86 ovmf`, then `systemctl restart basaltd`";
         findings.push(Finding::new(ERROR, "engines", "the host can run neither containers nor VMs", remedy));
     }
-    let problem = match host.facts.storage_drivers.get("zfs") {
+    let problem = match host.facts.storage_driver_versions.get("zfs") {
         None => "ZFS pools are not available",
         Some(version) if version.starts_with("zfs-fuse") => "ZFS pools use zfs-fuse, which is slow and unmaintained",
         Some(_) => return findings,

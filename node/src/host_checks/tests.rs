@@ -45,8 +45,8 @@ fn host(file: &str, content: Option<&str>) -> (tempfile::TempDir, Host) {
     }
     let facts = HostFacts {
         kernel_version: "6.1.0-9".into(),
-        drivers: [("qemu".to_owned(), "7.2.0".to_owned())].into(),
-        storage_drivers: [("zfs".to_owned(), "2.1.11".to_owned())].into(),
+        engine_versions: [("qemu".to_owned(), "7.2.0".to_owned())].into(),
+        storage_driver_versions: [("zfs".to_owned(), "2.1.11".to_owned())].into(),
         ..HostFacts::default()
     };
     let host = Host { root: root.path().to_owned(), state_dir: "/var/lib/basalt".into(), facts, is_member: false };
@@ -99,8 +99,8 @@ fn a_kernel_without_its_modules_is_one_finding() {
 #[test]
 fn the_probes_of_the_drivers_are_reported() {
     let (_root, mut host) = host("usr/bin/swtpm", None);
-    host.facts.drivers.clear();
-    host.facts.storage_drivers.clear();
+    host.facts.engine_versions.clear();
+    host.facts.storage_driver_versions.clear();
     host.facts.features.insert("cgroup2".into(), false);
     host.facts.missing_facilities.push("no /dev/kvm: load kvm_intel".into());
     let found = lines(&run_file_checks(&host));

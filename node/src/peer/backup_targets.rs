@@ -14,7 +14,7 @@ use basalt_backup::store::{MAX_OBJECT_SIZE, ObjectStore};
 use basalt_backup::targets::PeerStores;
 use basalt_model::backup_target::BackupTargetKind;
 use basalt_model::{BackupTargetName, Cluster, NodeId, keys};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::{Error, ErrorKind};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
@@ -34,7 +34,7 @@ struct ObjectQuery {
     name: String,
     /// Whether the name is that of a directory.
     #[serde(rename = "folder")]
-    directory: bool,
+    is_directory: bool,
 }
 
 /// Serves the directories that are on this member.
@@ -42,7 +42,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
     async fn serve(
         State(cluster): State<Arc<dyn Cluster>>,
         Path(backup_target): Path<String>,
-        Query(ObjectQuery { name, directory: is_directory }): Query<ObjectQuery>,
+        Query(ObjectQuery { name, is_directory }): Query<ObjectQuery>,
         method: Method,
         body: Body,
     ) -> Response {
@@ -69,12 +69,12 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
 /// Returns the directory of a target on this member.
 fn local_directory(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
     let view = cluster.view();
-    let local_member = cluster.raft_status().me;
+    let local_member = cluster.raft_status().local_id;
     let record = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
     let record = record.filter(|record| record.kind == BackupTargetKind::Dir && record.owner == Some(local_member));
     let path = record.and_then(|record| keys::backup_target::PATH.of(&record.config));
     let not_local_error =
-        || Error::Invalid { what: format!("backup target {backup_target}"), why: "is not on this member".into() };
+        || Error::Invalid { object: format!("backup target {backup_target}"), why: "is not on this member".into() };
     path.map(Directory::new).ok_or_else(not_local_error)
 }
 
@@ -87,14 +87,14 @@ fn error_response(error: &Error) -> Response {
         ErrorKind::Busy => StatusCode::CONFLICT,
         ErrorKind::Host => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    (status, chain(error)).into_response()
+    (status, error_chain(error)).into_response()
 }
 
 /// The directory of a target on another member.
 #[derive(Debug)]
 pub(crate) struct PeerDirectory {
     pub(crate) peers: Arc<PeerClient>,
-    pub(crate) owner: NodeId,
+    pub(crate) member: NodeId,
     pub(crate) backup_target: BackupTargetName,
 }
 
@@ -105,8 +105,11 @@ impl PeerDirectory {
         let request = Request::builder().method(method).uri(path).body(Body::from(body));
         let request = request.map_err(|error| self.transfer_error(error.to_string()))?;
         let exchange = async {
-            let response =
-                self.peers.send(self.owner, request).await.map_err(|error| self.transfer_error(chain(&error)))?;
+            let response = self
+                .peers
+                .send(self.member, request)
+                .await
+                .map_err(|error| self.transfer_error(error_chain(&error)))?;
             let status = response.status();
             let body = axum::body::to_bytes(Body::new(response.into_body()), MAX_RESPONSE_SIZE).await;
             let body = body.map_err(|error| self.transfer_error(describe_failure(&error)))?;
@@ -116,23 +119,23 @@ impl PeerDirectory {
     }
 
     fn description(&self) -> String {
-        format!("backup target {} on member {}", self.backup_target, self.peers.member_name(self.owner))
+        format!("backup target {} on member {}", self.backup_target, self.peers.member_name(self.member))
     }
 
     fn transfer_error(&self, why: String) -> Error {
-        Error::Host { place: self.description(), step: "transfer backup data".into(), source: why.into() }
+        Error::Host { location: self.description(), step: "transfer backup data".into(), source: why.into() }
     }
 
     fn error_from_status(&self, status: StatusCode, text: &[u8]) -> Error {
         let description = self.description();
         let why = String::from_utf8_lossy(text).into_owned();
         match status {
-            StatusCode::NOT_FOUND => Error::NotFound { what: description },
+            StatusCode::NOT_FOUND => Error::NotFound { object: description },
             StatusCode::INSUFFICIENT_STORAGE => {
-                Error::NoSpace { place: description, step: "store backup".into(), source: why.into() }
+                Error::NoSpace { location: description, step: "store backup".into(), source: why.into() }
             }
-            StatusCode::BAD_REQUEST => Error::Invalid { what: description, why },
-            StatusCode::CONFLICT => Error::Busy { what: description, why },
+            StatusCode::BAD_REQUEST => Error::Invalid { object: description, why },
+            StatusCode::CONFLICT => Error::Busy { object: description, why },
             _ => self.transfer_error(format!("it answered {status}: {why}")),
         }
     }
@@ -164,6 +167,6 @@ impl ObjectStore for PeerDirectory {
 
 impl PeerStores for PeerClient {
     fn directory(self: Arc<Self>, member: NodeId, name: &BackupTargetName) -> Arc<dyn ObjectStore> {
-        Arc::new(PeerDirectory { peers: self, owner: member, backup_target: name.clone() })
+        Arc::new(PeerDirectory { peers: self, member, backup_target: name.clone() })
     }
 }

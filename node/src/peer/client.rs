@@ -16,7 +16,7 @@ use basalt_port::PortError;
 use basalt_port::peers::Peers;
 use basalt_raft::tls::Handshakes;
 use basalt_remote::https;
-use basalt_runtime::{OnPanic, Supervisor, chain};
+use basalt_runtime::{OnPanic, Supervisor, error_chain};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -171,7 +171,7 @@ impl PeerClient {
         mut receive: impl FnMut(NodeId, T),
     ) {
         let mut responses = FuturesUnordered::new();
-        for node in self.cluster.view().online_members_except(self.cluster.raft_status().me) {
+        for node in self.cluster.view().online_members_except(self.cluster.raft_status().local_id) {
             if is_selected(node) {
                 responses.push(async move { (node, self.get_json::<T>(node, path, timeout).await) });
             }
@@ -189,7 +189,7 @@ impl PeerClient {
 pub(super) async fn read(response: Response<Incoming>, max_size: usize) -> Result<Response<Bytes>, PortError> {
     let (head, body) = response.into_parts();
     let body = axum::body::to_bytes(Body::new(body), max_size).await;
-    Ok(Response::from_parts(head, body.map_err(|error| PortError::Unavailable(chain(&error)))?))
+    Ok(Response::from_parts(head, body.map_err(|error| PortError::Unavailable(error_chain(&error)))?))
 }
 
 /// Parses the body of a response as JSON.
@@ -212,7 +212,7 @@ pub(super) fn describe_failure(error: &(dyn std::error::Error + 'static)) -> Str
     if causes.any(|error| error.downcast_ref().is_some_and(is_unexpected_eof)) {
         "it closed the connection, possibly for a restart".into()
     } else {
-        chain(error)
+        error_chain(error)
     }
 }
 

@@ -40,7 +40,7 @@ pub fn routes(estimates: Estimates) -> Router {
         Path((id, pool)): Path<(VolumeId, PoolName)>,
     ) -> Json<Option<StandbyCopy>> {
         let view = sender.cluster.view();
-        let local_member = sender.cluster.raft_status().me;
+        let local_member = sender.cluster.raft_status().local_id;
         Json(StandbyCopy::find(&view, &sender.pools, local_member, Moment::now(&clock), id, &pool).await)
     }
     async fn serve_minimum_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
@@ -58,7 +58,7 @@ impl Estimates {
     /// not answer.
     pub async fn bytes_to_move(&self, id: VolumeId, target: NodeId, pool: &PoolName) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
-        if owner == self.sender.cluster.raft_status().me {
+        if owner == self.sender.cluster.raft_status().local_id {
             return self.local_bytes_to_move(id, target, pool).await;
         }
         let path = path_of(VOLUME_ESTIMATE, &[&id, &target, pool]);
@@ -69,7 +69,7 @@ impl Estimates {
     /// answer.
     pub async fn minimum_size(&self, id: VolumeId) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
-        if owner == self.sender.cluster.raft_status().me {
+        if owner == self.sender.cluster.raft_status().local_id {
             return self.local_minimum_size(id).await;
         }
         let path = path_of(VOLUME_LEAST_SIZE, &[&id]);
@@ -80,13 +80,13 @@ impl Estimates {
         let view = self.sender.cluster.view();
         let pool = view.pool_of(id)?;
         let store = self.sender.pools.get(&pool).ok()?;
-        let result = store.min_size(id, basalt_pools::layout::root_accounting(&view, &pool)).await;
+        let result = store.min_size(id, basalt_pools::layout::root_size_accounting(&view, &pool)).await;
         result.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
     }
 
     async fn local_bytes_to_move(&self, id: VolumeId, target: NodeId, pool: &PoolName) -> Option<u64> {
         // Only a member that is assigned a standby copy of the volume is asked.
-        let standby_copy = if self.sender.cluster.view().is_copied_to(target, id) {
+        let standby_copy = if self.sender.cluster.view().is_assigned_volume_standby(target, id) {
             let path = path_of(VOLUME_COPY, &[&id, pool]);
             self.peers.get_json(target, &path, STANDBY_COPY_TIMEOUT).await.unwrap_or(None)
         } else {

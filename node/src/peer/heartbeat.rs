@@ -45,20 +45,22 @@ pub struct Heartbeat {
     pub load1: f64,
     pub memory_available: u64,
     /// Size of the ZFS cache.
-    pub memory_cached: u64,
+    #[serde(rename = "memory_cached")]
+    pub zfs_cache_bytes: u64,
     /// Free space by pool name.
-    pub pool_free: BTreeMap<String, u64>,
+    #[serde(rename = "pool_free")]
+    pub free_bytes_by_pool: BTreeMap<String, u64>,
     pub uptime_secs: u64,
 }
 
 impl From<Heartbeat> for Load {
     fn from(heartbeat: Heartbeat) -> Load {
         Load {
-            age: Duration::ZERO,
+            heartbeat_age: Duration::ZERO,
             load1: heartbeat.load1,
             memory_available: heartbeat.memory_available,
-            memory_cached: heartbeat.memory_cached,
-            pool_free: heartbeat.pool_free,
+            zfs_cache_bytes: heartbeat.zfs_cache_bytes,
+            pool_free_bytes: heartbeat.free_bytes_by_pool,
             uptime: Duration::from_secs(heartbeat.uptime_secs),
         }
     }
@@ -70,8 +72,8 @@ impl Heartbeat {
         Heartbeat {
             load1: host_info::load_average(),
             memory_available: host_info::meminfo("MemAvailable").unwrap_or(0),
-            memory_cached: host_info::zfs_cache_bytes(),
-            pool_free,
+            zfs_cache_bytes: host_info::zfs_cache_bytes(),
+            free_bytes_by_pool: pool_free,
             uptime_secs: host_info::uptime().as_secs(),
         }
     }
@@ -109,7 +111,7 @@ async fn send_periodically(
         tick.tick().await;
         let requested_at = host_info::uptime();
         let view = cluster.view();
-        let lease_length = rules::length(offline_threshold(&view));
+        let lease_length = rules::lease_length(offline_threshold(&view));
         // Keep the record of the leases that this member grants as leader up to date. `record_running` lets it detect a
         // stall of this agent.
         leases.grants().set_length(lease_length, Instant::now());
@@ -120,21 +122,21 @@ async fn send_periodically(
             requested_at.saturating_sub(renewed_at) < health::heartbeat_interval(&view) - HEARTBEAT_INTERVAL / 2
         };
         if last_renewal.is_some_and(|(term, renewed_at)| term == raft_status.term && is_recent(renewed_at))
-            && !raft_status.voters.contains(&raft_status.me)
+            && !raft_status.voters.contains(&raft_status.local_id)
         {
             continue;
         }
         // Use cached values only: blocking on the host here would make this member appear offline.
-        let heartbeat = Heartbeat::of_host(space.free());
-        heartbeats.record(raft_status.me, heartbeat.clone().into());
+        let heartbeat = Heartbeat::of_host(space.free_bytes());
+        heartbeats.record(raft_status.local_id, heartbeat.clone().into());
         // Keep the connection open: a handshake for each heartbeat of a thousand members would take half a core of the
         // leader. Only voters reconnect each time, which shows that the leader's port is open: see `unheard`.
         connection.take_if(|open_connection: &mut Connection| {
-            raft_status.leader != Some(open_connection.node) || raft_status.voters.contains(&raft_status.me)
+            raft_status.leader != Some(open_connection.node) || raft_status.voters.contains(&raft_status.local_id)
         });
         let lease_grant = match raft_status.leader {
             None => None,
-            Some(leader) if leader == raft_status.me => leases.grant(raft_status.me, &raft_status),
+            Some(leader) if leader == raft_status.local_id => leases.grant(raft_status.local_id, &raft_status),
             // Several attempts have to fit into a lease.
             Some(leader) => {
                 match timeout(

@@ -52,13 +52,13 @@ pub fn routes(store: ImageStore) -> Router {
 #[async_trait]
 impl ImageFetcher for PeerClient {
     async fn fetch(&self, image: &Image, source: NodeId, store: &ImageStore) -> Result<(), String> {
-        let mut import = store.begin_import().await.map_err(|e| basalt_runtime::chain(&e))?;
+        let mut import = store.begin_import().await.map_err(|e| basalt_runtime::error_chain(&e))?;
         copy_part(self, image, source, "metadata", &mut import).await?;
         if image.format == basalt_model::image::Format::Split {
-            import.start_rootfs().await.map_err(|e| basalt_runtime::chain(&e))?;
+            import.start_rootfs().await.map_err(|e| basalt_runtime::error_chain(&e))?;
             copy_part(self, image, source, "rootfs", &mut import).await?;
         }
-        import.finish(Some(&image.fingerprint)).await.map(|_| ()).map_err(|e| basalt_runtime::chain(&e))
+        import.finish(Some(&image.fingerprint)).await.map(|_| ()).map_err(|e| basalt_runtime::error_chain(&e))
     }
 }
 
@@ -72,7 +72,8 @@ async fn copy_part(
     let path = path_of(IMAGE_FILE, &[&image.fingerprint, &part]);
     let request = Request::get(path).body(Body::empty()).map_err(|e| e.to_string())?;
     let response = tokio::time::timeout(CHUNK_TIMEOUT, peers.send(source, request)).await;
-    let response = response.map_err(|_| stalled_message(image, source))?.map_err(|e| basalt_runtime::chain(&e))?;
+    let response =
+        response.map_err(|_| stalled_message(image, source))?.map_err(|e| basalt_runtime::error_chain(&e))?;
     if response.status() != StatusCode::OK {
         return Err(format!(
             "member {source} answered {} for {part} of image {}",
@@ -86,7 +87,7 @@ async fn copy_part(
             Err(_) => return Err(stalled_message(image, source)),
             Ok(None) => return Ok(()),
             Ok(Some(Err(error))) => return Err(format!("member {source}: {error}")),
-            Ok(Some(Ok(bytes))) => import.write(&bytes).await.map_err(|e| basalt_runtime::chain(&e))?,
+            Ok(Some(Ok(bytes))) => import.write(&bytes).await.map_err(|e| basalt_runtime::error_chain(&e))?,
         }
     }
 }

@@ -111,8 +111,8 @@ impl Admission {
         // Every join changes the id counter, so concurrent joins conflict; a few retries resolve this.
         for _ in 0..8 {
             let view = self.cluster.linearizable().await.map_err(unavailable)?;
-            // `redeemed` is the hash of the token that a member has joined with, so this is a repeated request.
-            if let Some(member) = view.members.values().find(|m| m.redeemed.as_ref() == Some(&secret_hash)) {
+            // `join_secret_hash` is the hash of the token that a member has joined with, so this is a repeated request.
+            if let Some(member) = view.members.values().find(|m| m.join_secret_hash.as_ref() == Some(&secret_hash)) {
                 return if member.name == request.name && is_same_key(&member.certificate_pem, &request.csr) {
                     Ok(join_reply(&view, member))
                 } else {
@@ -141,21 +141,21 @@ impl Admission {
         request: &JoinRequest,
         secret_hash: &Fingerprint,
     ) -> Result<Member, Refusal> {
-        let id = NodeId(view.next_node);
+        let id = NodeId(view.next_node_id);
         let certificate_pem = pki::sign_node(&view.secrets, &request.csr, id, &request.name).map_err(forbidden)?;
         Ok(Member {
             id,
             name: request.name.clone(),
-            certificate: pki::fingerprint(&certificate_pem).map_err(forbidden)?,
+            certificate_fingerprint: pki::fingerprint(&certificate_pem).map_err(forbidden)?,
             certificate_pem,
             joined_at: self.clock.now(),
-            redeemed: Some(secret_hash.clone()),
+            join_secret_hash: Some(secret_hash.clone()),
             // The member is admitted, but has not responded yet.
-            awaited: true,
+            awaits_first_contact: true,
             duty: Duty::Active,
             // No evacuation is in progress or planned.
-            order: None,
-            planned: Default::default(),
+            evacuation_order: None,
+            planned_members: Default::default(),
             health: Health::Online,
             failure_domain: "default".into(),
             description: String::new(),
@@ -219,7 +219,7 @@ pub async fn request_admission(
                     certificate: reply.certificate,
                     ca_certificate: reply.ca_certificate,
                     // Only set during a rotation of the CA.
-                    next: None,
+                    next_key_and_certificate: None,
                 });
             }
             Err(error @ (PortError::Invalid(_) | PortError::Conflict(_))) => return Err(error),
@@ -271,7 +271,7 @@ fn load_or_create_attempt(identity_dir: &Path, ticket: &JoinTicket, name: &Membe
 async fn post_to(address: &str, ticket: &JoinTicket, body: Vec<u8>) -> Result<JoinReply, PortError> {
     let unreachable_error = |e: basalt_client::Error| PortError::Unavailable(e.to_string());
     let client = basalt_client::Client::https(address, ticket.fingerprint.as_str(), None).map_err(unreachable_error)?;
-    let response = client.query(Method::POST, super::JOIN, Some(body)).await.map_err(unreachable_error)?;
+    let response = client.send_raw(Method::POST, super::JOIN, Some(body)).await.map_err(unreachable_error)?;
     let body_text = || String::from_utf8_lossy(&response.body).into_owned();
     match response.status.as_u16() {
         200 => serde_json::from_slice(&response.body).map_err(|e| PortError::Unavailable(e.to_string())),

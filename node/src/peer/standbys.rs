@@ -33,7 +33,7 @@ pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Rou
     async fn serve_ages(
         State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>,
     ) -> Json<CopyAges> {
-        Json(local_copy_ages(&cluster.view(), cluster.raft_status().me, &pools, &clock))
+        Json(local_copy_ages(&cluster.view(), cluster.raft_status().local_id, &pools, &clock))
     }
     Router::new().route(super::STANDBYS, get(serve_ages)).with_state((cluster, pools, clock))
 }
@@ -50,7 +50,7 @@ pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         let (result_sender, result_receiver) = tokio::sync::oneshot::channel();
         // A separate task takes the snapshots, so that it resumes the guests even if the requesting member disconnects.
         supervisor.spawn("states for standby copies", OnPanic::Log, async move {
-            let _ = result_sender.send(standby::capture(&agent, &round_request).await);
+            let _ = result_sender.send(standby::take_round_snapshots(&agent, &round_request).await);
         });
         result_receiver.await.map_err(|_| unavailable_error())?.map_err(|why| (StatusCode::CONFLICT, why.to_string()))
     }
@@ -58,7 +58,12 @@ pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
 }
 
 fn local_copy_ages(view: &ClusterState, local_member: NodeId, pools: &Pools, clock: &Clock) -> CopyAges {
-    pools.copies.ages(view, local_member, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
+    pools
+        .standby_copies
+        .ages(view, local_member, Moment::now(clock))
+        .into_iter()
+        .map(|(id, age)| (id, age.as_secs()))
+        .collect()
 }
 
 /// Queries the ages of the standby copies on all members that keep any.
@@ -73,8 +78,8 @@ pub struct PeerStandbys {
 impl StandbyAges for PeerStandbys {
     async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         let view = self.peers.cluster.view();
-        let local_member = self.peers.cluster.raft_status().me;
-        let standby_members: BTreeSet<NodeId> = view.standbys.values().flatten().copied().collect();
+        let local_member = self.peers.cluster.raft_status().local_id;
+        let standby_members: BTreeSet<NodeId> = view.standby_members.values().flatten().copied().collect();
         let mut ages_by_member = BTreeMap::new();
         let store_ages = |node: NodeId, ages: CopyAges| {
             ages_by_member.insert(node, ages);

@@ -39,12 +39,12 @@ pub fn routes(sessions: Arc<Sessions>, supervisor: Supervisor) -> Router {
 #[derive(Debug)]
 pub(super) struct PeerLink {
     pub(super) peers: Arc<PeerClient>,
-    pub(super) owner: NodeId,
+    pub(super) member: NodeId,
 }
 
 #[async_trait]
 impl Link for PeerLink {
     async fn open(&self) -> io::Result<Box<dyn Connection>> {
-        Ok(Box::new(upgrade::open(&self.peers, self.owner, super::STREAMS, PROTOCOL).await?))
+        Ok(Box::new(upgrade::open(&self.peers, self.member, super::STREAMS, PROTOCOL).await?))
     }
 }

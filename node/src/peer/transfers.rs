@@ -33,7 +33,8 @@ fn milliseconds(time: Duration) -> u64 {
 /// Serves the transfers to this member.
 pub fn routes(pools: Arc<Pools>) -> Router {
     async fn serve_transfers(State(pools): State<Arc<Pools>>) -> Json<TransferReports> {
-        let to_report = |transfer: Transfer| (transfer.done, transfer.total, milliseconds(transfer.elapsed));
+        let to_report =
+            |transfer: Transfer| (transfer.done_bytes, transfer.total_bytes, milliseconds(transfer.elapsed));
         Json(pools.transfers.all().into_iter().map(|(volume, transfer)| (volume, to_report(transfer))).collect())
     }
     async fn serve_rounds(State(pools): State<Arc<Pools>>) -> Json<RoundCounts> {
@@ -64,16 +65,16 @@ pub struct PeerTransfers {
 #[async_trait]
 impl Transfers for PeerTransfers {
     async fn progress(&self, node: NodeId, volume: VolumeId) -> Option<Transfer> {
-        if node == self.peers.cluster.raft_status().me {
+        if node == self.peers.cluster.raft_status().local_id {
             return self.pools.transfers.all().remove(&volume);
         }
         let reports = self.peers.get_json::<TransferReports>(node, super::TRANSFERS, RESPONSE_TIMEOUT).await.ok()?;
         let (_, (done_bytes, total_bytes, elapsed_ms)) = reports.into_iter().find(|(id, _)| *id == volume)?;
-        Some(Transfer { done: done_bytes, total: total_bytes, elapsed: Duration::from_millis(elapsed_ms) })
+        Some(Transfer { done_bytes, total_bytes, elapsed: Duration::from_millis(elapsed_ms) })
     }
 
     async fn rounds(&self, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-        if node == self.peers.cluster.raft_status().me {
+        if node == self.peers.cluster.raft_status().local_id {
             self.pools.transfers.rounds().remove(&volume)
         } else {
             rounds(&self.peers, node, volume).await

@@ -5,7 +5,7 @@ use std::io;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use basalt_model::NodeId;
-use basalt_runtime::{OnPanic, Supervisor, chain};
+use basalt_runtime::{OnPanic, Supervisor, error_chain};
 use http::header::{CONNECTION, UPGRADE};
 use http::{Request, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -43,7 +43,7 @@ pub(super) async fn open(
 ) -> io::Result<TokioIo<Upgraded>> {
     let request = Request::get(path).header(CONNECTION, "Upgrade").header(UPGRADE, protocol);
     let request = request.body(Body::empty()).map_err(io::Error::other)?;
-    let mut response = peers.send(node, request).await.map_err(|error| io::Error::other(chain(&error)))?;
+    let mut response = peers.send(node, request).await.map_err(|error| io::Error::other(error_chain(&error)))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(io::Error::other(format!(
             "member {node} refused the connection: it returned {}",

@@ -17,7 +17,7 @@ use basalt_migration::source::vm;
 use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::{Epoch, InstanceId, NodeId};
 use basalt_port::transfer::Rounds;
-use basalt_runtime::{Supervisor, chain};
+use basalt_runtime::{Supervisor, error_chain};
 use basalt_step::StepError;
 use http::{Request, StatusCode};
 
@@ -56,7 +56,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     }
     async fn hardware(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-        match vm::hardware(&*agent, OutgoingId { id, target_epoch: Epoch(epoch) }).await {
+        match vm::hardware_record(&*agent, OutgoingId { id, target_epoch: Epoch(epoch) }).await {
             Ok(Some(hardware)) => hardware.into_response(),
             Ok(None) => StatusCode::NO_CONTENT.into_response(),
             Err(why) => error_response(&why),
@@ -86,7 +86,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
 /// Sends a GET to `owner` and returns the response as text. `None` if the response has no content.
 async fn get_text(peers: &PeerClient, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
     let response =
-        peers.get(owner, path, MAX_RESPONSE_SIZE).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
+        peers.get(owner, path, MAX_RESPONSE_SIZE).await.map_err(|error| StepError::PeerGone(error_chain(&error)))?;
     let text = String::from_utf8_lossy(response.body()).into_owned();
     match response.status() {
         StatusCode::OK => Ok(Some(text)),

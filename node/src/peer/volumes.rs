@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use basalt_model::{NodeId, VolumeId};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_step::StepError;
 use basalt_transfer::Link;
 use basalt_transfer::volume::standby::RoundRequest;
@@ -31,7 +31,7 @@ const MAX_REFUSAL_SIZE: usize = 64 << 10;
 /// Serves the usage of this member's volumes.
 pub fn routes(volume_sender: Arc<VolumeSender>) -> Router {
     async fn usage(State(volume_sender): State<Arc<VolumeSender>>, Path(id): Path<VolumeId>) -> Response {
-        match volume_sender.usage(id).await {
+        match volume_sender.used_bytes(id).await {
             Ok(bytes) => Json(bytes).into_response(),
             Err(why) => (StatusCode::CONFLICT, why.to_string()).into_response(),
         }
@@ -55,13 +55,13 @@ impl VolumeTransport for PeerVolumes {
         let why = match tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await {
             Ok(Ok(response)) if response.status() == StatusCode::OK => return Ok(()),
             Ok(Ok(error_response)) => String::from_utf8_lossy(error_response.body()).into_owned(),
-            Ok(Err(error)) => chain(&error),
+            Ok(Err(error)) => error_chain(&error),
             Err(_) => "it timed out".to_owned(),
         };
         Err(StepError::PeerGone(format!("its member took no snapshots: {why}")))
     }
 
     fn link(&self, owner: NodeId) -> Box<dyn Link> {
-        Box::new(PeerLink { peers: self.0.clone(), owner })
+        Box::new(PeerLink { peers: self.0.clone(), member: owner })
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use basalt_model::instance::Phase;
 use basalt_model::pool::PoolStatus;
 use basalt_model::{Cluster, ProposeError, StateView};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 
 use super::plan::Step;
 
@@ -23,11 +23,11 @@ pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<Stri
                 Err(ProposeError::Rejected(why)) => Some(why.to_string()),
                 // Without a working cluster, the remaining commands would fail, too.
                 Err(error) => {
-                    failures.push(chain(&error));
+                    failures.push(error_chain(&error));
                     return failures;
                 }
             },
-            wait_step @ (Step::Pool(..) | Step::Instance(_)) => wait_for_step(cluster, &wait_step).await,
+            wait_step @ (Step::WaitForPool(..) | Step::WaitForInstance(_)) => wait_for_step(cluster, &wait_step).await,
         };
         failures.extend(failure);
     }
@@ -54,11 +54,11 @@ async fn wait_for_step(cluster: &dyn Cluster, step: &Step) -> Option<String> {
 fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
     match step {
         Step::Propose(_) => Some(Ok(())),
-        Step::Pool(name, node) => match view.pools.get(name)?.status.get(node)? {
+        Step::WaitForPool(name, node) => match view.pools.get(name)?.status.get(node)? {
             PoolStatus::Ready { .. } => Some(Ok(())),
             PoolStatus::Failed { reason } => Some(Err(format!("storage pool {name}: {reason}"))),
         },
-        Step::Instance(id) => {
+        Step::WaitForInstance(id) => {
             let Some(instance) = view.instances.get(id) else { return Some(Ok(())) };
             let report = instance.current_report()?;
             if !instance.is_settled() {
@@ -75,8 +75,8 @@ fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
 fn timeout_message(view: &StateView, step: &Step) -> String {
     let subject = match step {
         Step::Propose(_) => "a change".to_owned(),
-        Step::Pool(name, _) => format!("storage pool {name}"),
-        Step::Instance(id) => {
+        Step::WaitForPool(name, _) => format!("storage pool {name}"),
+        Step::WaitForInstance(id) => {
             let instance = view.instances.get(id).map(|instance| instance.name.as_str());
             format!("instance {}", instance.unwrap_or_default())
         }

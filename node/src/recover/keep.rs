@@ -50,7 +50,7 @@ pub struct Records {
     /// Digests of the records that the volumes have.
     written_digests: BTreeMap<VolumeId, String>,
     /// Volumes whose record could not be written yet.
-    pending: BTreeSet<VolumeId>,
+    unwritten_volumes: BTreeSet<VolumeId>,
 }
 
 impl Records {
@@ -59,7 +59,7 @@ impl Records {
         let state_dir = pools.host().state_dir.clone();
         let digests_json = fs::read(state_dir.join(DIGESTS_FILE)).unwrap_or_default();
         let written_digests = serde_json::from_slice(&digests_json).unwrap_or_default();
-        Records { local_member, cluster, pools, state_dir, written_digests, pending: BTreeSet::new() }
+        Records { local_member, cluster, pools, state_dir, written_digests, unwritten_volumes: BTreeSet::new() }
     }
 
     /// Runs until `shutdown`, which should come after the last request, and delays it for one last round.
@@ -75,7 +75,7 @@ impl Records {
                 self.save_digests().await;
                 digests_saved_at = Instant::now();
             }
-            let time_limit = if self.pending.is_empty() { IDLE_TIMEOUT } else { RETRY_DELAY };
+            let time_limit = if self.unwritten_volumes.is_empty() { IDLE_TIMEOUT } else { RETRY_DELAY };
             let next_round = async {
                 tokio::time::sleep(ROUND_INTERVAL).await;
                 let _ = tokio::time::timeout(time_limit, self.cluster.changed_since(view.version)).await;
@@ -102,9 +102,9 @@ impl Records {
         }
     }
 
-    /// Returns the volumes whose records are pending or may have changed, and clears `pending`.
+    /// Returns the volumes whose records are pending or may have changed, and clears `unwritten_volumes`.
     fn take_due(&mut self, previous_state: &ClusterState, state: &ClusterState) -> BTreeSet<VolumeId> {
-        std::mem::take(&mut self.pending)
+        std::mem::take(&mut self.unwritten_volumes)
             .into_iter()
             .chain(changed_volumes(previous_state, state, self.local_member))
             .collect()
@@ -118,7 +118,7 @@ impl Records {
             self.update_record(state, id).await;
             let pause = (started_at.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
             if tokio::time::timeout(pause, shutdown.cancelled()).await.is_ok() {
-                self.pending.append(&mut due_volumes);
+                self.unwritten_volumes.append(&mut due_volumes);
                 return;
             }
         }
@@ -149,16 +149,16 @@ impl Records {
             Ok(()) => drop(self.written_digests.insert(id, digest)),
             Err(error) => {
                 tracing::debug!(volume = %id, %pool, %error, "its record cannot be written yet");
-                self.pending.insert(id);
+                self.unwritten_volumes.insert(id);
             }
         }
     }
 
     async fn write(&self, pool: &PoolName, id: VolumeId, bytes: Vec<u8>) -> Result<(), BoxError> {
         let store = self.pools.get(pool)?;
-        let _volume_lock = tokio::time::timeout(LOCK_TIMEOUT, self.pools.lock(id).read()).await?;
+        let _volume_lock = tokio::time::timeout(LOCK_TIMEOUT, self.pools.volume_lock(id).read()).await?;
         let attached_volume = store.volumes.open(id).await?.ok_or("the volume is not there")?;
-        let directory = attached_volume.volume().to_owned();
+        let directory = attached_volume.volume_directory().to_owned();
         Ok(spawn_blocking("write record", move || Record::write(&directory, &bytes)).await??)
     }
 
@@ -182,7 +182,7 @@ fn digest(record: &[u8], replacement_number: u64) -> String {
 /// Whether the volume belongs on this member, even if no record is expected for it at present.
 fn belongs_on_member(state: &ClusterState, local_member: NodeId, id: VolumeId) -> bool {
     let instance = state.instances.get(&InstanceId(id.0));
-    instance.is_some_and(|instance| instance.placement.concerns(local_member))
+    instance.is_some_and(|instance| instance.placement.is_on_or_moving_to(local_member))
         || state.volumes.get(&id).is_some_and(|volume| volume.owner == local_member)
 }
 
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn only_records_that_may_differ_are_written() {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("p")))).unwrap();
         let [first, second] = ["a", "b"].map(|name| {
             let volume = CustomVolume { origin: Origin::Recovered, ..testing::volume("p", name) };
@@ -239,7 +239,12 @@ mod tests {
         };
         assert_eq!(changed_volumes(&StateView::default(), &seen, NodeId(1)), BTreeSet::from([first, second]));
         assert_eq!(changed_volumes(&seen, &seen, NodeId(1)), BTreeSet::new());
-        let edit = VolumeCommand::Update { id: first, expect: None, description: "d".into(), config: BTreeMap::new() };
+        let edit = VolumeCommand::Update {
+            id: first,
+            expected_generation: None,
+            description: "d".into(),
+            config: BTreeMap::new(),
+        };
         assert_eq!(after(Command::Volume(edit)), BTreeSet::from([first]));
         let name = PoolName::new("p").unwrap();
         let config = testing::map(&[("source", "/srv/p")]);

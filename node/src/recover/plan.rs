@@ -31,7 +31,7 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     pub(super) volumes: Vec<wire::Volume>,
     /// Descriptions of the objects that the operator must create first.
-    pub(super) missing: BTreeSet<String>,
+    pub(super) missing_prerequisites: BTreeSet<String>,
     pub(super) notes: Vec<String>,
 }
 
@@ -40,9 +40,9 @@ pub(super) struct Plan {
 pub(super) enum Step {
     Propose(Box<Command>),
     /// Waits until the member has opened the pool.
-    Pool(PoolName, NodeId),
+    WaitForPool(PoolName, NodeId),
     /// Waits until the owner has reported on the instance.
-    Instance(InstanceId),
+    WaitForInstance(InstanceId),
 }
 
 /// Result of trying a command on the copy of the state.
@@ -59,7 +59,7 @@ enum Verdict {
 struct ChosenCopy<'a> {
     node: NodeId,
     volume: &'a UnknownVolume,
-    /// The recovery record that is stored with the volume. Its field `of` is the instance or storage volume that it
+    /// The recovery record that is stored with the volume. Its field `subject` is the instance or storage volume that it
     /// describes.
     record: &'a Record,
 }
@@ -82,14 +82,14 @@ pub(super) fn plan(view: &ClusterState, search_results: &BTreeMap<NodeId, Search
         .plan_networks(newest_by_key(records().flat_map(|r| &r.networks), Network::id, |n| n.generation).into_values());
     planner.plan_pools(search_results, &chosen_copies);
     for copy in &chosen_copies {
-        if let Subject::Volume { volume, snapshots } = &copy.record.of {
+        if let Subject::Volume { volume, snapshots } = &copy.record.subject {
             planner.plan_volume(*copy, volume, snapshots);
         }
     }
     let profile_key = |profile: &Profile| (profile.project.clone(), profile.name.clone());
     planner.plan_profiles(newest_by_key(records().flat_map(|r| &r.profiles), profile_key, |p| p.generation));
     for copy in &chosen_copies {
-        if let Subject::Instance { instance, snapshots } = &copy.record.of {
+        if let Subject::Instance { instance, snapshots } = &copy.record.subject {
             planner.plan_instance(*copy, instance, snapshots);
         }
     }
@@ -134,13 +134,13 @@ impl Planner {
         for (node, volume) in
             unknown_volumes.filter(|(_, volume)| !self.state.may_remove_volume_data(volume.id, volume.epoch))
         {
-            let why = match &volume.reported {
+            let why = match &volume.record_status {
                 _ if self.is_known(volume.id) => "the cluster continues with an older copy",
                 RecordStatus::Record(record) => {
                     copies_by_volume.entry(volume.id).or_default().push(ChosenCopy { node, volume, record });
                     continue;
                 }
-                RecordStatus::Nothing { why } => why.as_str(),
+                RecordStatus::Unavailable { why } => why.as_str(),
             };
             let location = self.location_text(node, &volume.pool);
             self.plan.notes.push(format!("volume {} {location} stays as it is: {why}", volume.id));
@@ -149,7 +149,7 @@ impl Planner {
         for mut copies in copies_by_volume.into_values() {
             copies.sort_by_key(|copy| copy.volume.epoch);
             let Some(newest_copy) = copies.pop() else { continue };
-            let subject = describe_subject(&newest_copy.record.of);
+            let subject = describe_subject(&newest_copy.record.subject);
             let location = self.location_text(newest_copy.node, &newest_copy.volume.pool);
             for older_copy in copies {
                 let older_location = self.location_text(older_copy.node, &older_copy.volume.pool);
@@ -175,12 +175,12 @@ impl Planner {
     }
 
     fn to_wire(&self, copy: ChosenCopy<'_>) -> wire::Volume {
-        let (kind, name) = match &copy.record.of {
+        let (kind, name) = match &copy.record.subject {
             Subject::Instance { instance, .. } => (instance.spec.kind.as_str(), instance.name.to_string()),
             Subject::Volume { volume, .. } => ("volume", volume.name.to_string()),
         };
         wire::Volume {
-            project: copy.record.of.project().to_string(),
+            project: copy.record.subject.project().to_string(),
             kind: kind.to_owned(),
             name,
             pool: copy.volume.pool.to_string(),
@@ -200,9 +200,9 @@ impl Planner {
     fn plan_object(&mut self, description: &str, project: &ProjectName, command: Command) -> Verdict {
         match self.try_add_command(command) {
             Ok(()) => return Verdict::Planned,
-            Err(Rejected::NotFound { what: kind, name })
+            Err(Rejected::NotFound { object_type: kind, name })
                 if kind == "profile" && self.waiting_profiles.contains(&name) => {}
-            Err(Rejected::NotFound { what: kind, name }) => self.record_missing(&kind, &name, project),
+            Err(Rejected::NotFound { object_type: kind, name }) => self.record_missing(&kind, &name, project),
             Err(why) => {
                 self.plan.notes.push(format!("{description} stays behind: {why}"));
                 return Verdict::Refused;
@@ -213,7 +213,7 @@ impl Planner {
 
     /// Adds the command that recovers a volume. Returns whether it is planned.
     fn plan_recovery(&mut self, copy: ChosenCopy<'_>, command: Command) -> bool {
-        let verdict = self.plan_object(&describe_subject(&copy.record.of), copy.record.of.project(), command);
+        let verdict = self.plan_object(&describe_subject(&copy.record.subject), copy.record.subject.project(), command);
         if verdict != Verdict::Refused {
             let volume = self.to_wire(copy);
             self.plan.volumes.push(volume);
@@ -227,7 +227,7 @@ impl Planner {
         {
             self.plan
                 .notes
-                .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&copy.record.of)));
+                .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&copy.record.subject)));
         }
         verdict == Verdict::Planned
     }
@@ -236,7 +236,7 @@ impl Planner {
         let mut letters = kind.chars();
         let capitalized_kind =
             letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect::<String>();
-        self.plan.missing.insert(match kind {
+        self.plan.missing_prerequisites.insert(match kind {
             "project" | "storage pool" => format!("{capitalized_kind} {name:?}"),
             _ => format!("{capitalized_kind} {name:?} in project \"{project}\""),
         });

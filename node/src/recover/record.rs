@@ -28,11 +28,13 @@ const FILE_MODE: u32 = 0o400;
 /// A volume with everything that it refers to, in the same types as the replicated state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    format: u32,
+    #[serde(rename = "format")]
+    format_version: u32,
     /// The id of the cluster that the volume belongs to.
     pub(super) cluster: Uuid,
     /// The instance or storage volume that this is the record of.
-    pub(super) of: Subject,
+    #[serde(rename = "of")]
+    pub(super) subject: Subject,
     pub(super) project: Project,
     /// The pool, with the keys of this member only.
     pub(super) pool: Pool,
@@ -97,19 +99,24 @@ impl Record {
         let pool = state.root_pool(&instance.project, &instance.spec)?;
         let profiles = instance.spec.profiles.iter();
         let profiles = profiles.filter_map(|name| state.profile_of(&instance.project, name)).cloned().collect();
-        let snapshots = state.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
+        let snapshots =
+            state.snapshots_of_instance(instance.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
         let recorded_instance = Instance { report: None, pending: Default::default(), ..instance.clone() };
         let record = Record {
-            format: FORMAT,
+            format_version: FORMAT,
             cluster: state.cluster_id,
-            of: Subject::Instance { instance: Box::new(recorded_instance), snapshots },
+            subject: Subject::Instance { instance: Box::new(recorded_instance), snapshots },
             project: state.projects.get(&instance.project)?.clone(),
             pool: pool_for_member(state.pools.get(&pool)?, local_member),
             profiles,
             networks: networks_of(state, instance),
             addresses: allocated_addresses(state, instance),
         };
-        Some(ExpectedRecord { pool, record, replacement_number: pending.restore.map_or(0, |restore| restore.request) })
+        Some(ExpectedRecord {
+            pool,
+            record,
+            replacement_number: pending.last_restore.map_or(0, |restore| restore.request_number),
+        })
     }
 
     fn of_volume(state: &ClusterState, local_member: NodeId, volume: &CustomVolume) -> Option<ExpectedRecord> {
@@ -119,9 +126,9 @@ impl Record {
         let snapshots = state.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
         let recorded_volume = CustomVolume { job: Default::default(), ..volume.clone() };
         let record = Record {
-            format: FORMAT,
+            format_version: FORMAT,
             cluster: state.cluster_id,
-            of: Subject::Volume { volume: Box::new(recorded_volume), snapshots },
+            subject: Subject::Volume { volume: Box::new(recorded_volume), snapshots },
             project: state.projects.get(&volume.project)?.clone(),
             pool: pool_for_member(state.pools.get(&volume.pool)?, local_member),
             profiles: Vec::new(),
@@ -145,7 +152,8 @@ impl Record {
     pub(super) fn read(directory: &Path, id: VolumeId) -> io::Result<Option<Self>> {
         #[derive(Deserialize)]
         struct Format {
-            format: u32,
+            #[serde(rename = "format")]
+            format_version: u32,
         }
         let file = match Tree::open(directory)?.open_file(RECORD_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -157,12 +165,12 @@ impl Record {
         if bytes.len() as u64 > MAX_RECORD_SIZE {
             return Err(invalid_data("is too large"));
         }
-        let Format { format } = serde_json::from_slice(&bytes)?;
+        let Format { format_version: format } = serde_json::from_slice(&bytes)?;
         if format > FORMAT {
             return Err(invalid_data("was written by a newer release"));
         }
         let record: Record = serde_json::from_slice(&bytes)?;
-        Ok(Some(record).filter(|record| record.of.id() == id))
+        Ok(Some(record).filter(|record| record.subject.id() == id))
     }
 }
 
@@ -176,7 +184,7 @@ fn pool_for_member(pool: &Pool, member: NodeId) -> Pool {
 fn allocated_addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
     let ports = port::addressed_ports_of(state, instance).into_iter().filter(|port| port.network.spans_cluster());
     let allocations = ports.filter_map(|port| {
-        let address = port.address?;
+        let address = port.allocated_addresses?;
         let network = port.network.id();
         Some(Allocation { instance: instance.id, device: port.device, network, ipv4: address.ipv4, ipv6: address.ipv6 })
     });
@@ -232,7 +240,7 @@ mod tests {
         write(&record);
         assert_eq!(read(id).unwrap(), Some(record.clone()));
         assert_eq!(read(VolumeId(Uuid::nil())).unwrap(), None, "a copy has that of its source at first");
-        write(&Record { format: FORMAT + 1, ..record });
+        write(&Record { format_version: FORMAT + 1, ..record });
         assert!(read(id).unwrap_err().to_string().contains("newer release"));
     }
 }

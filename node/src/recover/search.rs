@@ -48,19 +48,23 @@ pub struct UnknownVolume {
     /// recovery will take ownership.
     pub epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
-    /// If its guest is running, the number of that guest's start, as in the instance's `run.start`. Guests keep running
+    /// If its guest is running, the number of that guest's start, as in the instance's `run.start_number`. Guests keep running
     /// when the cluster's state is lost.
-    pub running: Option<u64>,
+    #[serde(rename = "running")]
+    pub running_start_number: Option<u64>,
     /// The volume's recovery record.
     #[serde(rename = "told")]
-    pub reported: RecordStatus,
+    pub record_status: RecordStatus,
 }
 
 /// The recovery record of a volume, or why it has none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RecordStatus {
     Record(Box<Record>),
-    Nothing { why: String },
+    #[serde(rename = "Nothing")]
+    Unavailable {
+        why: String,
+    },
 }
 
 /// Searches the pools of this member.
@@ -117,11 +121,14 @@ impl Search {
             let held_volumes =
                 search_results.values().flat_map(|result| &result.volumes).filter(|volume| volume.pool == name);
             let held_volumes = held_volumes.map(|volume| (volume.id, volume.epoch)).collect();
-            let local_result = search_results.entry(self.cluster.raft_status().me).or_default();
+            let local_result = search_results.entry(self.cluster.raft_status().local_id).or_default();
             match unheld_volumes(view, &name, &pool, &held_volumes).await {
                 Ok(volumes) => {
                     volumes_to_adopt.extend(
-                        volumes.iter().filter(|volume| matches!(volume.reported, RecordStatus::Record(_))).cloned(),
+                        volumes
+                            .iter()
+                            .filter(|volume| matches!(volume.record_status, RecordStatus::Record(_)))
+                            .cloned(),
                     );
                     local_result.volumes.extend(volumes);
                 }
@@ -166,18 +173,18 @@ impl Search {
         let Some(cluster_pool) = view.pools.get(&pool.name).filter(|record| record.kind == pool.kind) else {
             return false;
         };
-        let member_config = cluster_pool.member_config.get(&self.cluster.raft_status().me);
+        let member_config = cluster_pool.member_config.get(&self.cluster.raft_status().local_id);
         pool.config.iter().all(|(key, value)| {
             member_config.and_then(|config| config.get(key)).or(cluster_pool.config.get(key)) == Some(value)
         })
     }
 
     async fn open(&self, view: &ClusterState, pool: &NewPool) -> Result<Store, StepError> {
-        let local_member = self.cluster.raft_status().me;
+        let local_member = self.cluster.raft_status().local_id;
         if let Some(cluster_pool) = view.pools.get(&pool.name) {
             let has_root_in_pool = |i: &Instance| view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
             let mut volumes = view.volumes.values();
-            let is_used = view.assigned_to(local_member).any(has_root_in_pool)
+            let is_used = view.instances_owned_by(local_member).any(has_root_in_pool)
                 || volumes.any(|volume| volume.owner == local_member && volume.pool == pool.name);
             if cluster_pool.kind != pool.kind || is_used {
                 return Err("the cluster uses another pool of this name on this member".into());
@@ -191,9 +198,9 @@ impl Search {
     async fn inspect_volume(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> UnknownVolume {
         let id = volume.id;
         let record_status = match store.volumes.open(id).await {
-            Ok(Some(attached_volume)) => read(attached_volume.volume(), id).await,
-            Ok(None) => RecordStatus::Nothing { why: NO_RECORD.into() },
-            Err(error) => RecordStatus::Nothing { why: StepError::from(error).to_string() },
+            Ok(Some(attached_volume)) => read(attached_volume.volume_directory(), id).await,
+            Ok(None) => RecordStatus::Unavailable { why: NO_RECORD.into() },
+            Err(error) => RecordStatus::Unavailable { why: StepError::from(error).to_string() },
         };
         let snapshots = store.snapshots.list(id).await.unwrap_or_else(|error| {
             tracing::warn!(volume = %id, %pool, %error, "its snapshots cannot be listed");
@@ -204,8 +211,8 @@ impl Search {
             id,
             epoch: volume.epoch,
             snapshots,
-            running: self.running_start_number(id).await,
-            reported: record_status,
+            running_start_number: self.running_start_number(id).await,
+            record_status,
         }
     }
 
@@ -214,7 +221,7 @@ impl Search {
             if let Ok(Some(guest)) = driver.inspect(InstanceId(id.0)).await
                 && guest.state != State::Stopped
             {
-                return Some(guest.start);
+                return Some(guest.start_number);
             }
         }
         None
@@ -236,13 +243,13 @@ async fn unheld_volumes(
             continue;
         };
         let record_status = match stored_volume.view {
-            Ok(read_only_view) => read(read_only_view.volume(), id).await,
-            Err(error) => RecordStatus::Nothing { why: StepError::from(error).to_string() },
+            Ok(read_only_view) => read(read_only_view.volume_directory(), id).await,
+            Err(error) => RecordStatus::Unavailable { why: StepError::from(error).to_string() },
         };
         let pool = name.clone();
         let epoch = stored_volume.next_epoch;
         let snapshots = stored_volume.snapshots;
-        volumes.push(UnknownVolume { pool, id, epoch, snapshots, running: None, reported: record_status });
+        volumes.push(UnknownVolume { pool, id, epoch, snapshots, running_start_number: None, record_status });
     }
     Ok(volumes)
 }
@@ -252,7 +259,7 @@ async fn read(volume_directory: &Path, id: VolumeId) -> RecordStatus {
     let task_result = spawn_blocking("read record", move || Record::read(&directory, id)).await;
     match task_result.map_err(|panic| panic.to_string()).and_then(|result| result.map_err(|error| error.to_string())) {
         Ok(Some(record)) => RecordStatus::Record(Box::new(record)),
-        Ok(None) => RecordStatus::Nothing { why: NO_RECORD.into() },
-        Err(why) => RecordStatus::Nothing { why: StepError::Host(why).to_string() },
+        Ok(None) => RecordStatus::Unavailable { why: NO_RECORD.into() },
+        Err(why) => RecordStatus::Unavailable { why: StepError::Host(why).to_string() },
     }
 }

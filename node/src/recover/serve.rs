@@ -114,7 +114,7 @@ fn parse_request(body: &[u8]) -> Result<Post, Error> {
 }
 
 fn findings(plan: &Plan) -> Findings {
-    let missing = plan.missing.iter().cloned().collect();
+    let missing = plan.missing_prerequisites.iter().cloned().collect();
     Findings { volumes: plan.volumes.clone(), missing, notes: plan.notes.clone() }
 }
 
@@ -159,7 +159,7 @@ impl Recovery {
         let unheld_volumes = self.search.add_shared(&view, &mut search_results).await;
         let mut plan = plan(&self.search.cluster.view(), &search_results, request.start);
         if !plan.volumes.is_empty() {
-            plan.missing.extend(missing_answers);
+            plan.missing_prerequisites.extend(missing_answers);
         }
         // An empty result would suggest that the named pools are empty, and can be formatted.
         let is_unsearched =
@@ -183,13 +183,13 @@ impl Recovery {
         }
         let mut config = pool.config.clone();
         // Drop the known keys that are not member-specific.
-        config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_none_or(|entry| entry.local));
+        config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_none_or(|entry| entry.is_member_specific));
         if let Err(errors) = keys::validate(keys::pool::TABLE, &config, view.feature_level) {
             return Err(invalid_field("config", errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")));
         }
         let mut members = view.members.values();
         let node = match pool.location.as_str() {
-            "" => self.search.cluster.raft_status().me,
+            "" => self.search.cluster.raft_status().local_id,
             location => {
                 let member = members.find(|member| member.name.as_str() == location);
                 member.ok_or_else(|| invalid_field("location", format!("there is no member {location:?}")))?.id
@@ -204,7 +204,7 @@ impl Recovery {
         member: &Member,
         named_pools: &[NewPool],
     ) -> Result<SearchResult, PortError> {
-        if member.id == self.search.cluster.raft_status().me {
+        if member.id == self.search.cluster.raft_status().local_id {
             return Ok(self.search.run(named_pools).await);
         }
         if !view.is_online(member.id) {

@@ -7,7 +7,7 @@ use basalt_model::access::{Credential, Identity, IdentityId, Method};
 use basalt_model::{ClusterState, Generation, Timestamp};
 
 /// Disables all identities. Returns those that were enabled, each with its name.
-pub(super) fn disable(state: &mut ClusterState, now: Timestamp) -> Vec<(IdentityId, String)> {
+pub(super) fn disable_all_identities(state: &mut ClusterState, now: Timestamp) -> Vec<(IdentityId, String)> {
     for certificate in state.certificates.values() {
         let id = IdentityId::new(Method::Tls, &certificate.fingerprint);
         let record = state.access.identities.get(&id).cloned().unwrap_or_else(|| Identity {
@@ -34,7 +34,7 @@ pub(super) fn disable(state: &mut ClusterState, now: Timestamp) -> Vec<(Identity
 
 /// Returns the lines that tell the operator how to enable these identities, each given with its name. Empty if there
 /// are none.
-pub(super) fn advice(disabled_identities: &[(IdentityId, String)]) -> String {
+pub(super) fn enabling_advice(disabled_identities: &[(IdentityId, String)]) -> String {
     if disabled_identities.is_empty() {
         return String::new();
     }

@@ -26,7 +26,8 @@ pub(super) struct Backup {
     /// The member's identity in the Raft group, and its copy of the replicated state.
     pub(super) replica: Replica,
     /// The name that identifies the state directory. Pools outside that directory can only be opened under this name.
-    pub(super) storage: MemberName,
+    #[serde(rename = "storage")]
+    pub(super) storage_member_name: MemberName,
 }
 
 impl Backup {

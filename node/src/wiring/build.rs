@@ -79,11 +79,11 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let cluster: Arc<dyn Cluster> = raft.clone();
 
     let engine = engine::build(config, runner.clone(), &supervisor)?;
-    let pools = engine.pools(storage);
+    let pools = engine.create_pools(storage);
     let (capabilities, facts) = engine::probe_capabilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
-    let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
+    let (networks, overlay, diagnostics) = networking(config, &cluster, engine.uses_host_network, runner.clone())?;
     let ovn_connections = diagnostics.connections.clone();
     let missing_facilities = facts.missing_facilities.clone();
     let image_cache = image_cache(config, &peers);
@@ -116,41 +116,41 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         backup_targets: stored_backups(&backup_targets, &pools, &incoming_volumes),
         files: files(&cluster, &pools, &engine.drivers, &pause_locks),
         telemetry: telemetry.clone(),
-        diagnostics: Arc::new(diagnostics),
+        network_diagnostics: Arc::new(diagnostics),
         doctor: Arc::new(NodeDoctor::new(&config.state_dir, &networks, &backup_targets)),
         membership,
         https: remotes.clone(),
         peers: peers.clone(),
         version: env!("BASALT_VERSION").into(),
-        listen: config.listen,
-        cluster_listen: config.cluster_listen,
+        api_listen_address: config.listen,
+        cluster_listen_address: config.cluster_listen,
         state_dir: config.state_dir.clone(),
     };
     let api = Api::new(tasks.clone(), ports, registry.clone());
     start_api_tasks(&api, &peers);
     let services = member::Services {
-        recovery: recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor),
+        volume_recovery: recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor),
         cluster,
         tasks,
         drivers: engine.drivers,
-        host_network: engine.host_network,
+        uses_host_network: engine.uses_host_network,
         pools,
         networks,
         overlay,
         image_cache,
         volume_sender,
         incoming_volumes,
-        samples,
+        usage_samples: samples,
         heartbeats,
         leases,
         pause_locks,
         guard_settings: engine::guard_settings(config),
-        space,
+        pool_space: space,
         telemetry,
         peers,
         supervisor,
         // Stops the writer of volume records, which outlasts the other tasks.
-        records_shutdown: Shutdown::new(),
+        record_writer_shutdown: Shutdown::new(),
         clock,
         boot: engine.boot,
         host_info: capabilities.host_info.clone(),
@@ -190,7 +190,7 @@ fn telemetry(
         standbys,
         networks: networks.clone(),
         heartbeats: heartbeats.clone(),
-        space: space.clone(),
+        measured_pool_space: space.clone(),
         ovn_log: config.ovn.controller_log.clone(),
         northbound_version: Arc::default(),
         agent: std::sync::OnceLock::new(),
@@ -214,8 +214,8 @@ fn membership(
         facts,
         capabilities: capabilities.clone(),
         identity_dir: config.state_dir.join("identity"),
-        listen: config.listen,
-        cluster_listen: config.cluster_listen,
+        api_listen_address: config.listen,
+        cluster_listen_address: config.cluster_listen,
         attempt_lock: tokio::sync::Mutex::default(),
         identity_sender,
     };
@@ -280,7 +280,7 @@ fn migrations(
 }
 
 fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, pause_locks: &Arc<PauseLocks>) -> Arc<NodeGuests> {
-    Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), paused: pause_locks.clone() })
+    Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), pause_locks: pause_locks.clone() })
 }
 
 fn files(
@@ -335,7 +335,7 @@ fn backup_targets(
     let s3_client = S3Client::new(cluster.clone(), config.image_ca_file.clone());
     let cluster = cluster.clone();
     let peers = peers.clone();
-    let key_directory = config.backup_keys.clone();
+    let key_directory = config.backup_keys_dir.clone();
     Arc::new(BackupTargets { cluster, peers, s3: s3_client, key_directory, started_at: clock.now() })
 }
 
@@ -365,7 +365,7 @@ fn recovery(
 
 pub(super) fn raft_options(config: &Config) -> basalt_raft::Options {
     let mut options = basalt_raft::Options::new(config.state_dir.join("raft"), config.state_dir.join("identity"));
-    options.heartbeat_interval = config.heartbeat;
-    (options.election_min, options.election_max) = config.election;
+    options.heartbeat_interval = config.raft_heartbeat_interval;
+    (options.election_min, options.election_max) = config.election_timeout_range;
     options
 }

@@ -41,16 +41,16 @@ pub(super) fn routes(services: &Services) -> Router {
         .route("/internal/ready", get(ready))
         .route("/internal/shutdown", put(shutdown))
         .with_state(control)
-        .merge(serve::local_routes(services.recovery.clone()))
+        .merge(serve::local_routes(services.volume_recovery.clone()))
 }
 
 /// Succeeds once this node manages its guests and has caught up with the leader. A node without a cluster is ready at
 /// once: it waits for `basalt init`.
 async fn ready(State(control): State<Control>) -> EmptyResponse {
     let raft_status = control.cluster.raft_status();
-    let is_catching_up = raft_status.stale && control.started_at.elapsed() < CATCH_UP_TIMEOUT;
+    let is_catching_up = raft_status.is_view_stale && control.started_at.elapsed() < CATCH_UP_TIMEOUT;
     // A node without a cluster has the default id. The agent is set once the node is a member.
-    if raft_status.me == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
+    if raft_status.local_id == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
         (StatusCode::OK, Json(Envelope::sync(None)))
     } else {
         let why = "this member has not received the state of its cluster yet".to_owned();

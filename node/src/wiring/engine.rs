@@ -32,7 +32,7 @@ pub(super) struct Engines {
     /// The QEMU driver, which the pools also need: QEMU itself opens qcow2 layers and remote disks.
     pub(super) qemu: Option<Arc<QemuDriver>>,
     /// Whether guests use network interfaces of this host.
-    pub(super) host_network: bool,
+    pub(super) uses_host_network: bool,
     /// The id of the host's current boot, and the file in which the agent records it.
     pub(super) boot: HostBoot,
 }
@@ -65,13 +65,13 @@ pub(super) fn build(
             (Drivers::new([fake]), host_boot_id)
         }
     };
-    let boot = HostBoot { id: host_boot_id, file: config.state_dir.join("boot.json") };
-    Ok(Engines { drivers, qemu: qemu_driver, host_network: config.engine == Engine::Lxc, boot })
+    let boot = HostBoot { id: host_boot_id, record_path: config.state_dir.join("boot.json") };
+    Ok(Engines { drivers, qemu: qemu_driver, uses_host_network: config.engine == Engine::Lxc, boot })
 }
 
 impl Engines {
     /// Creates the pools of this host, and connects them with the QEMU driver.
-    pub(super) fn pools(&self, host: StorageHost) -> Arc<Pools> {
+    pub(super) fn create_pools(&self, host: StorageHost) -> Arc<Pools> {
         let engine = self.qemu.clone().map(|qemu| qemu as Arc<dyn basalt_layers::Engine>);
         let pools = Arc::new(Pools::new(StorageHost { engine, ..host }));
         if let Some(qemu) = &self.qemu {
@@ -122,7 +122,7 @@ pub(super) async fn probe_capabilities(
     let probes = join_all(engine.drivers.all().map(|driver| async move { (driver.engine(), driver.probe().await) }));
     let (storage_drivers, probes) = tokio::join!(probe_storage_drivers(runner, config.engine), probes);
     let mut probes = BTreeMap::from_iter(probes);
-    for missing_facility in probes.values().flat_map(|probe| &probe.missing) {
+    for missing_facility in probes.values().flat_map(|probe| &probe.missing_facilities) {
         tracing::warn!("{missing_facility}");
     }
     let lacks_kvm = |probe: &Probe| probe.version.is_some() && probe.features.get("kvm") == Some(&false);
@@ -141,7 +141,7 @@ pub(super) async fn probe_capabilities(
     let vm_driver = engine.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
     let capabilities = HostCapabilities {
         host_info: HostInfo::read(),
-        drivers,
+        engine_versions: drivers,
         storage_drivers,
         emulates_vms,
         vm_driver,
@@ -160,15 +160,15 @@ fn host_facts(capabilities: &HostCapabilities, probes: BTreeMap<instance::Engine
         os_name: host_info.os_name.clone(),
         os_version: host_info.os_version.clone(),
         hostname: host_info.hostname.clone(),
-        storage_drivers: capabilities.storage_drivers.clone(),
-        cpus: host_info.cpus,
+        storage_driver_versions: capabilities.storage_drivers.clone(),
+        cpu_count: host_info.cpus,
         memory_total: host_info.memory,
         ..HostFacts::default()
     };
     for (engine, probe) in probes {
-        facts.drivers.extend(probe.version.map(|version| (engine.as_str().to_owned(), version)));
+        facts.engine_versions.extend(probe.version.map(|version| (engine.as_str().to_owned(), version)));
         facts.features.extend(probe.features);
-        facts.missing_facilities.extend(probe.missing);
+        facts.missing_facilities.extend(probe.missing_facilities);
     }
     facts
 }

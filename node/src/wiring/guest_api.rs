@@ -58,9 +58,10 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, pause_locks: Ar
     let mut view = cluster.view();
     let mut previous_states = BTreeMap::<InstanceId, guest::VisibleState>::new();
     loop {
-        let local_instances = view.instances.concerning(cluster.raft_status().me);
-        let running_vms = local_instances
-            .filter(|instance| instance.spec.kind == Kind::VirtualMachine && instance.run.intent == Intent::Running);
+        let local_instances = view.instances.on_or_moving_to(cluster.raft_status().local_id);
+        let running_vms = local_instances.filter(|instance| {
+            instance.spec.kind == Kind::VirtualMachine && instance.desired_run.intent == Intent::Running
+        });
         let current_states: BTreeMap<_, _> =
             running_vms.filter_map(|vm| Some((vm.id, guest::VisibleState::of_instance(&view, vm)?))).collect();
         for (id, current_state) in &current_states {

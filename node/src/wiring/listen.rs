@@ -74,7 +74,7 @@ pub(super) async fn open(
     let public_listener = bind(config.listen).await?;
     let accept_settings = AcceptSettings::default();
     let admission = Admission { cluster: services.cluster.clone(), clock: services.clock.clone() };
-    let with_console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
+    let with_console = |router| basalt_api::ui::with_web_console(router, config.web_dir.clone());
     let router = with_console(routes.clone().merge(guard.protect(join::routes(admission))));
     supervisor.spawn("api tls", OnPanic::Fatal, {
         let stop_token = stop_token.clone();
@@ -135,7 +135,7 @@ async fn follow_certificates(
                 Ok(config) => accept_settings.tls.store(Some(config)),
                 Err(error) => tracing::error!(%error, "cannot serve the cluster's API certificate"),
             }
-            if let Some(config) = web::config(secrets) {
+            if let Some(config) = web::tls_config(secrets) {
                 web_tls.store(Some(config));
             }
             served_secrets = secrets.clone();
@@ -170,11 +170,11 @@ fn cluster_router(
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let sender = services.volume_sender.clone();
     let peers = services.peers.clone();
-    let callers = Arc::new(Callers { cluster: raft.clone(), cache: Mutex::default() });
+    let callers = Arc::new(Callers { cluster: raft.clone(), members_by_fingerprint: Mutex::default() });
     let internal_routes = Router::new()
         .merge(crate::peer::history::routes(api.history()))
         .merge(images::routes(services.image_cache.store.clone()))
-        .merge(live::routes(services.samples.clone()))
+        .merge(live::routes(services.usage_samples.clone()))
         .merge(standbys::capture_routes(agent.clone(), services.supervisor.clone()))
         .merge(crate::peer::traffic::routes(agent.clone()))
         .merge(vms::routes(agent, services.supervisor.clone()))
@@ -184,7 +184,7 @@ fn cluster_router(
         .merge(transfers::routes(services.pools.clone()))
         .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))
         .merge(backup_targets::routes(services.cluster.clone()))
-        .merge(serve::member_routes(services.recovery.clone()));
+        .merge(serve::member_routes(services.volume_recovery.clone()));
     let internal_routes = guard
         .protect(internal_routes)
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
@@ -226,7 +226,7 @@ async fn only_members(
 struct Callers {
     cluster: Arc<RaftCluster>,
     /// A cache. Each hit is verified against the state.
-    cache: Mutex<BTreeMap<Fingerprint, NodeId>>,
+    members_by_fingerprint: Mutex<BTreeMap<Fingerprint, NodeId>>,
 }
 
 impl Callers {
@@ -240,7 +240,7 @@ impl Callers {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
         let view = self.cluster.view();
         let fingerprint = &certificate.fingerprint;
-        let mut cache = self.cache.lock();
+        let mut cache = self.members_by_fingerprint.lock();
         if let Some(id) = cache.get(fingerprint).filter(|id| view.is_certificate_of(**id, fingerprint.as_str())) {
             return Some(Caller(*id));
         }

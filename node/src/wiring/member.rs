@@ -66,7 +66,7 @@ pub(super) struct Services {
     pub(super) tasks: Arc<TaskContext>,
     pub(super) drivers: Drivers,
     /// Whether guests use network interfaces of this host.
-    pub(super) host_network: bool,
+    pub(super) uses_host_network: bool,
     pub(super) pools: Arc<Pools>,
     pub(super) networks: Arc<Networks>,
     /// This host's part of the logical networks: its Open vSwitch.
@@ -75,19 +75,19 @@ pub(super) struct Services {
     pub(super) volume_sender: Arc<VolumeSender>,
     pub(super) incoming_volumes: Arc<IncomingVolumes>,
     /// The measured resource usage of the running guests.
-    pub(super) samples: Arc<Samples>,
+    pub(super) usage_samples: Arc<Samples>,
     pub(super) heartbeats: Arc<Heartbeats>,
     /// The failover leases.
     pub(super) leases: Arc<Leases>,
     pub(super) pause_locks: Arc<PauseLocks>,
     /// Settings of the lease guard.
     pub(super) guard_settings: guard::Settings,
-    pub(super) space: Arc<PoolSpace>,
+    pub(super) pool_space: Arc<PoolSpace>,
     pub(super) telemetry: Arc<NodeTelemetry>,
     pub(super) peers: Arc<PeerClient>,
     pub(super) supervisor: Supervisor,
     /// Stops the writer of volume records. It outlasts the other tasks, as running requests can still create volumes.
-    pub(super) records_shutdown: Shutdown,
+    pub(super) record_writer_shutdown: Shutdown,
     pub(super) clock: Clock,
     pub(super) boot: HostBoot,
     pub(super) host_info: HostInfo,
@@ -98,7 +98,7 @@ pub(super) struct Services {
     pub(super) https: Arc<dyn basalt_port::https::Https>,
     pub(super) ovn_connections: Arc<OvnConnections>,
     /// Finds volumes that the cluster does not know, and adds them again.
-    pub(super) recovery: Arc<Recovery>,
+    pub(super) volume_recovery: Arc<Recovery>,
     pub(super) backup_targets: Arc<BackupTargets>,
 }
 
@@ -149,7 +149,7 @@ async fn start_member(services: Services, identity: &NodeIdentity, credentials: 
     let shutdown_token = services.supervisor.shutdown().token();
     // Wait while the cluster's feature level is too low for this release. Leases are already renewed and granted
     // meanwhile.
-    if shutdown_token.run_until_cancelled(level_guard::announce_until_rise(&*services.cluster)).await.is_none() {
+    if shutdown_token.run_until_cancelled(level_guard::announce_while_held_back(&*services.cluster)).await.is_none() {
         return Ok(());
     }
     if services.telemetry.agent.set(agent.clone()).is_err() {
@@ -171,7 +171,7 @@ async fn start_member(services: Services, identity: &NodeIdentity, credentials: 
 
 fn build_agent(services: &Services, local_member: NodeId) -> anyhow::Result<Arc<Agent>> {
     Ok(Agent::new(basalt_agent::Context {
-        me: local_member,
+        local_member,
         cluster: services.cluster.clone(),
         drivers: services.drivers.clone(),
         pools: services.pools.clone(),
@@ -182,24 +182,35 @@ fn build_agent(services: &Services, local_member: NodeId) -> anyhow::Result<Arc<
         volume_transport: Arc::new(PeerVolumes(services.peers.clone())),
         vm_transport: services.peers.clone(),
         incoming_volumes: services.incoming_volumes.clone(),
-        samples: services.samples.clone(),
+        samples: services.usage_samples.clone(),
         leases: services.leases.clone(),
-        paused_guests: services.pause_locks.clone(),
-        guard: Arc::new(Guard::new(services.guard_settings.clone(), Arc::new(HostRunner))),
+        pause_locks: services.pause_locks.clone(),
+        lease_guard: Arc::new(Guard::new(services.guard_settings.clone(), Arc::new(HostRunner))),
         supervisor: services.supervisor.clone(),
         clock: services.clock.clone(),
-        boot: services.boot.clone(),
+        host_boot: services.boot.clone(),
         metrics: AgentMetrics::register(&services.registry)?,
         host_cpu_count: services.host_info.cpus,
         host_memory_bytes: services.host_info.memory,
-        manages_host_network: services.host_network,
+        manages_host_network: services.uses_host_network,
     }))
 }
 
 /// Starts the tasks that renew this member's failover lease, and grant those of others while it leads.
 fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
-    let Services { cluster, heartbeats, leases, peers, pools, space, clock, supervisor, tasks, registry, .. } =
-        services;
+    let Services {
+        cluster,
+        heartbeats,
+        leases,
+        peers,
+        pools,
+        pool_space: space,
+        clock,
+        supervisor,
+        tasks,
+        registry,
+        ..
+    } = services;
     agent.spawn_lease_task();
     let shutdown = supervisor.shutdown().clone();
     let heartbeat_task =
@@ -210,11 +221,11 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
         cluster: cluster.clone(),
         leases: leases.clone(),
         heartbeats: heartbeats.clone(),
-        standbys: Arc::new(standbys),
+        standby_ages: Arc::new(standbys),
         clock: clock.clone(),
-        // A round is a series of failover decisions by one leader. `has_begun` says that the round is committed.
+        // A round is a series of failover decisions by one leader. `is_round_committed` says that the round is committed.
         round: Round::default(),
-        has_begun: false,
+        is_round_committed: false,
         attempts: Attempts::default(),
         takeovers: Takeovers::new(tasks.events.clone(), FailoverMetrics::register(registry)?),
     };
@@ -224,7 +235,7 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
 }
 
 fn watch_pools(services: &Services) -> anyhow::Result<()> {
-    let Services { cluster, pools, space, supervisor, registry, .. } = services;
+    let Services { cluster, pools, pool_space: space, supervisor, registry, .. } = services;
     let cluster = cluster.clone();
     let pools = pools.clone();
     let space = space.clone();
@@ -245,7 +256,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         backup_targets,
         clock,
         metrics: BackupMetrics::register(registry)?,
-        describe: basalt_service::backup::describe,
+        describe: basalt_service::backup::index_of_backup,
     };
     let metrics_task =
         sender.metrics.clone().follow_targets(sender.backup_targets.clone(), supervisor.shutdown().clone());
@@ -256,7 +267,9 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
 
 fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
-    let Services { cluster, supervisor, records_shutdown, pools, space, clock, .. } = services;
+    let Services {
+        cluster, supervisor, record_writer_shutdown: records_shutdown, pools, pool_space: space, clock, ..
+    } = services;
     let Services { capabilities, image_cache, missing_facilities, overlay, ovn_connections, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis =
@@ -266,13 +279,13 @@ fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metr
     supervisor.spawn("announce", OnPanic::Log, announce_task);
     let warnings = HostWarnings {
         cluster: cluster.clone(),
-        me: local_member,
+        local_member,
         missing_facilities,
         discards_soft_limits,
         networks: telemetry.networks.clone(),
         switch_error: overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_fault()),
-        pools: pools.health(),
-        late_copies: pools.copies.subscribe_overdue(),
+        pool_health: pools.health(),
+        overdue_standby_copies: pools.standby_copies.subscribe_overdue(),
         clock,
     };
     supervisor.spawn("host warnings", OnPanic::Fatal, warnings.run(shutdown.clone()));
@@ -314,7 +327,10 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
         ledger: Default::default(),
     };
     starter.spawn("placement", placement);
-    starter.spawn("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), waiting: BTreeMap::new() });
+    starter.spawn(
+        "moves",
+        InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), wait_start_times: BTreeMap::new() },
+    );
     let destinations = Destinations::default();
     let evacuations = Evacuations { cluster: cluster(), heartbeats: heartbeats(), clock: clock(), destinations };
     starter.spawn("evacuation", evacuations);
@@ -334,7 +350,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     starter.spawn("traffic limits", TrafficLimits::new(cluster(), telemetry.clone()));
     starter.spawn(
         "warnings",
-        ClusterWarnings { cluster: cluster(), networks: findings_receiver, backups: overdue_backups, clock: clock() },
+        ClusterWarnings { cluster: cluster(), network_findings: findings_receiver, overdue_backups, clock: clock() },
     );
     starter.spawn("web certificate", WebCertificates::new(cluster(), services.https.clone(), clock()));
     starter.spawn("health", MemberHealth { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });

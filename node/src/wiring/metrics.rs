@@ -18,7 +18,7 @@ const MAX_CONNECTIONS: usize = 64;
 /// Returns the service for the metrics page of `router`.
 pub(super) fn service(router: Router, accept_settings: AcceptSettings, limits: Limits) -> Service {
     Service {
-        key: &CORE_METRICS_ADDRESS,
+        address_key: &CORE_METRICS_ADDRESS,
         default_port: METRICS_PORT,
         router: router.layer(middleware::from_fn(only_metrics)),
         accept_settings,

@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct Service {
     /// The member's configuration key that holds the address.
-    pub(super) key: &'static OptionalKey<String>,
+    pub(super) address_key: &'static OptionalKey<String>,
     /// The port if the key names none.
     pub(super) default_port: u16,
     pub(super) router: Router,
@@ -46,8 +46,8 @@ pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown:
 }
 
 fn configured_address(cluster: &dyn Cluster, view: &StateView, service: &Service) -> Option<SocketAddr> {
-    let local_member = view.members.get(&cluster.raft_status().me)?;
-    parse_listen(service.key.text(&local_member.config)?, service.default_port).ok()
+    let local_member = view.members.get(&cluster.raft_status().local_id)?;
+    parse_listen(service.address_key.text(&local_member.config)?, service.default_port).ok()
 }
 
 /// Waits until the configured address differs from `current_address`.
@@ -65,7 +65,7 @@ async fn listen(address: Option<SocketAddr>, service: Service, stop_token: Cance
         match TcpListener::bind(address).await {
             Ok(listener) => break listener,
             Err(error) if !has_warned => {
-                tracing::warn!(key = service.key.name(), %address, %error, "cannot listen; trying again")
+                tracing::warn!(key = service.address_key.name(), %address, %error, "cannot listen; trying again")
             }
             Err(_) => {}
         }
@@ -101,7 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_listener_follows_the_key() {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         let notify = |port: u16| {
             let member = testing::member(NodeId(1), "node1");
             let address = if port == 0 { String::new() } else { format!("127.0.0.1:{port}") };
@@ -119,7 +119,7 @@ mod tests {
         let [first, second] = free.map(|listener| listener.local_addr().unwrap().port());
         let shutdown = Shutdown::new();
         let service = Service {
-            key: &keys::member::CORE_METRICS_ADDRESS,
+            address_key: &keys::member::CORE_METRICS_ADDRESS,
             default_port: 1,
             router: Router::new(),
             accept_settings: AcceptSettings::default(),

@@ -37,7 +37,7 @@ pub(super) fn service(
         config: Some(Arc::new(get_challenge_config)),
     };
     Service {
-        key: &CORE_WEB_ADDRESS,
+        address_key: &CORE_WEB_ADDRESS,
         default_port: WEB_PORT,
         router,
         accept_settings: AcceptSettings {
@@ -63,15 +63,15 @@ async fn confirmed_tls_config(cluster: Arc<dyn Cluster>, last_read: Arc<LastRead
     if last_read.as_ref().is_none_or(|(read_started_at, _)| *read_started_at < called_at) {
         let read_started_at = Instant::now();
         let view = tokio::time::timeout(CONFIRMATION_TIMEOUT, cluster.linearizable()).await.ok().and_then(Result::ok);
-        *last_read = Some((read_started_at, view.and_then(|view| config(&view.secrets))));
+        *last_read = Some((read_started_at, view.and_then(|view| tls_config(&view.secrets))));
     }
     last_read.as_ref()?.1.clone()
 }
 
 /// Returns the TLS configuration with the web certificate, or with the API's certificate while there is no web
 /// certificate.
-pub(super) fn config(secrets: &Secrets) -> Option<Arc<ServerConfig>> {
-    let (certificate, key) = match &secrets.web {
+pub(super) fn tls_config(secrets: &Secrets) -> Option<Arc<ServerConfig>> {
+    let (certificate, key) = match &secrets.web_certificate {
         Some(web) => (&web.certificate, &web.key),
         None => (&secrets.api_certificate, &secrets.api_key),
     };

@@ -3,7 +3,7 @@
 
 use basalt_model::reason::Problem;
 use basalt_model::{PoolName, ProposeError, VolumeName};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 
 /// Failure of a step; each variant holds the complete, human-readable reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,12 +61,12 @@ impl StepError {
     }
 
     /// Adds the name of the device that the error is about.
-    pub fn of_device(self, device: &str) -> Self {
+    pub fn with_device_name(self, device: &str) -> Self {
         self.with_prefix(&format!("device {device}"))
     }
 
     /// Adds the name of the storage volume that the error is about.
-    pub fn of_volume(self, volume: &VolumeName) -> Self {
+    pub fn with_volume_name(self, volume: &VolumeName) -> Self {
         self.with_prefix(&format!("storage volume {volume}"))
     }
 
@@ -90,7 +90,7 @@ impl StepError {
     }
 
     /// Adds the `fault` of a storage pool's disks to a host error, because that fault may be the cause.
-    pub fn with_fault(self, pool: &PoolName, fault: Option<String>) -> Self {
+    pub fn with_pool_fault(self, pool: &PoolName, fault: Option<String>) -> Self {
         match (self, fault) {
             (StepError::Host(reason), Some(fault)) => {
                 StepError::Host(format!("{reason}; storage pool {pool} has a fault: {fault}"))
@@ -138,7 +138,7 @@ impl From<&str> for StepError {
 
 impl From<basalt_storage::Error> for StepError {
     fn from(error: basalt_storage::Error) -> Self {
-        let reason = chain(&error);
+        let reason = error_chain(&error);
         match error.kind() {
             basalt_storage::ErrorKind::NoSpace => StepError::NoSpace(reason),
             basalt_storage::ErrorKind::Busy => StepError::Busy(reason),
@@ -155,10 +155,10 @@ impl From<basalt_driver::Error> for StepError {
         match error {
             basalt_driver::Error::NotFound { .. }
             | basalt_driver::Error::NotRunning { .. }
-            | basalt_driver::Error::Epoch { .. }
+            | basalt_driver::Error::EpochMismatch { .. }
             | basalt_driver::Error::Unsupported(_)
             | basalt_driver::Error::OverLimit(_) => StepError::Refused(reason),
-            basalt_driver::Error::Deferred { .. } | basalt_driver::Error::Changes(_) => {
+            basalt_driver::Error::DeferredToNextStart { .. } | basalt_driver::Error::FailedChanges(_) => {
                 StepError::Problems(error.problems())
             }
             basalt_driver::Error::Timeout { .. } => StepError::StillRunning(reason),
@@ -166,14 +166,14 @@ impl From<basalt_driver::Error> for StepError {
             basalt_driver::Error::Host(_) => StepError::Missing(reason),
             basalt_driver::Error::Frozen { .. }
             | basalt_driver::Error::NoAgent { .. }
-            | basalt_driver::Error::Step { .. } => StepError::Host(reason),
+            | basalt_driver::Error::StepFailed { .. } => StepError::Host(reason),
         }
     }
 }
 
 impl From<ProposeError> for StepError {
     fn from(error: ProposeError) -> Self {
-        let reason = chain(&error);
+        let reason = error_chain(&error);
         match error {
             ProposeError::Rejected(_) => StepError::Refused(reason),
             ProposeError::NoLeader(_) | ProposeError::Unknown(_) | ProposeError::Storage(_) => {
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn a_refused_size_is_named_once() {
-        let refused = basalt_storage::Error::Invalid { what: "size".into(), why: "must be at least 5 bytes".into() };
-        let refused = StepError::from(refused).of_device("root");
+        let refused = basalt_storage::Error::Invalid { object: "size".into(), why: "must be at least 5 bytes".into() };
+        let refused = StepError::from(refused).with_device_name("root");
         assert_eq!(refused, StepError::Refused("device root: size: must be at least 5 bytes".into()));
     }
 }

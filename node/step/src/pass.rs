@@ -10,7 +10,7 @@ pub enum Pass {
     /// Something was done: run another pass.
     Again,
     /// A problem that is not the object's fault blocks the pass: retry later.
-    Later(StepError),
+    RetryLater(StepError),
     /// The object does not exist here, and nothing is left of it.
     Gone,
 }

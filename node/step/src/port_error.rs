@@ -8,7 +8,7 @@ use crate::user_error::redact_for_response;
 
 /// Converts an error of a pool, or of the image store.
 pub fn from_storage_error(error: basalt_storage::Error) -> PortError {
-    from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error)))
+    from_kind(error.kind(), redact_for_response(basalt_runtime::error_chain(&error)))
 }
 
 /// Converts a storage error that is given as its kind and its text.
@@ -41,7 +41,7 @@ pub fn from_step_error(error: StepError) -> PortError {
 mod tests {
     #[test]
     fn what_is_missing_is_said_once() {
-        let missing = super::from_storage_error(basalt_storage::Error::NotFound { what: "volume v1".into() });
+        let missing = super::from_storage_error(basalt_storage::Error::NotFound { object: "volume v1".into() });
         assert_eq!(missing.to_string(), "volume v1 not found");
     }
 }

@@ -116,7 +116,7 @@ impl Node {
     }
 
     pub(crate) fn without_agent() -> Node {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         for command in [pool("default"), pool("other"), testing::set_default_profile(testing::root_disk("default"))] {
             cluster.apply(&command).unwrap();
         }
@@ -151,7 +151,7 @@ impl Node {
         let pools = Arc::new(Pools::new(StorageHost {
             state_dir: self.dir.path().to_owned(),
             runner: runner.clone(),
-            member: MemberName::new("node1").unwrap(),
+            member_name: MemberName::new("node1").unwrap(),
             engine: None,
         }));
         let vms = FakeDriver::for_engine(self.vms.clone(), Engine::Qemu);
@@ -168,7 +168,7 @@ impl Node {
         });
         *self.sender.lock() = Some(volume_sender.clone());
         let agent = Agent::new(Context {
-            me: ME,
+            local_member: ME,
             cluster: self.cluster.clone(),
             volume_sender,
             volume_transport: Arc::new(NoTransfers(self.exported.clone())),
@@ -184,8 +184,8 @@ impl Node {
             images: Arc::new(ImageCache::new(store, self.fetch.clone())),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
-            paused_guests: Arc::default(),
-            guard: Arc::new(Guard::new(
+            pause_locks: Arc::default(),
+            lease_guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: self.dir.path().to_owned(),
                     cgroup_prefix: String::new(),
@@ -195,9 +195,9 @@ impl Node {
             )),
             supervisor: supervisor.clone(),
             clock: Clock::default(),
-            boot: HostBoot {
+            host_boot: HostBoot {
                 id: self.host.boot_number().unwrap().to_string(),
-                file: self.dir.path().join("boot.json"),
+                record_path: self.dir.path().join("boot.json"),
             },
             metrics: AgentMetrics::register(&prometheus::Registry::new()).unwrap(),
             host_cpu_count: 4,
@@ -238,7 +238,7 @@ impl Node {
 
     pub(crate) fn run(&self, id: InstanceId, intent: Intent) {
         let stop = StopMode { force: false, timeout_secs: Some(5) };
-        self.propose(InstanceCommand::SetRun { id, intent, restart: false, stop, at: Timestamp(1) });
+        self.propose(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at: Timestamp(1) });
     }
 
     /// Waits until the latest request is settled; returns the report's phase and reason.
@@ -293,7 +293,7 @@ impl Node {
     pub(crate) fn restore(&self, id: InstanceId, snapshot: SnapshotId) {
         let spec = Box::new(self.cluster.view().instances.get(&id).unwrap().spec.clone());
         let stop = StopMode { force: true, timeout_secs: None };
-        self.propose(InstanceCommand::Restore { id, snapshot, spec, stop });
+        self.propose(InstanceCommand::Restore { id, snapshot, spec, stop_mode: stop });
     }
 
     /// Returns the directory with the guest's files.
@@ -313,7 +313,7 @@ impl Node {
     pub(crate) async fn store(&self) -> Store {
         let runner = Arc::new(HostRunner);
         let member = MemberName::new("node1").unwrap();
-        let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member, engine: None };
+        let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member_name: member, engine: None };
         open_pool(&host, &PoolName::new("default").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap()
     }
 }

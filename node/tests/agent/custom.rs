@@ -14,7 +14,7 @@ use basalt_model::volume::{Content, CopyOf, CustomVolume, Origin, Report, Stage,
 use basalt_model::{
     Cluster, Command, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId, snapshot, testing,
 };
-use basalt_storage::{NewVolume, idmap_mounts, shift};
+use basalt_storage::{NewVolume, shift, supports_idmap_mounts};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node, volume};
@@ -49,8 +49,8 @@ impl Node {
 
     /// Replaces the content of a volume. Returns why that fails, if it does.
     pub(crate) async fn job(&self, id: VolumeId, work: Work) -> Option<String> {
-        self.manage(VolumeCommand::Begin { id, work, snapshots: Vec::new(), obsolete: Vec::new() });
-        self.until(|view| view.volumes.get(&id).filter(|v| v.job.work.is_none()).map(|v| v.job.failed.clone())).await
+        self.manage(VolumeCommand::BeginJob { id, work, snapshots: Vec::new(), obsolete_snapshots: Vec::new() });
+        self.until(|view| view.volumes.get(&id).filter(|v| v.job.work.is_none()).map(|v| v.job.failure.clone())).await
     }
 
     /// Returns the directory with the files of a volume.
@@ -74,11 +74,11 @@ impl Node {
     pub(crate) async fn change(&self, id: InstanceId, devices: &[(&str, &[(&str, &str)])]) {
         let mut spec = self.cluster.view().instances.get(&id).unwrap().spec.clone();
         spec.devices = devices.iter().map(|(name, device)| ((*name).to_owned(), testing::map(device))).collect();
-        self.propose(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) });
+        self.propose(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) });
         self.until(|view| {
             let instance = view.instances.get(&id)?;
             let follows = instance.report.as_ref().is_some_and(|report| report.generation >= instance.generation);
-            (follows || !instance.runs()).then_some(())
+            (follows || !instance.is_running_or_frozen()).then_some(())
         })
         .await;
     }
@@ -138,7 +138,8 @@ async fn a_moved_volume_takes_everything_along_and_leaves_nothing() {
     let moved = testing::volume("other", "moved");
     let new = record(moved.id, snapshot::Stage::Receiving);
     let taken = new.id;
-    let copy = CopyOf { source: id, point: None, snapshots: vec![(old, taken)], moves: true };
+    let copy =
+        CopyOf { source: id, source_snapshot: None, snapshot_id_pairs: vec![(old, taken)], replaces_source: true };
     let moved = node.made(CustomVolume { origin: Origin::Copy(Box::new(copy)), ..moved }, vec![new]).await;
     node.removed(id).await;
     let diary = || std::fs::read_to_string(node.files("other", moved).join("diary")).unwrap();
@@ -223,8 +224,12 @@ async fn guests_gain_and_lose_a_volume_while_they_run() {
             (&node.files("default", id), &node.files("default", id).join("sub"))
         );
     }
-    let restore =
-        VolumeCommand::Begin { id, work: Work::Restore(snapshot), snapshots: Vec::new(), obsolete: Vec::new() };
+    let restore = VolumeCommand::BeginJob {
+        id,
+        work: Work::Restore(snapshot),
+        snapshots: Vec::new(),
+        obsolete_snapshots: Vec::new(),
+    };
     assert!(node.cluster.apply(&Command::Volume(restore)).is_err(), "guests use it");
     for guest in guests {
         node.change(guest, &[]).await;
@@ -264,7 +269,7 @@ async fn files_get_the_owners_that_the_guest_needs() {
     node.run(guest, Intent::Running);
     assert_eq!(node.settled(guest).await, (Phase::Running, None));
     let own = node.cluster.view().instances.get(&guest).unwrap().spec.config["volatile.idmap.base"].parse().unwrap();
-    let needed = if idmap_mounts(&files).unwrap() { 0 } else { own };
+    let needed = if supports_idmap_mounts(&files).unwrap() { 0 } else { own };
     assert_eq!(files.metadata().unwrap().uid(), needed);
 }
 
@@ -340,7 +345,7 @@ async fn a_vm_pauses_while_its_disk_is_copied_and_learns_that_it_has_grown() {
     let before = calls(Op::Prepare);
     let description = String::new();
     let config = testing::map(&[("size", "2MiB")]);
-    node.manage(VolumeCommand::Update { id, expect: None, description, config });
+    node.manage(VolumeCommand::Update { id, expected_generation: None, description, config });
     soon(|| calls(Op::Prepare) > before).await;
     assert_eq!(source.metadata().unwrap().len(), 2 << 20, "the disk has grown before");
 }
@@ -371,7 +376,7 @@ fn request_group(node: &Node, instance: InstanceId) -> [(VolumeId, SnapshotId); 
     let expires_at = Timestamp::NEVER;
     let name = SnapshotName::new(id.to_string()).unwrap();
     node.ask(basalt_model::command::SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at });
-    [(instance.into(), id), node.cluster.view().group_volumes(instance, id)[0].key()]
+    [(instance.into(), id), node.cluster.view().snapshot_group_volumes(instance, id)[0].key()]
 }
 
 #[tokio::test]

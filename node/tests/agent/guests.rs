@@ -23,7 +23,7 @@ impl Node {
             .apply(&Command::Profile(ProfileCommand::Update {
                 project: ProjectName::default_project(),
                 name: ProfileName::default_profile(),
-                expect: None,
+                expected_generation: None,
                 description: String::new(),
                 config: BTreeMap::from([(key.to_owned(), value.to_owned())]),
                 devices: profile.devices.clone(),
@@ -103,7 +103,13 @@ async fn a_value_that_cannot_be_applied_harms_no_running_guest() {
     node.reported(id, Phase::Running, no_cpu).await;
     // A restart that could not be completed does not harm the guest either.
     let stop = StopMode { force: true, timeout_secs: None };
-    node.propose(InstanceCommand::SetRun { id, intent: Intent::Running, restart: true, stop, at: Timestamp(2) });
+    node.propose(InstanceCommand::SetRun {
+        id,
+        intent: Intent::Running,
+        restart: true,
+        stop_mode: stop,
+        at: Timestamp(2),
+    });
     let (phase, reason) = node.settled(id).await;
     assert!(phase == Phase::Running && no_cpu(reason.as_deref()), "{phase:?} {reason:?}");
     assert_eq!(node.host.call_count(id, Op::Stop).unwrap(), 0);
@@ -140,7 +146,13 @@ async fn the_agent_reports_when_its_guests_follow_a_changed_profile() {
     // A guest that may never end has nothing to follow.
     node.host.ignore_stop(deaf, true).unwrap();
     let stop = StopMode { force: false, timeout_secs: None };
-    node.propose(InstanceCommand::SetRun { id: deaf, intent: Intent::Stopped, restart: false, stop, at: Timestamp(2) });
+    node.propose(InstanceCommand::SetRun {
+        id: deaf,
+        intent: Intent::Stopped,
+        restart: false,
+        stop_mode: stop,
+        at: Timestamp(2),
+    });
     for _ in 0..20 {
         node.host.fail_next(broken, Op::Prepare, "the kernel says no").unwrap();
     }
@@ -169,12 +181,24 @@ async fn a_clean_stop_that_is_ignored_leaves_the_guest_and_says_so() {
     node.settled(id).await;
     node.host.ignore_stop(id, true).unwrap();
     let stop = StopMode { force: false, timeout_secs: Some(1) };
-    node.propose(InstanceCommand::SetRun { id, intent: Intent::Stopped, restart: false, stop, at: Timestamp(2) });
+    node.propose(InstanceCommand::SetRun {
+        id,
+        intent: Intent::Stopped,
+        restart: false,
+        stop_mode: stop,
+        at: Timestamp(2),
+    });
     let (phase, reason) = node.settled(id).await;
     assert_eq!(phase, Phase::Running);
     assert!(reason.unwrap().contains("did not stop"));
     let stop = StopMode { force: true, timeout_secs: None };
-    node.propose(InstanceCommand::SetRun { id, intent: Intent::Stopped, restart: false, stop, at: Timestamp(3) });
+    node.propose(InstanceCommand::SetRun {
+        id,
+        intent: Intent::Stopped,
+        restart: false,
+        stop_mode: stop,
+        at: Timestamp(3),
+    });
     assert_eq!(node.settled(id).await.0, Phase::Stopped);
 }
 
@@ -193,7 +217,7 @@ async fn guests_that_never_stop_hold_up_nobody() {
         let id = *id;
         let intent = Intent::Stopped;
         let at = Timestamp(2);
-        node.propose(InstanceCommand::SetRun { id, intent, restart: false, stop, at });
+        node.propose(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at });
     }
     let other = node.create("other");
     node.run(other, Intent::Running);
@@ -242,7 +266,13 @@ async fn a_restart_without_what_its_devices_need_harms_no_running_guest() {
         node.run(id, Intent::Running);
         assert_eq!(node.settled(id).await, (Phase::Running, None));
         let stop = StopMode { force: true, timeout_secs: None };
-        node.propose(InstanceCommand::SetRun { id, intent: Intent::Running, restart: true, stop, at: Timestamp(2) });
+        node.propose(InstanceCommand::SetRun {
+            id,
+            intent: Intent::Running,
+            restart: true,
+            stop_mode: stop,
+            at: Timestamp(2),
+        });
         let (phase, reason) = node.settled(id).await;
         assert!(phase == Phase::Running && reason.as_ref().is_some_and(|why| why.starts_with(shortfall)), "{reason:?}");
         assert_eq!(node.host.call_count(id, Op::Stop).unwrap(), 0);
@@ -283,7 +313,7 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
     let mut spec = node.cluster.view().instances.get(&id).unwrap().spec.clone();
     spec.config.insert("limits.memory".into(), "64MiB".into());
     spec.devices.insert("modem".into(), testing::map(&[("type", "unix-char"), ("source", "/dev/no/such")]));
-    node.propose(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) });
+    node.propose(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) });
     let lacks = |reason: Option<&str>| reason.is_some_and(|why| why.starts_with("device modem: source: "));
     node.reported(id, Phase::Running, lacks).await;
     let usage = FakeDriver::new(node.host.clone()).usage(id).await.unwrap();

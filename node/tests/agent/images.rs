@@ -74,7 +74,7 @@ async fn a_tenant_keeps_no_unpacked_image_without_an_instance() {
     let free = Project { config: testing::map(&[("features.images", "true")]), ..testing::project("free") };
     let [used, other, unused] = ["a", "b", "c"].map(testing::image);
     let other = Image { project: free.name.clone(), ..other };
-    let restrict = ProjectCommand::Update { name, expect: None, description: String::new(), config };
+    let restrict = ProjectCommand::Update { name, expected_generation: None, description: String::new(), config };
     for command in [restrict, ProjectCommand::Add(free)] {
         node.cluster.apply(&Command::Project(command)).unwrap();
     }

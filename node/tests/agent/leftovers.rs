@@ -20,7 +20,7 @@ impl Node {
             apply(Command::Failover(FailoverCommand::Fence {
                 node: ME,
                 at: Timestamp(1),
-                planned: Default::default(),
+                planned_members: Default::default(),
             }));
         }
     }
@@ -44,7 +44,7 @@ async fn their_disks_are_removed_when_it_is_back() {
     assert!(!node.cluster.view().instances.contains_key(&id) && volume(node.dir.path(), id));
     node.fence(false);
     node.start_agent();
-    node.until(|view| view.leftovers.is_empty().then_some(())).await;
+    node.until(|view| view.leftover_root_disks.is_empty().then_some(())).await;
     assert!(!volume(node.dir.path(), id));
 }
 
@@ -68,11 +68,11 @@ async fn a_disk_is_remembered_while_its_pool_cannot_be_read() {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), looked).await.expect("the agent looks for the disk");
-    assert!(node.cluster.view().leftovers.contains_key(&id));
+    assert!(node.cluster.view().leftover_root_disks.contains_key(&id));
     node.kill_agent().await;
     std::fs::rename(&away, &pool).unwrap();
     node.fence(false);
     node.start_agent();
-    node.until(|view| view.leftovers.is_empty().then_some(())).await;
+    node.until(|view| view.leftover_root_disks.is_empty().then_some(())).await;
     assert!(!volume(node.dir.path(), id));
 }

@@ -36,7 +36,7 @@ async fn a_lost_disk_is_kept_with_all_snapshots_whatever_it_holds() {
         state.snapshots.remove(key);
     }
     let mut instance = state.instances.get(&id).unwrap().clone();
-    instance.pending.abandoned = BTreeSet::from([Epoch(1)]);
+    instance.pending.abandoned_epochs = BTreeSet::from([Epoch(1)]);
     preserve::preserve_root(agent.migration_context(), &with_instance(state, &instance), &instance).await.unwrap();
 
     let view = node.cluster.view();

@@ -35,11 +35,11 @@ async fn vm(node: &Node) -> InstanceId {
 
 impl Node {
     fn ask_for(&self, id: InstanceId, intent: Intent, memory: Memory) {
-        self.propose(InstanceCommand::SetRunAndMemory { id, intent, memory, at: Timestamp(1) });
+        self.propose(InstanceCommand::SetRunAndMemory { id, intent, memory_action: memory, at: Timestamp(1) });
     }
 
     fn has_memory(&self, id: InstanceId) -> bool {
-        self.cluster.view().instances.get(&id).unwrap().spec.saved_memory().is_some()
+        self.cluster.view().instances.get(&id).unwrap().spec.saved_memory_id().is_some()
     }
 
     /// Waits until a VM is running. Returns whether it resumed from saved memory.
@@ -61,7 +61,7 @@ async fn a_vm_goes_on_with_its_memory_once() {
     node.run(id, Intent::Running);
     assert!(node.goes_on(id).await);
 
-    for (stop, start) in [(Memory::Usual, Memory::Usual), (Memory::Save, Memory::Forget)] {
+    for (stop, start) in [(Memory::Usual, Memory::Usual), (Memory::Save, Memory::DiscardSaved)] {
         node.ask_for(id, Intent::Stopped, stop);
         assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), stop == Memory::Save));
         node.ask_for(id, Intent::Running, start);
@@ -77,7 +77,7 @@ async fn a_pause_for_a_snapshot_waits_for_a_stateful_stop() {
     let id = vm(&node).await;
     node.vms.set_delay(Op::Save, Duration::from_millis(300));
     node.ask_for(id, Intent::Stopped, Memory::Save);
-    soon(|| agent.migration_context().paused.is_locked(id)).await;
+    soon(|| agent.migration_context().pause_locks.is_locked(id)).await;
     let view = node.cluster.view();
     while_paused(&agent, &[view.instances.get(&id).unwrap()], async { Ok(()) }).await.unwrap();
     assert_eq!([Op::Save, Op::Pause, Op::Resume].map(|op| node.vms.call_count(id, op).unwrap()), [1, 0, 0]);
@@ -103,12 +103,12 @@ async fn no_more_memory_is_saved_than_the_quota_has_counted() {
     let id = vm(&node).await;
     let name = ProjectName::default_project();
     let config = map(&[("limits.disk", "1GiB")]);
-    let limit = ProjectCommand::Update { name, expect: None, description: String::new(), config };
+    let limit = ProjectCommand::Update { name, expected_generation: None, description: String::new(), config };
     node.cluster.apply(&Command::Project(limit)).unwrap();
     let size_state = |node: &Node, size: &str| {
         let mut spec = Box::new(node.cluster.view().instances.get(&id).unwrap().spec.clone());
         spec.devices.get_mut("root").unwrap().insert("size.state".into(), size.into());
-        node.propose(InstanceCommand::UpdateSpec { id, expect: None, spec });
+        node.propose(InstanceCommand::UpdateSpec { id, expected_generation: None, spec });
     };
     node.kill_agent().await;
     size_state(&node, "1");
@@ -135,7 +135,8 @@ async fn a_vm_goes_back_to_the_memory_of_a_snapshot() {
     assert_eq!([Op::Save, Op::Resume, Op::Start].map(calls), [1, 1, 1], "it runs on");
     let spec = node.cluster.view().snapshots.get(&(id, snapshot)).unwrap().spec.clone();
     let stop = StopMode { force: true, timeout_secs: None };
-    let restore = || node.propose(InstanceCommand::Restore { id, snapshot, spec: Box::new(spec.clone()), stop });
+    let restore =
+        || node.propose(InstanceCommand::Restore { id, snapshot, spec: Box::new(spec.clone()), stop_mode: stop });
     restore();
     assert!(node.goes_on(id).await);
     // A proposal fails after the disk was replaced.
@@ -160,9 +161,9 @@ async fn a_restore_without_memory_leaves_none_on_the_disk() {
     let drivers = Drivers::new([driver]);
     let directory = node.dir.path().join(format!("storage-pools/default/instances/{id}/state"));
     let mut spec = Box::new(node.cluster.view().instances.get(&id).unwrap().spec.clone());
-    for name in [spec.saved_memory(), None] {
+    for name in [spec.saved_memory_id(), None] {
         spec.config.insert("volatile.last_state.memory".into(), name.map(|name| name.to_string()).unwrap_or_default());
-        node.propose(InstanceCommand::Restore { id, snapshot, spec: spec.clone(), stop: StopMode::default() });
+        node.propose(InstanceCommand::Restore { id, snapshot, spec: spec.clone(), stop_mode: StopMode::default() });
         assert_eq!(node.settled(id).await, (Phase::Stopped, None));
         assert_eq!(drivers.saved_memory_name(&directory).await.unwrap(), name);
     }

@@ -109,7 +109,7 @@ async fn the_moments_for_a_standby_copy_share_their_unchanged_files() {
     soon(|| clock() > written_at).await;
     let mut versions = BTreeSet::new();
     for _ in 0..2 {
-        let take = sender.snapshot_if_written(&store, id.into(), Recurrence::Regular);
+        let take = sender.snapshot_if_written(&store, id.into(), Recurrence::Periodic);
         let moment = while_counting(&node, id, &node.root(id), take).await.unwrap().unwrap();
         let root = in_snapshot(&node, id.into(), moment.snapshot);
         assert_one_moment(&root);

@@ -30,18 +30,30 @@ impl Node {
         let id = self.user(OTHER);
         let found = self.cluster.view().instances.get(&id).unwrap().clone();
         let generation = found.generation;
-        let request = found.run.request;
+        let request = found.desired_run.request_number;
         let at = Timestamp(1);
-        let report =
-            Report { epoch: Epoch(1), generation, phase: Phase::Stopped, made: true, request, reason: None, at };
+        let report = Report {
+            epoch: Epoch(1),
+            generation,
+            phase: Phase::Stopped,
+            is_root_created: true,
+            request_number: request,
+            reason: None,
+            at,
+        };
         self.propose(InstanceCommand::Report { id, report });
         (id, data)
     }
 
     fn send_to(&self, id: InstanceId, to: NodeId) {
         let found = self.cluster.view().instances.get(&id).unwrap().clone();
-        let plan = MovePlan { target: found.target, project: found.project, name: found.name, spec: found.spec };
-        self.propose(InstanceCommand::Move { id, to: Some(to), plan: Box::new(plan), expect: None });
+        let plan = MovePlan {
+            placement_target: found.placement_target,
+            project: found.project,
+            name: found.name,
+            spec: found.spec,
+        };
+        self.propose(InstanceCommand::Move { id, to: Some(to), plan: Box::new(plan), expected_generation: None });
     }
 }
 
@@ -69,7 +81,7 @@ async fn a_volume_that_has_no_space_is_not_copied() {
     let node = Node::begin().await;
     let (id, _) = node.user_elsewhere();
     node.send_to(id, ME);
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failure.clone()).await.to_string();
     assert!(why.contains("storage volume data holds") && why.contains("pool default has room for"), "{why}");
 }
 

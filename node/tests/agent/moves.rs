@@ -47,10 +47,22 @@ impl Node {
         self.run(id, Intent::Running);
         assert_eq!(self.settled(id).await, (Phase::Running, None));
         let found = self.cluster.view().instances.get(&id).unwrap().clone();
-        let plan = MovePlan { target: found.target, project: found.project, name: found.name, spec: found.spec };
+        let plan = MovePlan {
+            placement_target: found.placement_target,
+            project: found.project,
+            name: found.name,
+            spec: found.spec,
+        };
         let to = Some(OTHER);
         let plan = Box::new(plan);
-        self.propose(InstanceCommand::MoveRunning { id, to, plan, expect: None, budget_ms, may_restart: false });
+        self.propose(InstanceCommand::MoveRunning {
+            id,
+            to,
+            plan,
+            expected_generation: None,
+            cutover_budget_ms: budget_ms,
+            may_restart: false,
+        });
     }
 
     /// Starts a virtual machine, which the other member may run once this returns. There is no agent then.
@@ -67,7 +79,7 @@ impl Node {
 
 /// Connects a VM's target member to its source.
 fn connect(agent: &Arc<Agent>, id: InstanceId) {
-    for line in [Line::Memory(Default::default()), Line::Disk] {
+    for line in [Line::Memory(Default::default()), Line::RootDisk] {
         vm::accept_connection(
             agent.for_migration(),
             OutgoingId { id, target_epoch: THERE },
@@ -83,7 +95,7 @@ async fn a_guest_that_cannot_be_stopped_runs_on() {
     let id = node.leaving("c1").await;
     node.host.fail_next(id, Op::Stop, "it is stuck").unwrap();
     node.propose(InstanceCommand::AdvanceMove { id, target_epoch: THERE, stage: LiveStage::Stopping });
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failure.clone()).await.to_string();
     assert!(why.contains("it is stuck"), "{why}");
     assert_eq!(node.settled(id).await, (Phase::Running, None));
     assert_eq!([Op::Stop, Op::Start].map(|op| node.host.call_count(id, op).unwrap()), [1, 1]);
@@ -95,22 +107,22 @@ async fn nobody_else_reads_a_volume_that_is_being_moved() {
     let id = node.leaving("c1").await;
     let sender = node.sender();
     let ask = |to| Request {
-        source: id.into(),
+        source_volume: id.into(),
         epoch: Epoch(1),
         target_epoch: None,
-        to,
-        point: None,
+        destination_volume: to,
+        content_snapshot: None,
         snapshots: Vec::new(),
-        have: Vec::new(),
-        replaces: Vec::new(),
-        describes: false,
-        formats: Vec::new(),
-        last: SnapshotId(Uuid::nil()),
-        rate: None,
+        receiver_states: Vec::new(),
+        replaced_states: Vec::new(),
+        can_describe_content: false,
+        native_formats: Vec::new(),
+        last_state_snapshot: SnapshotId(Uuid::nil()),
+        rate_limit: None,
     };
     let copy = ask(VolumeId(Uuid::nil()));
     let refusal = sender.export_volume(&copy).await.unwrap_err();
-    assert!(refusal.passes && refusal.why.contains("instance c1 is being moved"), "{refusal:?}");
+    assert!(refusal.is_temporary && refusal.why.contains("instance c1 is being moved"), "{refusal:?}");
     drop(sender.export_volume(&ask(id.into())).await.unwrap());
     node.propose(InstanceCommand::AbortMove { id, target_epoch: THERE, reason: "no space".into() });
     drop(sender.export_volume(&copy).await.unwrap());
@@ -131,7 +143,7 @@ async fn a_vm_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     let resumed = || (node.stays.load(Ordering::Relaxed), node.vms.call_count(id, Op::Resume).unwrap());
     assert_eq!(resumed(), (0, 0));
-    let stage = node.cluster.view().instances.get(&id).unwrap().placement.moving().unwrap().stage();
+    let stage = node.cluster.view().instances.get(&id).unwrap().placement.current_move().unwrap().stage();
     assert_eq!(stage, Some(LiveStage::Sent));
     node.propose(InstanceCommand::AbortMove { id, target_epoch: THERE, reason: "no space".into() });
     assert_eq!(node.settled(id).await, (Phase::Running, None));
@@ -155,8 +167,9 @@ async fn the_disk_of_a_vm_is_copied_before_and_beside_its_memory() {
     let agent = node.start_agent();
     let id = node.vm_leaving(None).await;
     connect(&agent, id);
-    let is_sent =
-        |view: &StateView| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.can_commit());
+    let is_sent = |view: &StateView| {
+        view.instances.get(&id)?.placement.current_move()?.stage().filter(|stage| stage.can_commit())
+    };
     assert_eq!(node.until(is_sent).await, LiveStage::Sent);
     let steps = node.steps.lock().clone();
     let parts: Vec<&[&str]> = steps.split(|step| ["memory", "paused"].contains(step)).collect();
@@ -192,7 +205,8 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
         line,
         Box::new(tokio::io::duplex(1).0),
     );
-    node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.can_commit())).await;
+    node.until(|view| view.instances.get(&id)?.placement.current_move()?.stage().filter(|stage| stage.can_commit()))
+        .await;
     assert_eq!(node.steps.lock()[..2], ["volume", "disk"]);
 }
 
@@ -202,7 +216,7 @@ async fn a_vm_that_writes_too_much_is_refused_while_it_runs() {
     let agent = node.start_agent();
     let id = node.vm_leaving(Some(1)).await;
     connect(&agent, id);
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failure.clone()).await.to_string();
     assert!(why.contains("the last changes would take") && why.contains("0.2 s are left"), "{why}");
     assert!(node.steps.lock().iter().all(|step| *step == "disk"), "it was never paused");
     assert_eq!(node.settled(id).await, (Phase::Running, None));
@@ -225,15 +239,20 @@ async fn a_vm_is_not_copied_to_a_member_that_lacks_its_hardware() {
         epoch: Epoch(1),
         generation: found.generation,
         phase: Phase::Stopped,
-        made: true,
-        request: found.run.request,
+        is_root_created: true,
+        request_number: found.desired_run.request_number,
         reason: None,
         at: Timestamp(1),
     };
     node.propose(InstanceCommand::Report { id, report });
-    let plan = MovePlan { target: found.target, project: found.project, name: found.name, spec: found.spec };
-    node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expect: None });
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
+    let plan = MovePlan {
+        placement_target: found.placement_target,
+        project: found.project,
+        name: found.name,
+        spec: found.spec,
+    };
+    node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expected_generation: None });
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failure.clone()).await.to_string();
     assert!(why.contains("this member has no pc-q35-0.1"), "{why}");
 }
 
@@ -247,7 +266,7 @@ async fn how_long_a_restart_takes_is_known_after_one_of_the_agent() {
     }
     node.kill_agent().await;
     let known = node.start_agent().measure(id, false).await.unwrap().downtime;
-    assert!(known.restart_ms().is_some() && known.changes_ms.is_none(), "{known:?}");
+    assert!(known.restart_ms().is_some() && known.final_transfer_ms.is_none(), "{known:?}");
     node.run(id, Intent::Deleted);
     node.until(|view| (!view.instances.contains_key(&id)).then_some(())).await;
     assert!(!node.dir.path().join("downtimes").join(id.to_string()).exists());

@@ -38,7 +38,7 @@ impl CommandRunner for Runner {
             let mut server = self.0.clone();
             let state = *server.wait_for(|state| *state != Server::Hangs).await.unwrap();
             if state == Server::TimesOut {
-                return HostRunner.run(Invocation::new("sleep").arg("9").deadline(Duration::from_millis(1))).await;
+                return HostRunner.run(Invocation::new("sleep").arg("9").time_limit(Duration::from_millis(1))).await;
             }
         }
         HostRunner.run(invocation).await

@@ -28,7 +28,7 @@ async fn a_container_can_forbid_other_owners_of_its_files() {
 
     let mut spec = node.cluster.view().instances.get(&id).unwrap().spec.clone();
     spec.config.remove("security.protection.shift");
-    node.propose(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) });
+    node.propose(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) });
     node.run(id, Intent::Running);
     assert_eq!(node.settled(id).await, (Phase::Running, None));
 }

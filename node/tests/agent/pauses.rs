@@ -45,12 +45,18 @@ async fn a_group_is_not_captured_across_a_shutdown() {
         // The last pass must take until the shutdown below gets its turn, so this file keeps changing.
         std::fs::write(node.root(id).join("large"), vec![1; 16 << 20]).unwrap();
         let large = std::fs::File::open(node.root(id).join("large")).unwrap();
-        let mut wanted = [id.into(), data].map(|volume| (volume, RoundState::new_id()));
+        let mut wanted = [id.into(), data].map(|volume| (volume, RoundState::new_snapshot_id()));
         wanted.sort();
         let capture = async {
             if is_standby_round {
-                let states = wanted.map(|(volume, state)| RoundState { volume, state, have: Vec::new() }).into();
-                standby::capture(&agent, &RoundRequest { keeper: OTHER, instance: id, epoch: Epoch(1), states }).await
+                let states = wanted
+                    .map(|(volume, state)| RoundState { volume, new_snapshot: state, standby_snapshots: Vec::new() })
+                    .into();
+                standby::take_round_snapshots(
+                    &agent,
+                    &RoundRequest { standby_member: OTHER, instance: id, epoch: Epoch(1), states },
+                )
+                .await
             } else {
                 LockedVolumes::lock(agent.migration_context(), &node.cluster.view(), &wanted)
                     .await?
@@ -83,7 +89,7 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
     let (vm, disk) = vm_with_disk(&node).await;
     node.vms.keep_disk(vm, "more").unwrap();
     node.change(vm, &[]).await;
-    assert_eq!(node.cluster.view().volume_users(disk).len(), 0);
+    assert_eq!(node.cluster.view().volume_user_urls(disk).len(), 0);
     let snapshot = record(disk, Stage::Pending);
     let key = (disk, snapshot.id);
     node.manage(VolumeCommand::AddSnapshot(Box::new(snapshot)));
@@ -100,8 +106,15 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
     node.propose(InstanceCommand::SetStandbys { id, nodes: [OTHER].into() });
     let mut volumes = [id.into(), disk];
     volumes.sort();
-    let states = volumes.map(|volume| RoundState { volume, state: RoundState::new_id(), have: Vec::new() }).into();
-    standby::capture(&agent, &RoundRequest { keeper: OTHER, instance: id, epoch: Epoch(1), states }).await.unwrap();
+    let states = volumes
+        .map(|volume| RoundState { volume, new_snapshot: RoundState::new_snapshot_id(), standby_snapshots: Vec::new() })
+        .into();
+    standby::take_round_snapshots(
+        &agent,
+        &RoundRequest { standby_member: OTHER, instance: id, epoch: Epoch(1), states },
+    )
+    .await
+    .unwrap();
     assert_eq!((node.vms.call_count(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (2, State::Running));
 }
 
@@ -153,16 +166,18 @@ async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
         () = soon(|| states() == [State::Frozen; 2]) => {}
     }
 
-    let guard = |on| node.cluster.apply(&Command::Failover(FailoverCommand::Guard { id, epoch: Epoch(1), on }));
+    let guard = |on| {
+        node.cluster.apply(&Command::Failover(FailoverCommand::SetLeaseGuard { id, epoch: Epoch(1), is_guarded: on }))
+    };
     guard(true).unwrap();
     thaw_containers(killed.migration_context()).await;
     assert_eq!(states(), [State::Frozen; 2], "another member may have taken over");
     guard(false).unwrap();
 
     node.cluster.set_quorum(false);
-    let reads = node.cluster.reads();
+    let reads = node.cluster.read_count();
     node.start_agent();
-    soon(|| node.cluster.reads() > reads && states()[0] == State::Running).await;
+    soon(|| node.cluster.read_count() > reads && states()[0] == State::Running).await;
     assert_eq!(states()[1], State::Frozen, "a VM may have migrated");
     node.cluster.set_quorum(true);
     soon(|| states() == [State::Running; 2]).await;
@@ -175,7 +190,8 @@ async fn exec_waits_for_the_end_of_a_snapshot_but_not_for_its_user() {
     let id = node.create("c1");
     start(&node, id).await;
     let ctx = agent.migration_context();
-    let guests = NodeGuests { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), paused: ctx.paused.clone() };
+    let guests =
+        NodeGuests { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), pause_locks: ctx.pause_locks.clone() };
     let exec = || guests.exec(id, ExecRequest { command: vec!["/bin/true".into()], ..ExecRequest::default() });
     let view = node.cluster.view();
     let paused = [view.instances.get(&id).unwrap()];

@@ -95,7 +95,7 @@ async fn a_lost_pool_keeps_no_instance_in_another() {
     // From now on, it may have left something in any pool.
     let spec = Box::new(node.cluster.view().instances.get(&all[0]).unwrap().spec.clone());
     let at = Timestamp(1);
-    node.propose(InstanceCommand::Rebuild { id: all[0], spec, snapshots_too: true, at, expect: None });
+    node.propose(InstanceCommand::Rebuild { id: all[0], spec, deletes_snapshots: true, at, expected_generation: None });
     node.settled(all[0]).await;
     std::fs::remove_dir_all(node.dir.path().join("storage-pools/other")).unwrap();
     for id in all {

@@ -35,12 +35,12 @@ struct Exporter {
 impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         if self.is_lost.load(Ordering::SeqCst) {
-            return Err(Refusal { why: "the home is lost".into(), passes: false });
+            return Err(Refusal { why: "the home is lost".into(), is_temporary: false });
         }
         Ok(VolumeExport {
             store: self.store.clone(),
-            freeze: Freeze::Never,
-            rate: None,
+            snapshot_policy: Freeze::Never,
+            rate_limit: None,
             compress: false,
             lock: Box::new(()),
         })
@@ -111,11 +111,19 @@ impl Pair {
 
     /// Settles the last request.
     fn report(&self) {
-        let Instance { id, generation, run, .. } = self.instance();
+        let Instance { id, generation, desired_run: run, .. } = self.instance();
         let epoch = self.epoch();
         let phase = Phase::Stopped;
         let at = Timestamp(1);
-        let report = Report { epoch, generation, phase, made: true, request: run.request, reason: None, at };
+        let report = Report {
+            epoch,
+            generation,
+            phase,
+            is_root_created: true,
+            request_number: run.request_number,
+            reason: None,
+            at,
+        };
         self.keeper.propose(InstanceCommand::Report { id, report });
     }
 
@@ -143,7 +151,7 @@ impl Pair {
 
     /// Does everything that the API and the owner do to replace the disk, except for the last report.
     async fn replace(&self, way: Method) {
-        let Instance { id, spec, run, .. } = self.instance();
+        let Instance { id, spec, desired_run: run, .. } = self.instance();
         let mut spec: Box<Spec> = Box::new(spec);
         let next = Uuid::new_v4().to_string();
         spec.config.insert(GENERATION.into(), next.clone());
@@ -151,19 +159,30 @@ impl Pair {
             Method::Rebuild => {
                 let at = Timestamp(1);
                 let expect = None;
-                self.keeper.propose(InstanceCommand::Rebuild { id, spec, snapshots_too: false, at, expect });
+                self.keeper.propose(InstanceCommand::Rebuild {
+                    id,
+                    spec,
+                    deletes_snapshots: false,
+                    at,
+                    expected_generation: expect,
+                });
             }
             Method::Refresh => {
-                let request = run.request + 1;
+                let request = run.request_number + 1;
                 let snapshots = Vec::new();
                 let obsolete = Vec::new();
-                self.keeper.propose(InstanceCommand::Receive { id, request, snapshots, obsolete });
+                self.keeper.propose(InstanceCommand::RefreshFromExternal {
+                    id,
+                    request_number: request,
+                    snapshots,
+                    obsolete_snapshots: obsolete,
+                });
                 let set = [(GENERATION.into(), Some(next))].into();
-                self.keeper.propose(InstanceCommand::SetVolatile { id, epoch: self.epoch(), set });
+                self.keeper.propose(InstanceCommand::SetVolatile { id, epoch: self.epoch(), changes: set });
             }
             Method::Restore => {
                 let snapshot = self.snapshot("restored").await;
-                self.keeper.propose(InstanceCommand::Restore { id, snapshot, spec, stop: StopMode::default() });
+                self.keeper.propose(InstanceCommand::Restore { id, snapshot, spec, stop_mode: StopMode::default() });
             }
         }
     }
@@ -181,11 +200,11 @@ impl Pair {
         let id = self.id;
         let epoch = self.epoch();
         let take_over = FailoverCommand::TakeOver { id, epoch, to: ME, round: Round::default() };
-        for command in [FailoverCommand::Guard { id, epoch, on: true }, take_over] {
+        for command in [FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: true }, take_over] {
             self.keeper.cluster.apply(&Command::Failover(command)).unwrap();
         }
-        self.until(async || self.instance().placement.moving().is_none()).await;
-        self.instance().pending.move_failed.map_or(Ok(()), |why| Err(why.to_string()))
+        self.until(async || self.instance().placement.current_move().is_none()).await;
+        self.instance().pending.move_failure.map_or(Ok(()), |why| Err(why.to_string()))
     }
 
     async fn until(&self, is_so: impl AsyncFn() -> bool) {
@@ -261,8 +280,13 @@ async fn the_owner_names_each_new_disk() {
     node.settled(source).await;
     for refreshes in 0..3 {
         if refreshes > 0 {
-            let source = Box::new(CopyOf { source, point: None, snapshots: Vec::new() });
-            node.propose(InstanceCommand::Refresh { id, source, obsolete: Vec::new(), expect: None });
+            let source = Box::new(CopyOf { source, source_snapshot: None, snapshot_id_pairs: Vec::new() });
+            node.propose(InstanceCommand::Refresh {
+                id,
+                source,
+                obsolete_snapshots: Vec::new(),
+                expected_generation: None,
+            });
         }
         assert_eq!(node.settled(id).await, (Phase::Stopped, None));
         let name = node.cluster.view().instances.get(&id).unwrap().spec.config.get(GENERATION).cloned();

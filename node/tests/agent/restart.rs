@@ -57,7 +57,15 @@ async fn elsewhere(node: &Node, name: &str, epoch: Epoch) -> InstanceId {
     let made = true;
     let request = 0;
     let at = Timestamp(1);
-    let report = Report { epoch: Epoch(1), generation: Generation(1), phase, made, request, reason: None, at };
+    let report = Report {
+        epoch: Epoch(1),
+        generation: Generation(1),
+        phase,
+        is_root_created: made,
+        request_number: request,
+        reason: None,
+        at,
+    };
     node.propose(InstanceCommand::Report { id, report });
     let copy = NewVolume::root(id, epoch, Content::Files, None);
     node.store().await.volumes.ensure(&copy, basalt_storage::Origin::Empty).await.unwrap();
@@ -81,9 +89,9 @@ async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
 
     node.start_agent();
     let Instance { project, name, spec, .. } = node.cluster.view().instances.get(&newer).unwrap().clone();
-    let plan = Box::new(MovePlan { target: Target::Any, project, name, spec });
-    node.propose(InstanceCommand::Move { id: newer, to: Some(ME), plan, expect: None });
-    let why = node.until(|view| view.instances.get(&newer)?.pending.move_failed.clone()).await.to_string();
+    let plan = Box::new(MovePlan { placement_target: Target::Any, project, name, spec });
+    node.propose(InstanceCommand::Move { id: newer, to: Some(ME), plan, expected_generation: None });
+    let why = node.until(|view| view.instances.get(&newer)?.pending.move_failure.clone()).await.to_string();
     assert!(why.contains("newer copy") && volume(node.dir.path(), newer), "{why}");
 }
 
@@ -171,7 +179,7 @@ async fn a_boot_starts_nothing_that_no_longer_wants_it() {
     node.until(|view| (view.instances.get(&first)?.phase()? == Phase::Running).then_some(())).await;
     let mut spec = node.cluster.view().instances.get(&second).unwrap().spec.clone();
     spec.config.remove("boot.autostart");
-    node.propose(InstanceCommand::UpdateSpec { id: second, expect: None, spec: Box::new(spec) });
+    node.propose(InstanceCommand::UpdateSpec { id: second, expected_generation: None, spec: Box::new(spec) });
     node.until(|view| (view.instances.get(&third)?.phase()? == Phase::Running).then_some(())).await;
     assert_eq!(node.host.call_count(second, Op::Start).unwrap(), 0);
 }

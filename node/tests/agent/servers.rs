@@ -66,7 +66,7 @@ async fn operation() -> (Transport, String, Task<()>) {
     let address = format!("ws://{}", listener.local_addr().unwrap());
     let router = Router::new().route("/{name}", axum::routing::get(attach));
     let task = basalt_runtime::spawn("test server", async { axum::serve(listener, router).await.unwrap() });
-    (Transport::Awaited { control, files }, address, task)
+    (Transport::Incoming { control, files }, address, task)
 }
 
 /// Joins a source and a target. Without `ours`, neither learns that the other one is Basalt.
@@ -206,7 +206,12 @@ async fn files_are_transferred_with_their_snapshots_and_refreshes() {
 
         std::fs::write(root.join("home/diary"), "later").unwrap();
         std::fs::remove_file(root.join("passing")).unwrap();
-        let begin = VolumeCommand::Begin { id: to, work: Work::Receive, snapshots: Vec::new(), obsolete: Vec::new() };
+        let begin = VolumeCommand::BeginJob {
+            id: to,
+            work: Work::Receive,
+            snapshots: Vec::new(),
+            obsolete_snapshots: Vec::new(),
+        };
         copy((&near, &far), ours, (&volume, &[&taken]), (to, Vec::new(), true), begin).await;
         assert_eq!(read(&far.files("default", to)), ("later".into(), 1234, true), "{ours}");
         assert!(!far.files("default", to).join("passing").exists());
@@ -250,7 +255,7 @@ async fn an_aborted_copy_releases_its_source() {
     let copied = CustomVolume { origin: Origin::External, ..testing::volume("default", "copy") };
     let to = copied.id;
     let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: Vec::new() };
-    let is_locked = || near.sender().pools.lock(id).try_write().is_none();
+    let is_locked = || near.sender().pools.volume_lock(id).try_write().is_none();
     soon(|| !is_locked()).await;
     let started = async {
         // The volume is locked for the offer, and then again by the session.
@@ -271,16 +276,19 @@ async fn an_aborted_copy_releases_its_source() {
 async fn a_tenant_copies_from_no_private_server() {
     let node = Node::begin().await;
     let set = [("images.remote_allowed_addresses".to_owned(), Some("127.0.0.1/32".to_owned()))].into_iter().collect();
-    node.cluster.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect: None })).await.unwrap();
+    node.cluster
+        .propose(Command::Cluster(ClusterCommand::SetConfig { changes: set, expected_generation: None }))
+        .await
+        .unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = RemoteOperation {
         url: format!("https://{}/1.0/operations/1", listener.local_addr().unwrap()),
         certificate: rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap().cert.pem(),
         control_secret: "a".into(),
         files_secret: "b".into(),
-        policy: ServerPolicy { allowed_servers: None, public_only: true },
+        policy: ServerPolicy { allowed_servers: None, requires_public_addresses: true },
     };
-    let error = node.migrations().open(Transport::Dialled(peer), PayloadKind::Files).await.map(drop).unwrap_err();
+    let error = node.migrations().open(Transport::Outgoing(peer), PayloadKind::Files).await.map(drop).unwrap_err();
     assert!(error.to_string().contains("has a private address"), "{error}");
     assert!(listener.into_std().unwrap().accept().is_err(), "it was never connected to");
 }

@@ -44,9 +44,9 @@ async fn nobody_takes_over_while_the_host_reboots() {
     let mut node = Node::begin().await;
     let [web, other] = [running(&node, "web", &[], false).await, running(&node, "other", &[], false).await];
     node.kill_agent().await;
-    let guard = FailoverCommand::Guard { id: web, epoch: Epoch(1), on: true };
+    let guard = FailoverCommand::SetLeaseGuard { id: web, epoch: Epoch(1), is_guarded: true };
     node.cluster.apply(&Command::Failover(guard)).unwrap();
-    let guarded = |id| node.cluster.view().instances.get(&id).unwrap().is_guarded();
+    let guarded = |id| node.cluster.view().instances.get(&id).unwrap().is_lease_guarded();
     assert_eq!([web, other].map(guarded), [true, false]);
     suspend_failover(&*node.cluster, &node.shutdown, node.dir.path()).await;
     assert_eq!([web, other].map(guarded), [false, false]);
@@ -59,12 +59,12 @@ async fn what_the_agent_says_last_is_taken_back_too() {
     node.kill_agent().await;
     let task = node.shutdown.guard(REPORT_TASK);
     let last_word = async {
-        let guard = FailoverCommand::Guard { id: web, epoch: Epoch(1), on: true };
+        let guard = FailoverCommand::SetLeaseGuard { id: web, epoch: Epoch(1), is_guarded: true };
         node.cluster.apply(&Command::Failover(guard)).unwrap();
         drop(task);
     };
     tokio::join!(suspend_failover(&*node.cluster, &node.shutdown, node.dir.path()), last_word);
-    assert!(!node.cluster.view().instances.get(&web).unwrap().is_guarded());
+    assert!(!node.cluster.view().instances.get(&web).unwrap().is_lease_guarded());
 }
 
 #[tokio::test]

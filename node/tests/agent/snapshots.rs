@@ -45,7 +45,7 @@ async fn no_guest_is_stopped_for_a_snapshot_that_is_lost() {
     std::fs::remove_dir_all(node.dir.path().join(format!("storage-pools/default/snapshots/{id}"))).unwrap();
     node.restore(id, snapshot);
     assert_eq!(node.settled(id).await.0, Phase::Running);
-    let why = node.cluster.view().instances.get(&id).unwrap().pending.restore_failed.clone();
+    let why = node.cluster.view().instances.get(&id).unwrap().pending.restore_failure.clone();
     assert!(why.as_ref().is_some_and(|why| why.contains("missing")), "{why:?}");
     assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 1, "it has run on");
 }
@@ -68,13 +68,13 @@ async fn a_restore_that_fails_changes_nothing() {
     std::fs::remove_dir_all(&temporary).unwrap();
     std::fs::write(&temporary, "no directory").unwrap();
     let stop = StopMode { force: true, timeout_secs: None };
-    node.propose(InstanceCommand::Restore { id, snapshot, spec, stop });
+    node.propose(InstanceCommand::Restore { id, snapshot, spec, stop_mode: stop });
     let (phase, reason) = node.settled(id).await;
     let after = node.cluster.view().instances.get(&id).unwrap().clone();
     assert_eq!(std::fs::read_to_string(node.root(id).join("diary")).unwrap(), "now");
     assert_eq!((phase, reason), (Phase::Running, None));
     assert_eq!(after.spec, before);
-    assert!(after.pending.restore_failed.is_some());
+    assert!(after.pending.restore_failure.is_some());
     assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 2, "it runs again");
 }
 
@@ -90,7 +90,8 @@ async fn a_schedule_can_name_each_start() {
     for starts in 1..=2 {
         node.run(id, Intent::Running);
         assert_eq!(node.settled(id).await, (Phase::Running, None));
-        node.until(|view| (view.snapshots_of(id).filter(|s| s.is_ready()).count() == starts).then_some(())).await;
+        node.until(|view| (view.snapshots_of_instance(id).filter(|s| s.is_ready()).count() == starts).then_some(()))
+            .await;
         node.run(id, Intent::Stopped);
         node.settled(id).await;
     }
@@ -106,7 +107,7 @@ async fn a_schedule_can_name_each_start() {
     for phase in [Phase::Stopped, Phase::Running] {
         node.until(|view| (view.instances.get(&id)?.phase()? == phase).then_some(())).await;
     }
-    assert_eq!(node.cluster.view().snapshots_of(id).count(), 4);
+    assert_eq!(node.cluster.view().snapshots_of_instance(id).count(), 4);
 }
 
 /// The guest may have written to its volume since.
@@ -124,12 +125,12 @@ async fn a_restore_is_not_repeated_from_an_old_view() {
     assert_eq!(node.settled(id).await, (Phase::Stopped, None));
     std::fs::write(node.root(id).join("diary"), "later").unwrap();
     node.kill_agent().await;
-    let before = node.cluster.reads();
+    let before = node.cluster.read_count();
     node.cluster.lag(Some(old));
     node.start_agent();
     // At its start, and for the restore.
     let asked = async {
-        while node.cluster.reads() < before + 3 {
+        while node.cluster.read_count() < before + 3 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -175,7 +176,7 @@ async fn a_change_that_keeps_failing_holds_back_no_removal() {
     }
     let mut spec = Box::new(node.cluster.view().instances.get(&id).unwrap().spec.clone());
     spec.config.insert("limits.memory".into(), "64MiB".into());
-    node.propose(InstanceCommand::UpdateSpec { id, expect: None, spec });
+    node.propose(InstanceCommand::UpdateSpec { id, expected_generation: None, spec });
     node.until(|view| view.instances.get(&id)?.current_report()?.reason.clone()).await;
     node.ask(SnapshotCommand::Delete { instance: id, id: snapshot });
     assert_eq!(node.stage(id, snapshot).await, None);
@@ -194,6 +195,6 @@ async fn a_restore_that_has_replaced_the_disk_is_finished() {
     node.cluster.fail_next(records, ProposeError::NoLeader("the leader has changed".into()));
     node.restore(id, snapshot);
     assert_eq!(node.settled(id).await, (Phase::Stopped, None));
-    assert_eq!(node.cluster.view().instances.get(&id).unwrap().pending.restore_failed, None);
+    assert_eq!(node.cluster.view().instances.get(&id).unwrap().pending.restore_failure, None);
     assert!(!node.root(id).join("diary").exists());
 }

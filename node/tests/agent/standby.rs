@@ -52,21 +52,27 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     let store = Store::new(Arc::new(FakeStore::new(PoolKind::Dir, dir.path().join("pool"))));
     let scratch = TemporarySnapshots::new(dir.path().join("notes"));
     let to = NewVolume::custom(VolumeId::standby(id, OTHER), Epoch(1), Content::Files, None);
-    let selection = Selection { point: Point::Now, snapshots: vec![(old, old)] };
+    let selection = Selection { content_point: Point::Now, snapshots: vec![(old, old)] };
     // It would take an hour.
-    let options = FetchOptions { source: id.into(), epoch: Epoch(1), target_epoch: None, selection, rate: Some(1000) };
+    let options = FetchOptions {
+        source_volume: id.into(),
+        epoch: Epoch(1),
+        target_epoch: None,
+        selection,
+        rate_limit: Some(1000),
+    };
     let target = Target {
         store: &store,
         error_context: "pool",
-        to: &to,
-        refresh: false,
-        scratch: &scratch,
+        new_volume: &to,
+        is_refresh: false,
+        temporary_snapshots: &scratch,
         format: StreamFormat::Any,
     };
     let link = Counted { here: LocalLink(node.sender().sessions()), opened: AtomicUsize::new(0) };
     let progress = Progress::new();
     let changes = async {
-        soon(|| pools.lock(id).try_write().is_none()).await;
+        soon(|| pools.volume_lock(id).try_write().is_none()).await;
         let new = node.snapshot(id, "new");
         assert_eq!(node.stage(id, new).await, Some(Stage::Ready));
         // The copy needs one of the two, for whose removal nobody waits.
@@ -83,7 +89,7 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
         () = changes => {}
     }
     node.propose(InstanceCommand::SetStandbys { id, nodes: BTreeSet::new() });
-    soon(|| pools.lock(id).try_write().is_some()).await;
+    soon(|| pools.volume_lock(id).try_write().is_some()).await;
     node.run(id, Intent::Running);
     assert_eq!(node.stage(id, old).await, None, "now it goes");
 }

@@ -209,7 +209,7 @@ impl Migratable for Vms {
         lines: MigrationStreams,
         pause: Option<Duration>,
     ) -> Result<Box<dyn Sending>, Error> {
-        self.steps.lock().extend(lines.volumes.iter().map(|_| "volume"));
+        self.steps.lock().extend(lines.volume_streams.iter().map(|_| "volume"));
         let copy = pause.map_or(Duration::ZERO, |pause| pause + Duration::from_millis(300));
         Ok(Box::new(Leaving { steps: self.steps.clone(), copy }))
     }

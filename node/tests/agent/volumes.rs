@@ -22,7 +22,8 @@ impl Node {
         let mut copy = testing::instance(&format!("copy-in-{pool}"));
         let new = snapshot.map(|_| SnapshotId(uuid::Uuid::now_v7()));
         let snapshots = snapshot.into_iter().zip(new).collect();
-        copy.spec.origin = Origin::Copy(Box::new(CopyOf { source, point: None, snapshots }));
+        copy.spec.origin =
+            Origin::Copy(Box::new(CopyOf { source, source_snapshot: None, snapshot_id_pairs: snapshots }));
         copy.spec.devices = testing::root_disk(pool);
         let id = copy.id;
         self.propose(InstanceCommand::Create(Box::new(copy)));
@@ -66,10 +67,16 @@ async fn a_copy_is_refreshed_whole_or_stays_as_it_was() {
     std::fs::remove_dir_all(node.root(lost).parent().unwrap()).unwrap();
     let refresh = |source| {
         let mut spec = node.cluster.view().instances.get(&copy).unwrap().spec.clone();
-        spec.origin = Origin::Copy(Box::new(CopyOf { source, point: None, snapshots: Vec::new() }));
+        spec.origin = Origin::Copy(Box::new(CopyOf { source, source_snapshot: None, snapshot_id_pairs: Vec::new() }));
         let spec = Box::new(spec);
         let at = Timestamp(2);
-        node.propose(InstanceCommand::Rebuild { id: copy, spec, snapshots_too: true, at, expect: None });
+        node.propose(InstanceCommand::Rebuild {
+            id: copy,
+            spec,
+            deletes_snapshots: true,
+            at,
+            expected_generation: None,
+        });
     };
     let diary = || std::fs::read_to_string(node.root(copy).join("diary")).unwrap();
     refresh(lost);
@@ -85,7 +92,7 @@ async fn a_copy_is_refreshed_whole_or_stays_as_it_was() {
     refresh(source);
     assert_eq!(node.settled(copy).await, (Phase::Stopped, None));
     assert_eq!(diary(), "theirs");
-    assert!(node.cluster.view().snapshots_of(copy).next().is_none());
+    assert!(node.cluster.view().snapshots_of_instance(copy).next().is_none());
     assert_eq!(std::fs::read_dir(node.dir.path().join("storage-pools/default/snapshots")).unwrap().count(), 0);
 }
 
@@ -103,13 +110,18 @@ async fn a_refresh_in_place_is_done_before_the_guest_starts() {
     }
     std::fs::remove_dir_all(node.root(lost).parent().unwrap()).unwrap();
     let refresh = |source, snapshots| {
-        let source = Box::new(CopyOf { source, point: None, snapshots });
-        node.propose(InstanceCommand::Refresh { id: copy, source, obsolete: vec![own], expect: None });
+        let source = Box::new(CopyOf { source, source_snapshot: None, snapshot_id_pairs: snapshots });
+        node.propose(InstanceCommand::Refresh {
+            id: copy,
+            source,
+            obsolete_snapshots: vec![own],
+            expected_generation: None,
+        });
     };
     let diary = || std::fs::read_to_string(node.root(copy).join("diary")).unwrap();
     refresh(lost, Vec::new());
     assert_eq!(node.settled(copy).await, (Phase::Stopped, None));
-    assert!(node.cluster.view().instances.get(&copy).unwrap().pending.refresh_failed.is_some());
+    assert!(node.cluster.view().instances.get(&copy).unwrap().pending.refresh_failure.is_some());
     assert_eq!((diary(), node.stage(copy, own).await), ("mine".to_owned(), Some(Stage::Ready)));
     let new = SnapshotId(uuid::Uuid::now_v7());
     refresh(source, vec![(theirs, new)]);
@@ -130,23 +142,23 @@ async fn a_move_to_another_pool_takes_everything_and_leaves_nothing() {
     std::fs::write(node.root(id).join("diary"), "now").unwrap();
     let found = node.cluster.view().instances.get(&id).unwrap().clone();
     let plan = MovePlan {
-        target: Target::Any,
+        placement_target: Target::Any,
         project: found.project,
         name: InstanceName::new("c2").unwrap(),
         spec: Spec { devices: testing::root_disk("other"), ..found.spec },
     };
     node.kill_agent().await;
-    node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expect: None });
+    node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expected_generation: None });
     let start = InstanceCommand::SetRun {
         id,
         intent: Intent::Running,
         restart: false,
-        stop: StopMode::default(),
+        stop_mode: StopMode::default(),
         at: Timestamp(1),
     };
     assert!(node.cluster.apply(&Command::Instance(start)).unwrap_err().to_string().contains("being moved"));
     node.start_agent();
-    node.until(|view| view.instances.get(&id)?.placement.moving().is_none().then_some(())).await;
+    node.until(|view| view.instances.get(&id)?.placement.current_move().is_none().then_some(())).await;
     let moved = node.cluster.view().instances.get(&id).unwrap().clone();
     assert_eq!((moved.placement.owner(), moved.name.as_str()), (Some((ME, Epoch(2))), "c2"), "{:?}", moved.pending);
     assert_eq!(std::fs::read_to_string(node.root_in("other", id).join("diary")).unwrap(), "now");
@@ -170,11 +182,12 @@ async fn an_instance_moves_into_a_pool_that_was_made_a_moment_ago() {
     let id = node.create("c1");
     let found = node.until(|view| view.instances.get(&id).filter(|i| i.is_settled()).cloned()).await;
     let spec = Spec { devices: testing::root_disk("new"), ..found.spec };
-    let plan = MovePlan { target: Target::Any, project: found.project, name: found.name, spec };
+    let plan = MovePlan { placement_target: Target::Any, project: found.project, name: found.name, spec };
     node.cluster.apply(&pool("new")).unwrap();
-    node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expect: None });
-    let moved = node.until(|view| view.instances.get(&id).filter(|i| i.placement.moving().is_none()).cloned()).await;
-    assert_eq!((moved.placement.owner(), moved.pending.move_failed), (Some((ME, Epoch(2))), None));
+    node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expected_generation: None });
+    let moved =
+        node.until(|view| view.instances.get(&id).filter(|i| i.placement.current_move().is_none()).cloned()).await;
+    assert_eq!((moved.placement.owner(), moved.pending.move_failure), (Some((ME, Epoch(2))), None));
 }
 
 #[tokio::test]
@@ -205,7 +218,7 @@ async fn an_estimate_delays_neither_snapshots_nor_writers() {
     std::fs::write(node.root(id).join("diary"), [1; 5000]).unwrap();
     let sender = node.sender();
     let pool = PoolName::new("other").unwrap();
-    let lock = || sender.pools.lock(id);
+    let lock = || sender.pools.volume_lock(id);
     // The scan runs on another thread, and can end before the first poll does.
     let mut estimate = loop {
         let mut begun = Box::pin(sender.estimate(id.into(), &pool, None));

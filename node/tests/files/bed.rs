@@ -145,14 +145,15 @@ impl Bed {
     }
 
     async fn with(dir: tempfile::TempDir, driver: Arc<dyn InstanceDriver>, config: BTreeMap<String, String>) -> Bed {
-        let cluster = LocalCluster::begun(records::init());
+        let cluster = LocalCluster::initialised_with(records::init());
         let pool = Command::Pool(PoolCommand::Add(records::pool("default")));
         for command in [pool, records::set_default_profile(records::root_disk("default"))] {
             cluster.apply(&command).unwrap();
         }
         let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
         let member = MemberName::new("node1").unwrap();
-        let host = StorageHost { state_dir: dir.path().to_owned(), runner: runner.clone(), member, engine: None };
+        let host =
+            StorageHost { state_dir: dir.path().to_owned(), runner: runner.clone(), member_name: member, engine: None };
         let pools = Arc::new(Pools::new(host));
         let drivers = basalt_driver::Drivers::new([driver.clone()]);
         let files = NodeFiles { cluster: cluster.clone(), drivers: drivers.clone(), pools: pools.clone() };
@@ -170,7 +171,7 @@ impl Bed {
             volume_transport: Arc::new(NoTransfers),
             vm_transport: Arc::new(NoTransfers),
             incoming_volumes: Arc::new(IncomingVolumes::new(cluster.clone())),
-            me: ME,
+            local_member: ME,
             cluster: cluster.clone(),
             drivers,
             pools: pools.clone(),
@@ -179,8 +180,8 @@ impl Bed {
             images: Arc::new(ImageCache::new(ImageStore::new(dir.path().join("images")), Arc::new(NoFetch))),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
-            paused_guests: Arc::default(),
-            guard: Arc::new(Guard::new(
+            pause_locks: Arc::default(),
+            lease_guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: dir.path().to_owned(),
                     cgroup_prefix: String::new(),
@@ -190,7 +191,7 @@ impl Bed {
             )),
             supervisor: supervisor.clone(),
             clock: Clock::default(),
-            boot: HostBoot { id: String::new(), file: dir.path().join("boot.json") },
+            host_boot: HostBoot { id: String::new(), record_path: dir.path().join("boot.json") },
             metrics: AgentMetrics::register(&prometheus::Registry::new()).unwrap(),
             host_cpu_count: 2,
             host_memory_bytes: 8 << 30,
@@ -216,7 +217,13 @@ impl Bed {
 
     async fn run(&self, intent: Intent) -> (Phase, Option<String>) {
         let stop = StopMode { force: true, timeout_secs: Some(5) };
-        self.propose(InstanceCommand::SetRun { id: self.id, intent, restart: false, stop, at: Timestamp(1) });
+        self.propose(InstanceCommand::SetRun {
+            id: self.id,
+            intent,
+            restart: false,
+            stop_mode: stop,
+            at: Timestamp(1),
+        });
         self.settled().await
     }
 
@@ -228,7 +235,13 @@ impl Bed {
     pub(crate) async fn destroy(self) {
         let stop = StopMode { force: true, timeout_secs: Some(5) };
         let intent = Intent::Deleted;
-        self.propose(InstanceCommand::SetRun { id: self.id, intent, restart: false, stop, at: Timestamp(1) });
+        self.propose(InstanceCommand::SetRun {
+            id: self.id,
+            intent,
+            restart: false,
+            stop_mode: stop,
+            at: Timestamp(1),
+        });
         self.until(|view| view.instances.get(&self.id).is_none().then_some(())).await;
         self.shutdown.cancel();
     }
@@ -237,7 +250,7 @@ impl Bed {
     pub(crate) async fn sh(&self, script: &str) -> String {
         let request = testing::request(&["/bin/busybox", "sh", "-c", script]);
         let said = testing::run(self.guest.0.access().unwrap(), self.id, request, Vec::new()).await;
-        assert_eq!(said.code, 0, "{script}: {said:?}");
+        assert_eq!(said.exit_code, 0, "{script}: {said:?}");
         String::from_utf8_lossy(&said.stdout).trim().to_owned()
     }
 

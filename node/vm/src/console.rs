@@ -105,14 +105,14 @@ pub async fn attach(
 ) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
     let stream = UnixStream::connect(directory.file("console.sock")).await;
     let stream = stream.and_then(UnixStream::into_std).map_err(step_error(id, "attach to the console"))?;
-    Ok((GuestIo::Terminal(stream.into()), Box::new(ConsoleClient { id, vm })))
+    Ok((GuestIo::Terminal(stream.into()), Box::new(ConsoleClient { id, vm_process: vm })))
 }
 
 /// A client of the guest's serial port, attached until the engine ends.
 #[derive(Debug)]
 struct ConsoleClient {
     id: InstanceId,
-    vm: Process,
+    vm_process: Process,
 }
 
 #[async_trait]
@@ -127,7 +127,7 @@ impl GuestProcess for ConsoleClient {
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        self.vm.wait_for_exit().await.map(|()| 0).map_err(step_error(self.id, "wait for exit"))
+        self.vm_process.wait_for_exit().await.map(|()| 0).map_err(step_error(self.id, "wait for exit"))
     }
 }
 

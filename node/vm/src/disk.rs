@@ -6,12 +6,12 @@ use sha2::{Digest, Sha256};
 
 /// The serial number of a disk that is not on SCSI, which has at most 20 characters.
 pub fn serial(device: &str) -> String {
-    name(device, 14)
+    guest_visible_name(device, 14)
 }
 
 /// The name of a device in the guest. The device's name is replaced by its hash if it has more than `max_length`
 /// characters, or any character that QEMU refuses in an identifier.
-pub fn name(device: &str, max_length: usize) -> String {
+pub fn guest_visible_name(device: &str, max_length: usize) -> String {
     if device.len() <= max_length && !device.contains(['/', ':']) {
         return format!("incus_{device}");
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basalt_driver::Error;
 use basalt_model::InstanceId;
-use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, chain, fs};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, error_chain, fs};
 
 /// Enters the control groups before the program runs, so that all its memory is counted there. Standard input becomes
 /// descriptor 3.
@@ -56,9 +56,9 @@ pub async fn wait_for_socket(program: &str, socket: &Path, log: &Path) -> Result
     Ok(())
 }
 
-/// Maps an error of a host command to [`Error::Step`].
+/// Maps an error of a host command to [`Error::StepFailed`].
 pub fn command_error(id: InstanceId, action: &'static str) -> impl FnOnce(ExecError) -> Error {
-    move |error| Error::Step { id, doing: action, detail: chain(&error), source: Some(Box::new(error)) }
+    move |error| Error::StepFailed { id, action, detail: error_chain(&error), source: Some(Box::new(error)) }
 }
 
 /// The end of a program's log.
@@ -73,9 +73,9 @@ pub fn log_tail(log: &Path) -> String {
 #[derive(Debug)]
 pub struct Launch<'a> {
     /// The `cgroup.procs` files through which the program enters its control groups.
-    pub cgroup_files: &'a [PathBuf],
+    pub cgroup_procs_files: &'a [PathBuf],
     /// The file that receives the program's output.
-    pub log: &'a Path,
+    pub log_path: &'a Path,
     /// The socket that becomes the program's descriptor 3.
     pub socket: OwnedFd,
     pub command: Vec<String>,
@@ -85,10 +85,10 @@ impl Launch<'_> {
     /// Returns once the program has been started. Whether it works shows on its socket and in its log.
     pub async fn run(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let to_error = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
-        let log = block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log))
+        let log = block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log_path))
             .map_err(to_error)?;
         let stderr_log = log.try_clone().map_err(to_error)?;
-        let cgroup_files = self.cgroup_files.iter().map(|path| path.to_string_lossy().into_owned());
+        let cgroup_files = self.cgroup_procs_files.iter().map(|path| path.to_string_lossy().into_owned());
         let invocation = Invocation::new("setsid")
             .args(["--fork", "/bin/sh", "-c", ENTER_CGROUPS_SCRIPT, "sh"])
             .args(cgroup_files)

@@ -14,14 +14,14 @@ use basalt_runtime::fs;
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The user that runs the guest's engine: an id of its own, from a range that nothing else uses.
-pub fn engine_user(id: InstanceId) -> u32 {
+pub fn engine_uid(id: InstanceId) -> u32 {
     // Use the last bytes: IDs begin with a timestamp, which is similar for instances created together.
     let [.., a, b, c, d] = id.0.into_bytes();
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
 }
 
 /// The process that wrote its pid into the directory, unless the pid has been reused.
-pub fn process_of(directory: &Directory) -> Option<Process> {
+pub fn process_from_pid_file(directory: &Directory) -> Option<Process> {
     let path = directory.file("pid");
     let process = Process::find(fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
     has_argument(process, &path).then_some(process)
@@ -40,7 +40,7 @@ pub fn start_record(directory: &Directory, start: u64, boot: &str, process: Proc
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let started_at = Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX));
     let monitor = process.parent().filter(|parent| has_argument(*parent, &directory.file("pid")));
-    Started { start, boot: boot.to_owned(), monitor, init: Some(process), at: started_at }
+    Started { start_number: start, boot_id: boot.to_owned(), monitor, init: Some(process), started_at }
 }
 
 /// Kills the engine of a guest, and waits for its end.
@@ -50,7 +50,7 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
         return Ok(());
     }
     let detail = format!("process {} did not exit: it is stuck in the kernel", process.pid);
-    Err(Error::Step { id, doing: "kill", detail, source: None })
+    Err(Error::StepFailed { id, action: "kill", detail, source: None })
 }
 
 /// Returns the time in nanoseconds that a VM's vCPUs have waited for a host CPU. `threads` is the engine's

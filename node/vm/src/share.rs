@@ -6,10 +6,10 @@ use std::path::Path;
 
 use basalt_driver::{Error, GuestSpec, Nic};
 use basalt_model::InstanceId;
-use basalt_runtime::{BoxError, CommandRunner, chain, spawn_blocking};
+use basalt_runtime::{BoxError, CommandRunner, error_chain, spawn_blocking};
 
 use crate::agent::{Keys, METADATA, Mount, NamedInterface, Share, Templates, cd, find_agent_program};
-use crate::process::engine_user;
+use crate::process::engine_uid;
 
 /// Fills the directory that the guest mounts. `mounts` are the host directories that the guest agent then mounts. If
 /// the host has no guest agent installed, the directory stays empty, and the driver's `probe` reports that.
@@ -23,19 +23,24 @@ pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<
 /// Copies the directory to the CD with the agent, if the guest has one.
 pub async fn write_cd(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
     let vm = guest.vm()?;
-    match vm.agent_cd {
+    match vm.agent_cd_device {
         Some(_) => cd::write(runner, &vm.state_directory).await.map_err(|error| prepare_error(guest.id, error)),
         None => Ok(()),
     }
 }
 
 fn prepare_error(id: InstanceId, error: BoxError) -> Error {
-    Error::Step { id, doing: "prepare the share for the agent", detail: chain(&*error), source: Some(error) }
+    Error::StepFailed {
+        id,
+        action: "prepare the share for the agent",
+        detail: error_chain(&*error),
+        source: Some(error),
+    }
 }
 
 fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     let vm = guest.vm()?;
-    let user = engine_user(guest.id);
+    let user = engine_uid(guest.id);
     let directory = vm.state_directory.join("config");
     let Ok(program) = find_agent_program() else {
         std::fs::create_dir_all(directory)?;
@@ -43,14 +48,22 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     };
     // The TLS keys for the connection between the host and the guest agent.
     let keys = Keys::load_or_make(&vm.state_directory)?;
-    let mut rendered_templates = read_rendered_templates(&vm.rendered_templates)?;
+    let mut rendered_templates = read_rendered_templates(&vm.rendered_templates_directory)?;
     let metadata = rendered_templates.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered_templates });
     let interfaces: Vec<NamedInterface> =
-        if vm.names_interfaces { guest.nics.iter().map(named_interface).collect() } else { Vec::new() };
+        if vm.agent_renames_interfaces { guest.nics.iter().map(named_interface).collect() } else { Vec::new() };
     let interfaces = &interfaces;
-    let has_api = guest.has_api;
-    let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };
+    let has_api = guest.has_guest_api;
+    let share = Share {
+        agent_program: program,
+        keys: &keys,
+        templates,
+        mounts,
+        interfaces,
+        has_guest_api: has_api,
+        engine_uid_and_gid: (user, user),
+    };
     Ok(share.write(&directory)?)
 }
 

@@ -12,12 +12,14 @@ use serde::{Deserialize, Serialize};
 /// A tap, and the network that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tap {
-    pub host_name: String,
+    #[serde(rename = "host_name")]
+    pub host_interface_name: String,
     pub mtu: Option<u32>,
     /// `None` on a logical network.
     pub bridge: Option<String>,
     /// Commands that connect it to a userspace switch: program and arguments of each.
-    pub registration: Vec<Vec<String>>,
+    #[serde(rename = "registration")]
+    pub switch_registration_commands: Vec<Vec<String>>,
     /// Its VLANs on the bridge.
     #[serde(default, skip_serializing_if = "Vlans::is_default")]
     pub vlans: Vlans,
@@ -27,15 +29,15 @@ impl Tap {
     /// Fails for interface types that only containers support.
     pub fn from_nic(nic: &Nic) -> Result<Self, Error> {
         let is_allowed_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-        let host_name = nic.host_name.clone();
+        let host_name = nic.host_interface_name.clone();
         if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(is_allowed_byte) {
             return Err(Error::Unsupported(format!("device {}: interface name {host_name:?}", nic.device)));
         }
         let mut vlans = Vlans::default();
         let (bridge, registration) = match &nic.attachment {
             Attachment::Bridge(bridge) => (Some(bridge.clone()), Vec::new()),
-            Attachment::Kernel | Attachment::Unattached => (None, Vec::new()),
-            Attachment::Vlans(bridge, port_vlans) => {
+            Attachment::KernelSwitch | Attachment::Unattached => (None, Vec::new()),
+            Attachment::BridgeWithVlans(bridge, port_vlans) => {
                 vlans = port_vlans.clone();
                 (Some(bridge.clone()), Vec::new())
             }
@@ -43,9 +45,15 @@ impl Tap {
                 let reason = "only containers can have such an interface; use a port of a bridge";
                 return Err(Error::Unsupported(format!("device {}: {reason}", nic.device)));
             }
-            Attachment::Userspace(port) => (None, registration_commands(&host_name, port)),
+            Attachment::UserspaceSwitch(port) => (None, registration_commands(&host_name, port)),
         };
-        Ok(Tap { host_name, mtu: nic.mtu, bridge, registration, vlans })
+        Ok(Tap {
+            host_interface_name: host_name,
+            mtu: nic.mtu,
+            bridge,
+            switch_registration_commands: registration,
+            vlans,
+        })
     }
 
     /// Makes the tap for an engine that runs as `user`. It stays until [`Self::remove`].
@@ -56,13 +64,13 @@ impl Tap {
             tracing::debug!(%error, "cannot make the tun device accessible to all users");
         }
         let user = user.to_string();
-        let arguments = ["tuntap", "add", "dev", &self.host_name, "mode", "tap", "user", &user];
+        let arguments = ["tuntap", "add", "dev", &self.host_interface_name, "mode", "tap", "user", &user];
         runner.run(Invocation::new("ip").args(arguments)).await.map(drop)
     }
 
     /// Removes the tap if it still exists.
     pub async fn remove(&self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
-        let name = self.host_name.as_str();
+        let name = self.host_interface_name.as_str();
         if !interface_exists(name) {
             return Ok(());
         }
@@ -81,11 +89,11 @@ impl Tap {
 
     /// Registers the tap with its userspace switch, if it has one.
     pub async fn register(&self, runner: &dyn CommandRunner) {
-        for command in &self.registration {
+        for command in &self.switch_registration_commands {
             let Some((program, arguments)) = command.split_first() else { continue };
             if let Err(error) = runner.run(Invocation::new(program).args(arguments)).await {
                 // The guest must start even while the switch is down: the switch takes the interface once it is back.
-                tracing::warn!(interface = self.host_name, %error, "cannot register the interface with its switch");
+                tracing::warn!(interface = self.host_interface_name, %error, "cannot register the interface with its switch");
             }
         }
     }
@@ -99,7 +107,7 @@ impl Tap {
                 runner.run(command).await?;
             }
         }
-        let mut arguments = vec!["link", "set", "dev", &self.host_name];
+        let mut arguments = vec!["link", "set", "dev", &self.host_interface_name];
         let mtu = self.mtu.map(|mtu| mtu.to_string());
         if let Some(mtu) = &mtu {
             arguments.extend(["mtu", mtu]);
@@ -114,7 +122,7 @@ impl Tap {
     /// Returns the commands that make the tap a new port in its VLANs. The tap is down meanwhile, because the bridge
     /// first puts it into `default_vlan_id`.
     fn vlan_commands(&self, bridge: &str, default_vlan_id: Option<u16>) -> Vec<Invocation> {
-        let name = self.host_name.as_str();
+        let name = self.host_interface_name.as_str();
         let link_command = |change: [&str; 2]| Invocation::new("ip").args(["link", "set", "dev", name]).args(change);
         let vlan_command = |verb: &str, id: u16| {
             Invocation::new("bridge").args(["vlan", verb, "dev", name, "vid"]).arg(id.to_string())
@@ -130,7 +138,7 @@ impl Tap {
 
     /// The guest's interface of this name, as the host sees it: without addresses.
     pub fn guest_link(&self, name: &str, mac: Mac) -> Link {
-        let directory = Path::new("/sys/class/net").join(&self.host_name);
+        let directory = Path::new("/sys/class/net").join(&self.host_interface_name);
         let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap_or_default();
         let read_number = |name: String| read(&name).trim().parse().unwrap_or(0);
         let traffic = |direction: &str| {
@@ -174,9 +182,10 @@ fn default_vlan(bridge: &str) -> Result<Option<u16>, ExecError> {
 fn registration_commands(interface: &str, switch_port: &SwitchPort) -> Vec<Vec<String>> {
     let vsctl = || {
         Invocation::new("ovs-vsctl")
-            .args(["--timeout=10".to_owned(), format!("--db=unix:{}", switch_port.database.display())])
+            .args(["--timeout=10".to_owned(), format!("--db=unix:{}", switch_port.database_socket.display())])
     };
-    let ids = switch_port.keys.iter().map(|key| format!("external_ids:{key}=\"{}\"", switch_port.port));
+    let ids =
+        switch_port.external_id_keys.iter().map(|key| format!("external_ids:{key}=\"{}\"", switch_port.logical_port));
     let add_arguments =
         ["--may-exist", "add-port", &switch_port.bridge, interface, "--", "set", "interface", interface];
     let commands = [vsctl().args(["--if-exists", "del-port", interface]), vsctl().args(add_arguments).args(ids)];
@@ -190,7 +199,13 @@ mod tests {
     #[test]
     fn a_port_leaves_the_default_vlan_for_its_own() {
         let vlans = Vlans { untagged: Some(5), tagged: [10].into() };
-        let tap = Tap { host_name: "t1".into(), mtu: None, bridge: None, registration: Vec::new(), vlans };
+        let tap = Tap {
+            host_interface_name: "t1".into(),
+            mtu: None,
+            bridge: None,
+            switch_registration_commands: Vec::new(),
+            vlans,
+        };
         let lines: Vec<String> = tap.vlan_commands("br1", Some(1)).iter().map(|one| one.argv().join(" ")).collect();
         let expected = [
             "ip link set dev t1 down nomaster",
@@ -206,10 +221,10 @@ mod tests {
     #[test]
     fn an_interface_is_registered_again() {
         let port = SwitchPort {
-            database: "/run/db.sock".into(),
+            database_socket: "/run/db.sock".into(),
             bridge: "br-int".into(),
-            port: "p1".into(),
-            keys: vec!["iface-id", "own"],
+            logical_port: "p1".into(),
+            external_id_keys: vec!["iface-id", "own"],
         };
         let lines: Vec<String> = registration_commands("t1", &port).iter().map(|command| command.join(" ")).collect();
         let switch = "ovs-vsctl --timeout=10 --db=unix:/run/db.sock";

@@ -33,7 +33,7 @@ pub(crate) struct Loader {
     host_kernel: Option<(File, Option<File>)>,
     root_disk: Option<Arc<File>>,
     /// Additional kernel arguments from the configuration.
-    arguments: String,
+    kernel_arguments: String,
     processor_count: u8,
     interface_count: u8,
 }
@@ -55,8 +55,8 @@ impl Loader {
         Ok(Loader {
             host_kernel: kernel.map(|kernel| (kernel, initrd)),
             root_disk,
-            arguments: config.arguments.clone(),
-            processor_count: config.processors.try_into()?,
+            kernel_arguments: config.kernel_arguments.clone(),
+            processor_count: config.vcpu_count.try_into()?,
             interface_count: config.interfaces.len().try_into()?,
         })
     }
@@ -91,7 +91,7 @@ impl Loader {
 
     fn command_line(&self, base_arguments: &str) -> String {
         let console = if base_arguments.contains("console=ttyS0") { "" } else { "console=ttyS0" };
-        [base_arguments, console, &self.arguments]
+        [base_arguments, console, &self.kernel_arguments]
             .into_iter()
             .filter(|part| !part.is_empty())
             .collect::<Vec<_>>()

@@ -73,10 +73,14 @@ fn handle_request(machine: &Machine, request: Request, file: Option<OwnedFd>) ->
     let file = || file.context("the request needs a descriptor");
     match request {
         Request::Status => return Ok(to_value(machine.status())?),
-        Request::Processor => return Ok(to_value(machine.describe_processor()?)?),
+        Request::DescribeProcessor => return Ok(to_value(machine.describe_processor()?)?),
         // The next changed ranges of a disk that is being tracked, from the byte offset `from` on.
-        Request::TakeChanges { name, from } => return Ok(to_value(machine.disk(&name)?.take_changes(from)?)?),
-        Request::SendMemory { all } => return Ok(to_value(machine.send_memory(&file()?.into(), all)?)?),
+        Request::TakeDiskChanges { name, start_offset: from } => {
+            return Ok(to_value(machine.disk(&name)?.take_changes(from)?)?);
+        }
+        Request::SendMemory { sends_all_pages: all } => {
+            return Ok(to_value(machine.send_memory(&file()?.into(), all)?)?);
+        }
         // `serve` has handled this request.
         Request::Watch => {}
         Request::Boot => machine.boot()?,
@@ -86,23 +90,25 @@ fn handle_request(machine: &Machine, request: Request, file: Option<OwnedFd>) ->
         Request::Pause => machine.pause()?,
         Request::PressPowerButton => machine.press_power_button(),
         Request::Announce => machine.announce_on_networks(),
-        Request::Balloon { memory } => machine.set_balloon(memory),
+        Request::Balloon { target_bytes: memory } => machine.set_balloon(memory),
         Request::UpdateDisk { name, limits } => machine.update_disk(&name, limits)?,
-        Request::Save { limit } => machine.save(&File::from(file()?), limit)?,
-        Request::Track { name } => machine.disk(&name)?.start_tracking()?,
+        Request::Save { max_bytes: limit } => machine.save(&File::from(file()?), limit)?,
+        Request::TrackDiskChanges { name } => machine.disk(&name)?.start_tracking()?,
         // Halts the processors for this time, to throttle a guest that is being sent.
-        Request::Stall { milliseconds } => machine.stall(Duration::from_millis(milliseconds.into())),
+        Request::HaltProcessors { milliseconds } => {
+            machine.halt_processors_for(Duration::from_millis(milliseconds.into()))
+        }
         Request::PauseToSend => machine.pause_to_send()?,
-        Request::SendRest => machine.send_rest(&file()?.into())?,
-        Request::Stay => machine.abort_migration()?,
+        Request::SendFinalState => machine.send_final_state(&file()?.into())?,
+        Request::AbortMigration => machine.abort_migration()?,
     }
     Ok(Value::Null)
 }
 
 fn to_failure(error: &anyhow::Error) -> Failure {
     let cause = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
-        Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Cause::Full,
-        _ if error.is::<OverLimitError>() => Cause::Limit,
+        Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Cause::StorageFull,
+        _ if error.is::<OverLimitError>() => Cause::LimitTooLow,
         _ => Cause::Other,
     };
     Failure { why: format!("{error:#}"), cause }

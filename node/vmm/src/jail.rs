@@ -30,8 +30,8 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     unshare(namespaces).context("make namespaces")?;
     change_root(config).context("change the root directory")?;
     sys::drop_bounding_set().context("drop capabilities")?;
-    let user = Uid::from_raw(config.user);
-    let group = Gid::from_raw(config.user);
+    let user = Uid::from_raw(config.monitor_uid);
+    let group = Gid::from_raw(config.monitor_uid);
     // A process loses all capabilities when none of its user IDs is root any more.
     let result =
         setgroups(&[]).and_then(|()| setresgid(group, group, group)).and_then(|()| setresuid(user, user, user));
@@ -46,7 +46,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
 }
 
 fn change_root(config: &Config) -> Result<()> {
-    let root = config.directory.join("jail");
+    let root = config.runtime_directory.join("jail");
     std::fs::create_dir_all(&root)?;
     let restrictions = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let remount_read_only = |path: &Path| {
@@ -60,9 +60,10 @@ fn change_root(config: &Config) -> Result<()> {
     };
     mount(NO_ARGUMENT, "/", NO_ARGUMENT, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NO_ARGUMENT)?;
     mount(Some("jail"), &root, Some("tmpfs"), restrictions, Some("mode=0755,size=4k"))?;
-    for (source, path_in_jail) in
-        [(config.share.clone(), SHARE_DIRECTORY), (config.directory.join(VSOCK_DIRECTORY), SOCKET_DIRECTORY)]
-    {
+    for (source, path_in_jail) in [
+        (config.shared_directory.clone(), SHARE_DIRECTORY),
+        (config.runtime_directory.join(VSOCK_DIRECTORY), SOCKET_DIRECTORY),
+    ] {
         let target = root.join(&path_in_jail[1..]);
         std::fs::create_dir(&target)?;
         mount(Some(&source), &target, NO_ARGUMENT, MsFlags::MS_BIND, NO_ARGUMENT)

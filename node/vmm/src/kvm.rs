@@ -50,9 +50,11 @@ impl Interrupts for VmFd {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct KvmState {
     registers: Vec<Registers>,
-    chips: Vec<kvm_irqchip>,
+    #[serde(rename = "chips")]
+    interrupt_controllers: Vec<kvm_irqchip>,
     /// Nanoseconds.
-    clock: u64,
+    #[serde(rename = "clock")]
+    clock_ns: u64,
 }
 
 /// A guest's processor model. It stays the same wherever the guest resumes.
@@ -60,13 +62,14 @@ pub(crate) struct KvmState {
 pub(crate) struct ProcessorModel {
     cpuid: Vec<kvm_cpuid_entry2>,
     /// `IA32_ARCH_CAPABILITIES`.
-    capabilities: u64,
+    #[serde(rename = "capabilities")]
+    arch_capabilities: u64,
     tsc_khz: u32,
 }
 
 impl ProcessorModel {
     pub(crate) fn describe(&self) -> Processor {
-        cpuid::describe(&self.cpuid, self.capabilities)
+        cpuid::describe(&self.cpuid, self.arch_capabilities)
     }
 }
 
@@ -78,7 +81,7 @@ pub(crate) struct Vm {
     /// The processor model of a guest that boots on this host.
     pub(crate) host_model: ProcessorModel,
     /// The model-specific registers that belong to the state.
-    msrs: Vec<u32>,
+    msr_indexes: Vec<u32>,
 }
 
 impl Vm {
@@ -95,7 +98,7 @@ impl Vm {
         let tsc_khz = vcpus[0].get_tsc_khz().unwrap_or(0);
         let host_model = ProcessorModel {
             cpuid: cpuid::entries_for_host(&kvm)?,
-            capabilities: cpuid::read_arch_capabilities(&kvm)?,
+            arch_capabilities: cpuid::read_arch_capabilities(&kvm)?,
             tsc_khz,
         };
         Ok(Vm {
@@ -103,7 +106,7 @@ impl Vm {
             memory,
             vcpus: Arc::new(Vcpus::new(vcpus)),
             host_model,
-            msrs: registers::msrs_to_save(&kvm)?,
+            msr_indexes: registers::msrs_to_save(&kvm)?,
         })
     }
 
@@ -133,7 +136,7 @@ impl Vm {
                 };
                 vcpu.set_tsc_khz(model.tsc_khz).with_context(describe_error)?;
             }
-            registers::apply_firmware_settings(&vcpu, model.capabilities)?;
+            registers::apply_firmware_settings(&vcpu, model.arch_capabilities)?;
         }
         self.save()
     }
@@ -144,7 +147,8 @@ impl Vm {
     }
 
     pub(crate) fn save(&self) -> Result<KvmState> {
-        let registers = self.vcpus.lock_each().map(|vcpu| Registers::read(&vcpu, &self.msrs)).collect::<Result<_>>()?;
+        let registers =
+            self.vcpus.lock_each().map(|vcpu| Registers::read(&vcpu, &self.msr_indexes)).collect::<Result<_>>()?;
         let read_chip = |chip_id| {
             let mut chip = kvm_irqchip { chip_id, ..kvm_irqchip::default() };
             self.fd.get_irqchip(&mut chip).map(|()| chip)
@@ -152,16 +156,22 @@ impl Vm {
         // Two PICs and the I/O APIC.
         Ok(KvmState {
             registers,
-            chips: (0..3).map(read_chip).collect::<Result<_, _>>()?,
-            clock: self.fd.get_clock()?.clock,
+            interrupt_controllers: (0..3).map(read_chip).collect::<Result<_, _>>()?,
+            clock_ns: self.fd.get_clock()?.clock,
         })
     }
 
     pub(crate) fn restore(&self, state: &KvmState) -> Result<()> {
         ensure!(state.registers.len() == self.vcpus.lock_each().count(), "it had a different number of processors");
         self.vcpus.lock_each().zip(&state.registers).try_for_each(|(vcpu, registers)| registers.write(&vcpu))?;
-        state.chips.iter().try_for_each(|chip| self.fd.set_irqchip(chip)).context("set the interrupt chips")?;
-        self.fd.set_clock(&kvm_clock_data { clock: state.clock, ..kvm_clock_data::default() }).context("set the clock")
+        state
+            .interrupt_controllers
+            .iter()
+            .try_for_each(|chip| self.fd.set_irqchip(chip))
+            .context("set the interrupt chips")?;
+        self.fd
+            .set_clock(&kvm_clock_data { clock: state.clock_ns, ..kvm_clock_data::default() })
+            .context("set the clock")
     }
 
     /// Enables or disables the logging of dirty pages.

@@ -49,7 +49,7 @@ pub(crate) struct Machine {
     /// Held during each change of the stage (`protocol::Stage`), however long that takes.
     lifecycle: Mutex<Lifecycle>,
     /// The stage, and the reason if the VM has paused by itself. Held only briefly, so that `status` never waits.
-    stage: Mutex<(Stage, Option<String>)>,
+    stage_and_pause_reason: Mutex<(Stage, Option<String>)>,
     /// The clients that have sent `Request::Watch`.
     watchers: Mutex<Vec<UnixStream>>,
 }
@@ -64,18 +64,18 @@ fn listen(path: &Path) -> Result<UnixListener> {
 impl Machine {
     /// Opens all host resources of the VM. Also returns the receiver of its events, for [`Self::supervise`].
     pub(crate) fn new(config: &Config) -> Result<(Arc<Self>, Receiver<Event>)> {
-        ensure!((1..=MAX_PROCESSORS).contains(&config.processors), "a microVM has 1 to {MAX_PROCESSORS} processors");
+        ensure!((1..=MAX_PROCESSORS).contains(&config.vcpu_count), "a microVM has 1 to {MAX_PROCESSORS} processors");
         ensure!(config.disks.len() <= MAX_DISKS, "a microVM has at most {MAX_DISKS} disks");
         ensure!(config.interfaces.len() <= MAX_INTERFACES, "a microVM has at most {MAX_INTERFACES} interfaces");
-        ensure!(config.user != 0, "the user must not be root");
-        let memory = memory::reserve(config.memory)?;
-        let vm = Vm::new(memory, config.processors)?;
+        ensure!(config.monitor_uid != 0, "the user must not be root");
+        let memory = memory::reserve(config.memory_bytes)?;
+        let vm = Vm::new(memory, config.vcpu_count)?;
         let disks: Vec<_> = config.disks.iter().map(|disk| Disk::open(disk).map(Arc::new)).collect::<Result<_>>()?;
         let taps: Vec<_> = config.interfaces.iter().map(|tap| Tap::open(tap).map(Arc::new)).collect::<Result<_>>()?;
-        let socket_directory = config.directory.join(VSOCK_DIRECTORY);
+        let socket_directory = config.runtime_directory.join(VSOCK_DIRECTORY);
         std::fs::create_dir_all(&socket_directory)?;
         std::fs::set_permissions(&socket_directory, Permissions::from_mode(0o700))?;
-        chown(&socket_directory, Some(config.user), Some(config.user))?;
+        chown(&socket_directory, Some(config.monitor_uid), Some(config.monitor_uid))?;
         let balloon = Arc::<BalloonSize>::default();
         let agent_started = Arc::<AgentStartedFlag>::default();
 
@@ -97,7 +97,11 @@ impl Machine {
             Ok(Arc::new(function))
         };
         let functions = first_bus_devices.chain(cards_with_slots).map(create_function).collect::<Result<_>>()?;
-        let serial = Serial::new(&config.directory, listen(&config.directory.join("console.sock"))?, vm.interrupts())?;
+        let serial = Serial::new(
+            &config.runtime_directory,
+            listen(&config.runtime_directory.join("console.sock"))?,
+            vm.interrupts(),
+        )?;
 
         let (events, event_receiver) = channel();
         let machine = Machine {
@@ -112,7 +116,7 @@ impl Machine {
             agent_started,
             events,
             lifecycle: Mutex::default(),
-            stage: Mutex::default(),
+            stage_and_pause_reason: Mutex::default(),
             watchers: Mutex::default(),
         };
         Ok((Arc::new(machine), event_receiver))
@@ -124,10 +128,16 @@ impl Machine {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let (stage, problem) = lock(&self.stage).clone();
+        let (stage, problem) = lock(&self.stage_and_pause_reason).clone();
         let disks = self.disks.iter().map(|disk| (disk.name().to_owned(), disk.counters())).collect();
         let memory = memory::size(self.memory).saturating_sub(self.balloon.actual_bytes());
-        Status { stage, problem, has_panicked: self.bus.has_panicked.load(SeqCst), memory, disks }
+        Status {
+            stage,
+            pause_reason: problem,
+            has_panicked: self.bus.has_panicked.load(SeqCst),
+            memory_after_balloon_bytes: memory,
+            disk_counters: disks,
+        }
     }
 
     pub(crate) fn disk(&self, name: &str) -> Result<&Disk> {

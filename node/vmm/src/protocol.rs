@@ -17,7 +17,7 @@ pub const MAX_INTERFACES: usize = 16;
 pub const MAX_COMMAND_LINE: usize = 2047;
 /// The longest request or answer in bytes.
 pub const MAX_LINE: usize = 1 << 20;
-/// The directory with the sockets of vsock(7), in [`Config::directory`], and the socket there that leads into the guest. A client sends
+/// The directory with the sockets of vsock(7), in [`Config::runtime_directory`], and the socket there that leads into the guest. A client sends
 /// `CONNECT <port>\n`, and reads `OK <port>\n`. The guest's own connections go to `guest_<port>`.
 pub const VSOCK_DIRECTORY: &str = "vsock";
 pub const VSOCK_SOCKET: &str = "guest";
@@ -28,23 +28,28 @@ pub struct Config {
     /// The runtime directory, in which the monitor creates `console.sock`, `console.log`, `console.old` and the
     /// [`VSOCK_DIRECTORY`].
     #[serde(rename = "folder")]
-    pub directory: PathBuf,
+    pub runtime_directory: PathBuf,
     /// The uid and gid that the monitor runs as.
-    pub user: u32,
-    pub processors: u32,
+    #[serde(rename = "user")]
+    pub monitor_uid: u32,
+    #[serde(rename = "processors")]
+    pub vcpu_count: u32,
     /// Bytes, in whole MiB.
-    pub memory: u64,
+    #[serde(rename = "memory")]
+    pub memory_bytes: u64,
     /// The VM generation ID. A guest whose memory was saved with a different one is notified.
     pub generation: [u8; 16],
     /// `None` selects the kernel that the boot loader on the first disk would start.
     pub kernel: Option<PathBuf>,
     pub initrd: Option<PathBuf>,
     /// More arguments for the kernel.
-    pub arguments: String,
+    #[serde(rename = "arguments")]
+    pub kernel_arguments: String,
     pub disks: Vec<Disk>,
     pub interfaces: Vec<Interface>,
     /// The directory that the guest can read over 9P as `config`.
-    pub share: PathBuf,
+    #[serde(rename = "share")]
+    pub shared_directory: PathBuf,
 }
 
 /// A raw file or a block device.
@@ -63,19 +68,23 @@ pub struct Disk {
 /// The I/O limits of a disk, per second. Each array has the limit for reading, then that for writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Limits {
-    pub bytes: [Option<u64>; 2],
-    pub requests: [Option<u64>; 2],
+    #[serde(rename = "bytes")]
+    pub bytes_per_second: [Option<u64>; 2],
+    #[serde(rename = "requests")]
+    pub requests_per_second: [Option<u64>; 2],
 }
 
 /// A network card.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interface {
     /// Name of the tap, which the monitor creates, and which disappears when the monitor exits.
-    pub tap: String,
+    #[serde(rename = "tap")]
+    pub tap_name: String,
     pub mac: [u8; 6],
     pub mtu: Option<u16>,
     /// Whether the guest may offload checksums and segmentation to the host.
-    pub offloads: bool,
+    #[serde(rename = "offloads")]
+    pub allows_offloads: bool,
 }
 
 /// A request to a monitor. The answer is `()`, unless stated otherwise.
@@ -83,8 +92,9 @@ pub struct Interface {
 pub enum Request {
     /// Answers a [`Status`], and never waits.
     Status,
-    /// Answers the [`Processor`] that the guest sees.
-    Processor,
+    /// Answers the [`DescribeProcessor`] that the guest sees.
+    #[serde(rename = "Processor")]
+    DescribeProcessor,
     /// Has no answer: the connection gets a line for each [`Notice`].
     Watch,
     /// Loads the kernel into an empty VM.
@@ -103,43 +113,52 @@ pub enum Request {
     Announce,
     /// Asks the guest to use this many bytes of its memory.
     Balloon {
-        memory: u64,
+        #[serde(rename = "memory")]
+        target_bytes: u64,
     },
     /// Applies these limits to a disk, and notifies the guest if the disk has grown.
     UpdateDisk {
         name: String,
         limits: Limits,
     },
-    /// Pauses the guest, and saves it in the empty file that comes with the request, using at most `limit` bytes.
+    /// Pauses the guest, and saves it in the empty file that comes with the request, using at most `max_bytes` bytes.
     Save {
-        limit: Option<u64>,
+        #[serde(rename = "limit")]
+        max_bytes: Option<u64>,
     },
     /// Starts tracking the changes to a disk.
-    Track {
+    #[serde(rename = "Track")]
+    TrackDiskChanges {
         name: String,
     },
-    /// Answers the next changed ranges of a disk from the byte offset `from` on, as offsets and lengths, and marks them
+    /// Answers the next changed ranges of a disk from the byte offset `start_offset` on, as offsets and lengths, and marks them
     /// as clean.
-    TakeChanges {
+    #[serde(rename = "TakeChanges")]
+    TakeDiskChanges {
         name: String,
-        from: u64,
+        #[serde(rename = "from")]
+        start_offset: u64,
     },
-    /// Sends memory to the socket while the guest runs: all pages if `all` is set, or else those that have changed.
+    /// Sends memory to the socket while the guest runs: all pages if `sends_all_pages` is set, or else those that have changed.
     /// Answers a [`Round`].
     SendMemory {
-        all: bool,
+        #[serde(rename = "all")]
+        sends_all_pages: bool,
     },
     /// Halts the processors of a guest that is being sent for this time, at most a second. Repeating it throttles the
     /// guest.
-    Stall {
+    #[serde(rename = "Stall")]
+    HaltProcessors {
         milliseconds: u16,
     },
     /// Pauses a guest whose memory is being sent.
     PauseToSend,
     /// Sends the remaining memory and the state of a paused guest to the socket, and waits until they have arrived.
-    SendRest,
+    #[serde(rename = "SendRest")]
+    SendFinalState,
     /// Aborts a migration: stops tracking changes, and resumes the guest.
-    Stay,
+    #[serde(rename = "Stay")]
+    AbortMigration,
 }
 
 /// Why a request has failed.
@@ -154,9 +173,11 @@ pub struct Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// A disk of the host is full.
-    Full,
+    #[serde(rename = "Full")]
+    StorageFull,
     /// The limit of a request is too low.
-    Limit,
+    #[serde(rename = "Limit")]
+    LimitTooLow,
     #[serde(other)]
     Other,
 }
@@ -178,13 +199,16 @@ pub enum Stage {
 pub struct Status {
     pub stage: Stage,
     /// The reason, if the monitor has paused the VM by itself.
-    pub problem: Option<String>,
+    #[serde(rename = "problem")]
+    pub pause_reason: Option<String>,
     /// Whether its kernel has reported a panic since it booted.
     pub has_panicked: bool,
     /// Bytes of memory that the guest has not given back by its balloon.
-    pub memory: u64,
+    #[serde(rename = "memory")]
+    pub memory_after_balloon_bytes: u64,
     /// The traffic of each disk, by its name.
-    pub disks: BTreeMap<String, Counters>,
+    #[serde(rename = "disks")]
+    pub disk_counters: BTreeMap<String, Counters>,
 }
 
 /// Traffic of a disk: for reading, then for writing.
@@ -199,9 +223,10 @@ pub struct Counters {
 pub enum Notice {
     Paused,
     Panicked,
-    /// The guest has rebooted. `agent_began` says whether its guest agent had started before the reboot.
+    /// The guest has rebooted. `had_agent_started` says whether its guest agent had started before the reboot.
     Rebooted {
-        agent_began: bool,
+        #[serde(rename = "agent_began")]
+        had_agent_started: bool,
     },
 }
 
@@ -209,9 +234,11 @@ pub enum Notice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
     /// The bytes that were sent.
-    pub sent: u64,
+    #[serde(rename = "sent")]
+    pub sent_bytes: u64,
     /// The bytes that have changed meanwhile, and remain to be sent.
-    pub left: u64,
+    #[serde(rename = "left")]
+    pub remaining_bytes: u64,
 }
 
 /// What `basalt-vmm probe` prints.

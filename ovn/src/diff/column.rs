@@ -21,7 +21,7 @@ pub(super) struct ReferenceChanges<'a> {
     /// Units of the new rows that the column will refer to.
     pub(super) units: BTreeSet<&'a str>,
     /// Managed rows that lose their strong reference from this column.
-    pub(super) surplus: Vec<Uuid>,
+    pub(super) surplus_rows: Vec<Uuid>,
 }
 
 /// The value of a column in a new row, and the units of the new rows that it refers to.
@@ -111,7 +111,7 @@ pub(super) fn reference_changes<'a>(
         |(uuid, is_desired): (&Uuid, &bool)| (!is_desired && (column.is_single || is_managed(*uuid))).then_some(*uuid);
     let to_remove: BTreeSet<Uuid> = actual.iter().zip(&is_desired).filter_map(surplus_uuid).collect();
     if ref_type == RefType::Strong {
-        changes.surplus = to_remove.iter().copied().filter(|uuid| is_managed(*uuid)).collect();
+        changes.surplus_rows = to_remove.iter().copied().filter(|uuid| is_managed(*uuid)).collect();
     }
     if !to_remove.is_empty() {
         changes.mutations.push(Mutation::delete(column.name, Datum::set(to_remove)));

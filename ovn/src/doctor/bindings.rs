@@ -16,7 +16,7 @@ pub struct Progress {
 }
 
 /// Returns the findings for one network. Without `progress`, it is unknown whether the southbound data is current.
-pub fn bindings(expected: &ExpectedNetwork, southbound: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
+pub fn check_bindings(expected: &ExpectedNetwork, southbound: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let is_translated = progress.is_none_or(|progress| southbound.translated_nb_cfg >= progress.requested_nb_cfg);
     if let Some(progress) = progress {
@@ -56,7 +56,7 @@ fn gateway_findings(expected: &ExpectedNetwork, southbound: &Bindings) -> Vec<Fi
                 let remedy = "is ovn-controller running there, and is ovn-remote of its switch this database?";
                 findings.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
             }
-            Some(chassis) if !chassis.mappings.contains_key(uplink) => {
+            Some(chassis) if !chassis.bridge_mappings.contains_key(uplink) => {
                 let problem = format!(
                     "{member} has no bridge for the uplink {uplink}: as the gateway it would have no connectivity"
                 );
@@ -67,7 +67,7 @@ fn gateway_findings(expected: &ExpectedNetwork, southbound: &Bindings) -> Vec<Fi
             Some(_) => {}
         }
     }
-    let active_gateway = southbound.gateway(&expected.prefix);
+    let active_gateway = southbound.active_gateway(&expected.row_name_prefix);
     match (active_gateway, expected.gateways.first()) {
         (_, None) => findings.push(Finding::error(
             Component::Gateway,
@@ -85,7 +85,7 @@ fn gateway_findings(expected: &ExpectedNetwork, southbound: &Bindings) -> Vec<Fi
                 problem,
                 format!(
                     "are the switch and ovn-controller of at least one of them running? ({})",
-                    gateway_port(&expected.prefix)
+                    gateway_port(&expected.row_name_prefix)
                 ),
             ));
         }
@@ -173,7 +173,7 @@ mod tests {
             is_running: runs,
         };
         ExpectedNetwork {
-            prefix: "basalt-net7".into(),
+            row_name_prefix: "basalt-net7".into(),
             uplink: Some("up".into()),
             gateways: vec!["ch1".into(), "ch2".into()],
             ports: vec![port(1, "ch1", true), port(2, "ch2", true), port(3, "ch2", false)],
@@ -184,7 +184,7 @@ mod tests {
 
     fn healthy() -> Bindings {
         let chassis =
-            Chassis { mappings: [("up".into(), "br".into())].into(), applied_nb_cfg: 5, ..Chassis::default() };
+            Chassis { bridge_mappings: [("up".into(), "br".into())].into(), applied_nb_cfg: 5, ..Chassis::default() };
         let at = |name: &str| Binding { kind: String::new(), chassis: Some(name.into()), up: true };
         Bindings {
             chassis: [("ch1".into(), chassis.clone()), ("ch2".into(), chassis)].into(),
@@ -200,7 +200,7 @@ mod tests {
         let mut found = healthy();
         change(&mut found);
         let progress = Progress { requested_nb_cfg: 5, waited_secs: 3 };
-        bindings(&wanted(), &found, Some(&progress)).into_iter().map(|f| (f.severity, f.problem)).collect()
+        check_bindings(&wanted(), &found, Some(&progress)).into_iter().map(|f| (f.severity, f.problem)).collect()
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
             (|b| b.ports.get_mut("p1").unwrap().chassis = Some("ch2".into()), "eth0 of c1 is plugged in on node2, but"),
             (|b| b.ports.get_mut("p2").unwrap().up = false, "eth0 of c2 is plugged in and not up"),
             (|b| drop(b.ports.remove("p2")), "eth0 of c2 is not in the southbound"),
-            (|b| b.chassis.get_mut("ch2").unwrap().mappings.clear(), "node2 has no bridge for the uplink up"),
+            (|b| b.chassis.get_mut("ch2").unwrap().bridge_mappings.clear(), "node2 has no bridge for the uplink up"),
             (|b| drop(b.chassis.remove("ch2")), "node2 is not known to OVN"),
             (|b| b.ports.get_mut("cr-basalt-net7-lr-lrp-ext").unwrap().chassis = None, "there is no gateway now"),
             (|b| b.chassis.get_mut("ch2").unwrap().applied_nb_cfg = 4, "ovn-controller has not followed"),
@@ -233,6 +233,6 @@ mod tests {
         let mut found = healthy();
         found.ports.remove("cr-basalt-net7-lr-lrp-ext");
         let wanted = ExpectedNetwork { uplink: None, ..wanted() };
-        assert_eq!(bindings(&wanted, &found, None), []);
+        assert_eq!(check_bindings(&wanted, &found, None), []);
     }
 }

@@ -15,9 +15,9 @@ use crate::topology;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExpectedNetwork {
     /// The prefix of the names of the network's northbound rows.
-    pub prefix: String,
+    pub row_name_prefix: String,
     /// The name of the network's unit, the group of northbound rows that is written in one transaction: `net7`.
-    pub unit: String,
+    pub unit_name: String,
     /// The MTU of guests, in bytes.
     pub mtu: u32,
     /// The uplink's name in the chassis' bridge mappings; `None` for an isolated network.
@@ -54,7 +54,7 @@ impl ExpectedNetwork {
 /// Derives the expected configuration from the replicated state.
 pub fn expected_network(state: &ClusterState, network: &model::Network) -> ExpectedNetwork {
     let topology_facts = topology::read(state);
-    let Some(net) = topology_facts.networks.iter().find(|net| net.number == network.number) else {
+    let Some(net) = topology_facts.networks.iter().find(|net| net.number == network.ovn_number) else {
         return ExpectedNetwork::default();
     };
     let chassis: BTreeMap<&str, &[String]> =
@@ -72,12 +72,12 @@ pub fn expected_network(state: &ClusterState, network: &model::Network) -> Expec
         }
         let name = port.name();
         let chassis = chassis.get(name.as_str()).map(|names| names.to_vec()).unwrap_or_default();
-        ports.push(Port { name, label, chassis, is_running: port.instance.runs() });
+        ports.push(Port { name, label, chassis, is_running: port.instance.is_running_or_frozen() });
     }
     let members = state.members.values();
     ExpectedNetwork {
-        prefix: net.prefix(),
-        unit: format!("net{}", net.number),
+        row_name_prefix: net.row_name_prefix(),
+        unit_name: format!("net{}", net.number),
         mtu: net.mtu,
         uplink: net
             .uplink
@@ -86,7 +86,7 @@ pub fn expected_network(state: &ClusterState, network: &model::Network) -> Expec
             .map(|attachment| attachment.uplink.clone()),
         gateways: topology::gateways(state, network),
         ports,
-        members: members.filter_map(|m| Some((m.announced.chassis.clone()?, m.name.to_string()))).collect(),
+        members: members.filter_map(|m| Some((m.announced.ovn_chassis.clone()?, m.name.to_string()))).collect(),
         state_findings,
     }
 }
@@ -104,7 +104,7 @@ fn label(port: &port::Port<'_>) -> String {
 /// Reports the addresses that the router lacks on its uplink, except those that the leader is about to allocate.
 fn router_findings(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
     let Some(uplink) = network.uplink().and_then(|name| state.networks.get(&name)) else { return Vec::new() };
-    let router = &network.router;
+    let router = &network.router_address;
     let name = &uplink.name;
     let mut is_ipv4_pending = false;
     let mut is_ipv6_pending = false;

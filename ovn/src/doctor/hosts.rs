@@ -14,7 +14,7 @@ pub struct Host {
     /// The ports that Basalt created, by the name of their logical port.
     pub ports: BTreeMap<String, HostPort>,
     /// Why the switch could not be inspected; empty if it could.
-    pub lacking: String,
+    pub inspection_error: String,
 }
 
 /// An interface on the integration bridge.
@@ -22,19 +22,19 @@ pub struct Host {
 pub struct HostPort {
     pub interface: String,
     /// Whether the switch has attached the interface.
-    pub plugged: bool,
+    pub is_plugged: bool,
     /// The error that the switch reports.
     pub error: String,
     /// Whether the interface is administratively down on the host.
-    pub off: bool,
+    pub is_down: bool,
 }
 
 /// Compares one network with the switches of `hosts`, which are keyed by member name.
-pub fn hosts(expected: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
+pub fn check_hosts(expected: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, host) in hosts {
-        if !host.lacking.is_empty() {
-            let problem = format!("cannot inspect its switch: {}", host.lacking);
+        if !host.inspection_error.is_empty() {
+            let problem = format!("cannot inspect its switch: {}", host.inspection_error);
             findings.push(
                 Finding::error(Component::Host, problem, format!("are basaltd and ovsdb-server running on {member}?"))
                     .on_host(member),
@@ -63,10 +63,10 @@ fn port_findings(expected: &ExpectedNetwork, member: &str, host: &Host) -> Vec<F
             Some(host_port) if !host_port.error.is_empty() => {
                 format!("the switch cannot attach {} ({}): {}", host_port.interface, port.label, host_port.error)
             }
-            Some(host_port) if !host_port.plugged => {
+            Some(host_port) if !host_port.is_plugged => {
                 format!("the switch has not attached {} ({})", host_port.interface, port.label)
             }
-            Some(host_port) if host_port.off => {
+            Some(host_port) if host_port.is_down => {
                 let problem = format!("{} ({}) is down", host_port.interface, port.label);
                 let remedy = format!(
                     "is basaltd running on {member}? If not, run there: ip link set {} up",
@@ -101,16 +101,16 @@ mod tests {
             ports: vec![port(1, true), port(2, true), port(3, false)],
             ..ExpectedNetwork::default()
         };
-        let plugged = HostPort { interface: "v1".into(), plugged: true, ..HostPort::default() };
+        let plugged = HostPort { interface: "v1".into(), is_plugged: true, ..HostPort::default() };
         let host = |n: u8, ports: &[(&str, HostPort)]| Host {
             chassis: Some(format!("ch{n}")),
             max_mtu: Some(1442),
             ports: ports.iter().map(|(name, port)| ((*name).to_owned(), port.clone())).collect(),
-            lacking: String::new(),
+            inspection_error: String::new(),
         };
         let ask = |all: Vec<Host>| {
             let named = all.into_iter().enumerate().map(|(n, host)| (format!("node{}", n + 1), host)).collect();
-            hosts(&wanted, &named).into_iter().map(|f| (f.host, f.problem)).collect::<Vec<_>>()
+            check_hosts(&wanted, &named).into_iter().map(|f| (f.host, f.problem)).collect::<Vec<_>>()
         };
         let first = host(1, &[("p1", plugged.clone())]);
         let second = host(2, &[("p2", plugged.clone())]);
@@ -119,13 +119,13 @@ mod tests {
             ask(vec![host(1, &[]), second.clone()]),
             [("node1".to_owned(), "eth0 of c1 is not on any bridge of the switch".to_owned())]
         );
-        let off = HostPort { off: true, ..plugged.clone() };
+        let off = HostPort { is_down: true, ..plugged.clone() };
         assert_eq!(ask(vec![host(1, &[("p1", off)])])[0].1, "v1 (eth0 of c1) is down");
-        let broken = HostPort { plugged: false, error: "no such device".into(), ..plugged };
+        let broken = HostPort { is_plugged: false, error: "no such device".into(), ..plugged };
         assert!(ask(vec![host(1, &[("p1", broken)])])[0].1.contains("no such device"));
         let tight = Host { max_mtu: Some(1342), ..second };
         assert!(ask(vec![first.clone(), tight])[0].1.contains("the maximum is 1342"));
-        let away = Host { lacking: "no answer".into(), ..Host::default() };
+        let away = Host { inspection_error: "no answer".into(), ..Host::default() };
         assert_eq!(ask(vec![first, away]), [("node2".to_owned(), "cannot inspect its switch: no answer".to_owned())]);
     }
 }

@@ -12,7 +12,7 @@ const REPAIR_REMEDY: &str =
     "the leader repairs this within seconds; if it persists, see `basalt warning list` and the leader's log";
 
 /// Compares the rows of one unit, the group of rows that is written in one transaction, such as `net7`.
-pub fn rows(unit_name: &str, desired: &Rows, actual: &ActualRows<'_>) -> Vec<Finding> {
+pub fn check_rows(unit_name: &str, desired: &Rows, actual: &ActualRows<'_>) -> Vec<Finding> {
     let mut names_by_fault: BTreeMap<(Fault, Table), Vec<String>> = BTreeMap::new();
     let changes = diff(desired, actual).into_iter().flat_map(|transaction| transaction.changes);
     for Change { row, fault } in changes.filter(|change| change.row.unit() == unit_name) {
@@ -26,7 +26,7 @@ pub fn rows(unit_name: &str, desired: &Rows, actual: &ActualRows<'_>) -> Vec<Fin
         let fault_text = match fault {
             Fault::Missing => "missing",
             Fault::Altered => "altered",
-            Fault::Reference => "incorrectly linked to other rows",
+            Fault::WrongReference => "incorrectly linked to other rows",
             Fault::Surplus => "left over",
         };
         let problem = format!("rows of {} are {fault_text}: {}", table.name(), abbreviated_list(&names));
@@ -105,7 +105,7 @@ mod tests {
             if port_there {
                 actual.add(Table::LogicalSwitchPort, port, &row);
             }
-            rows("net7", &desired, &actual)
+            check_rows("net7", &desired, &actual)
         };
         assert_eq!(find(&switch(Datum::set([port])), true), [], "another network's row is not this one's");
         let missing = find(&switch(Datum::empty()), false);

@@ -76,7 +76,9 @@ fn drop_dangling_weak(tables: &mut Tables) {
 fn check_unique_names(tables: &Tables) -> Result<(), String> {
     for (table, rows) in tables.iter().filter(|(table, _)| table.has_unique_name()) {
         let mut names = BTreeSet::new();
-        for name in rows.values().filter_map(|row| row.get("name")).filter_map(Datum::one).filter_map(Atom::as_str) {
+        for name in
+            rows.values().filter_map(|row| row.get("name")).filter_map(Datum::only_atom).filter_map(Atom::as_str)
+        {
             if !names.insert(name) {
                 return Err(format!("constraint violation: two rows of {} are called {name}", table.name()));
             }

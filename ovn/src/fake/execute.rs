@@ -179,7 +179,7 @@ fn resolve_names(datum: &Datum, uuids_by_name: &UuidsByName<'_>) -> Result<Datum
 /// Checks that the column can hold this value.
 fn check_type(table: Table, name: &str, datum: &Datum) -> Result<(), String> {
     let column = table.column(name).ok_or_else(|| format!("no column {name} in {}", table.name()))?;
-    let is_single_atom = |has_type: fn(&Atom) -> bool| datum.one().is_some_and(has_type);
+    let is_single_atom = |has_type: fn(&Atom) -> bool| datum.only_atom().is_some_and(has_type);
     let is_valid = match column.kind {
         Kind::Text => is_single_atom(|atom| matches!(atom, Atom::String(_))),
         Kind::Integer => is_single_atom(|atom| matches!(atom, Atom::Integer(_))),

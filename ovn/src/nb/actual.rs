@@ -20,7 +20,7 @@ pub struct ActualRow<'a> {
 #[derive(Debug)]
 pub struct ActualRows<'a> {
     /// The id of the cluster, as it appears in the owner tag.
-    owner: String,
+    cluster_id: String,
     /// A hash map, because there are many rows whose keys share long prefixes, and each is looked up several times in a
     /// pass.
     rows: HashMap<(Table, &'a str), ActualRow<'a>>,
@@ -37,7 +37,7 @@ impl<'a> ActualRows<'a> {
     pub fn new(owner: Uuid) -> Self {
         let owner = owner.to_string();
         ActualRows {
-            owner,
+            cluster_id: owner,
             rows: HashMap::new(),
             duplicates: BTreeMap::new(),
             keys: HashMap::new(),
@@ -51,7 +51,7 @@ impl<'a> ActualRows<'a> {
         let actual_row = ActualRow { uuid, columns };
         let Some(ids) = columns.get("external_ids") else { return };
         let key = match (ids.get(OWNER_TAG), ids.get(KEY_TAG)) {
-            (Some(owner), Some(key)) if owner == self.owner && key != MARKER_KEY => key,
+            (Some(owner), Some(key)) if owner == self.cluster_id && key != MARKER_KEY => key,
             (None, _) => return self.untagged.push((table, actual_row)),
             (Some(_), _) => return,
         };

@@ -57,29 +57,29 @@ pub struct Row {
 /// All desired rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rows {
-    owner: Uuid,
+    cluster_id: Uuid,
     rows: BTreeMap<RowId, Row>,
 }
 
 impl Rows {
     /// An empty set of rows for the cluster with the id `owner`.
     pub fn new(owner: Uuid) -> Self {
-        Rows { owner, rows: BTreeMap::new() }
+        Rows { cluster_id: owner, rows: BTreeMap::new() }
     }
 
     /// The cluster that owns the rows.
-    pub fn owner(&self) -> Uuid {
-        self.owner
+    pub fn cluster_id(&self) -> Uuid {
+        self.cluster_id
     }
 
     /// Adds a row, or returns the one with this key to set more columns.
     pub fn add(&mut self, table: Table, key: impl Into<String>) -> &mut Row {
         let id = RowId { table, key: key.into() };
-        let owner = self.owner;
+        let owner = self.cluster_id;
         self.rows.entry(id).or_insert_with_key(|id| {
             let mut row = Row { table, columns: BTreeMap::new() };
-            row.put("external_ids", OWNER_TAG, owner.to_string());
-            row.put("external_ids", KEY_TAG, id.key.clone());
+            row.put_map_entry("external_ids", OWNER_TAG, owner.to_string());
+            row.put_map_entry("external_ids", KEY_TAG, id.key.clone());
             row
         })
     }
@@ -129,12 +129,17 @@ impl Row {
     }
 
     /// Adds an entry to a map column.
-    pub fn put(&mut self, column: &'static str, key: impl Into<String>, value: impl Into<String>) -> &mut Self {
+    pub fn put_map_entry(
+        &mut self,
+        column: &'static str,
+        key: impl Into<String>,
+        value: impl Into<String>,
+    ) -> &mut Self {
         self.entry(column, key.into(), Atom::String(value.into()))
     }
 
     /// Adds an entry with an integer value to a map column.
-    pub fn put_integer(&mut self, column: &'static str, key: impl Into<String>, value: i64) -> &mut Self {
+    pub fn put_integer_map_entry(&mut self, column: &'static str, key: impl Into<String>, value: i64) -> &mut Self {
         self.entry(column, key.into(), Atom::Integer(value))
     }
 

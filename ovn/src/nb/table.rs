@@ -65,8 +65,8 @@ impl Kind {
     pub fn is_default(self, datum: &Datum) -> bool {
         match self {
             Kind::Text => datum.as_str() == Some(""),
-            Kind::Integer => datum.one().and_then(Atom::as_integer) == Some(0),
-            Kind::Boolean => datum.one().and_then(Atom::as_bool) == Some(false),
+            Kind::Integer => datum.only_atom().and_then(Atom::as_integer) == Some(0),
+            Kind::Boolean => datum.only_atom().and_then(Atom::as_bool) == Some(false),
             Kind::Set | Kind::Refs(..) => matches!(datum, Datum::Set(set) if set.is_empty()),
             Kind::Map => matches!(datum, Datum::Map(map) if map.is_empty()),
         }

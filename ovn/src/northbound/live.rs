@@ -50,8 +50,8 @@ impl LiveNorthbound {
     }
 
     /// Traffic counters.
-    pub fn counts(&self) -> Counts {
-        self.session.counts()
+    pub fn traffic_counts(&self) -> Counts {
+        self.session.traffic_counts()
     }
 
     fn version(&self) -> Option<u64> {
@@ -79,7 +79,7 @@ impl Northbound for LiveNorthbound {
             Some(tables) => Ok(Snapshot {
                 version: tables.generation(),
                 // The epoch is the number of the connection from which the tables were read.
-                epoch: tables.epoch(),
+                epoch: tables.link_number(),
                 northd_release: northd_release(&tables),
                 tables: tables as Arc<dyn RowSource>,
             }),
@@ -99,7 +99,7 @@ impl Northbound for LiveNorthbound {
     }
 
     async fn changed(&self, version: Option<u64>) {
-        let mut generations = self.monitor.generations();
+        let mut generations = self.monitor.watch_generation();
         let mut status = self.session.status();
         loop {
             generations.borrow_and_update();

@@ -243,7 +243,7 @@ impl Datum {
     }
 
     /// The only value of a set of one, which is how scalar columns are represented.
-    pub fn one(&self) -> Option<&Atom> {
+    pub fn only_atom(&self) -> Option<&Atom> {
         match self {
             Datum::Set(set) if set.len() == 1 => set.first(),
             Datum::Set(_) | Datum::Map(_) => None,
@@ -252,22 +252,22 @@ impl Datum {
 
     /// The only value, as a string.
     pub fn as_str(&self) -> Option<&str> {
-        self.one().and_then(Atom::as_str)
+        self.only_atom().and_then(Atom::as_str)
     }
 
     /// The only value, as a reference to a row.
     pub fn as_uuid(&self) -> Option<Uuid> {
-        self.one().and_then(Atom::as_uuid)
+        self.only_atom().and_then(Atom::as_uuid)
     }
 
     /// The only value, as an integer.
     pub fn as_integer(&self) -> Option<i64> {
-        self.one().and_then(Atom::as_integer)
+        self.only_atom().and_then(Atom::as_integer)
     }
 
     /// The only value, as a boolean.
     pub fn as_bool(&self) -> Option<bool> {
-        self.one().and_then(Atom::as_bool)
+        self.only_atom().and_then(Atom::as_bool)
     }
 
     /// The values of a set; none for a map.

@@ -105,7 +105,7 @@ impl Session {
                     // An error after the last operation is about the whole transaction.
                     let operation = operations.get(index);
                     return Err(self.refusal_error(Refusal {
-                        operation: operation.map(|_| index),
+                        operation_index: operation.map(|_| index),
                         operation_description: operation
                             .map_or_else(|| "the transaction".to_owned(), describe_operation),
                         error,

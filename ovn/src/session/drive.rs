@@ -68,7 +68,7 @@ async fn run_link(
     let handshake_deadline = Instant::now() + shared.options.connect_timeout;
     let stream = match timeout(shared.options.connect_timeout, remote.dial(shared.options.tls.as_ref())).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return (basalt_runtime::chain(&error), None),
+        Ok(Err(error)) => return (basalt_runtime::error_chain(&error), None),
         Err(_) => return (format!("no connection within {:?}", shared.options.connect_timeout), None),
     };
     let mut link = Link::new(Arc::clone(shared), epoch);
@@ -159,7 +159,7 @@ impl Driver<'_> {
         if bytes == 0 {
             return Err("the server closed the connection".into());
         }
-        self.shared.counters.received.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.shared.counters.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         while let Some(frame) = decoder.next_frame().map_err(|e| e.to_string())? {
             let message = Message::parse(&frame).map_err(|e| e.to_string())?;
             link.receive(message)?;

@@ -119,7 +119,7 @@ impl Link {
     /// Records that this many bytes of `output` were written.
     pub(super) fn record_written(&mut self, bytes: usize) {
         self.written_bytes += bytes as u64;
-        self.shared.counters.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.shared.counters.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Sends a caller's request.
@@ -223,7 +223,7 @@ impl Link {
         }
         self.check_server()?;
         self.serving = true;
-        self.shared.counters.links.fetch_add(1, Ordering::Relaxed);
+        self.shared.counters.established_links.fetch_add(1, Ordering::Relaxed);
         self.start_feeds();
         Ok(())
     }

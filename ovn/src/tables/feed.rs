@@ -90,7 +90,7 @@ impl Feed {
         self.id
     }
 
-    pub(crate) fn generations(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_generation(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
 

@@ -46,7 +46,7 @@ pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
         return;
     }
     add_baseline_rules(rows, net);
-    let lists: Vec<&AccessList> = used_lists.into_iter().filter_map(|name| facts.lists.get(name)).collect();
+    let lists: Vec<&AccessList> = used_lists.into_iter().filter_map(|name| facts.access_lists.get(name)).collect();
     // The address sets that the rules refer to.
     sets::add(rows, facts, net, lists.iter().copied());
     for list in lists {
@@ -64,21 +64,21 @@ fn group_name(list_number: u32, network_number: u32) -> String {
 }
 
 fn router_port(net: &Network) -> String {
-    format!("{}-ls-int-lsp-router", net.prefix())
+    format!("{}-ls-int-lsp-router", net.row_name_prefix())
 }
 
 fn add_port_group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
-    let key = net.key(&format!("acl/{}", list.number));
+    let key = net.row_key(&format!("acl/{}", list.number));
     let name = group_name(list.number, net.number);
     rows.add(Table::PortGroup, key.as_str()).set_text("name", name.as_str());
     let member_ports = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|g| g.lists.contains(&list.name)));
     let mut has_migrating_port = false;
     for port in member_ports {
-        rows.add(Table::PortGroup, key.as_str()).add_reference("ports", net.key(&format!("port/{}", port.key)));
+        rows.add(Table::PortGroup, key.as_str()).add_reference("ports", net.row_key(&format!("port/{}", port.key)));
         has_migrating_port |= is_migrating(port);
     }
     for rule in &list.rules {
-        let Some(condition) = terms::match_expression(facts, net, rule.direction, &rule.terms) else { continue };
+        let Some(condition) = terms::match_expression(facts, net, rule.direction, &rule.match_terms) else { continue };
         let interface_field = port_field(rule.direction);
         let direction_label = direction_name(rule.direction);
         let key_suffix = format!("acl/{}/{direction_label}/{}", list.number, rule.index);
@@ -96,7 +96,7 @@ fn add_port_group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessLi
             action,
             log_name,
         };
-        row.add(rows, Table::PortGroup, &key, net.key(&key_suffix));
+        row.add(rows, Table::PortGroup, &key, net.row_key(&key_suffix));
     }
 }
 
@@ -170,15 +170,22 @@ impl AclRow {
 
 fn add_default_rules(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
     // The port group of the whole network.
-    let group_key = net.key("group");
-    for (direction, (action, is_logged)) in [(Direction::Ingress, acls.ingress), (Direction::Egress, acls.egress)] {
+    let group_key = net.row_key("group");
+    for (direction, (action, is_logged)) in
+        [(Direction::Ingress, acls.default_ingress), (Direction::Egress, acls.default_egress)]
+    {
         let direction_label = direction_name(direction);
         // The name of a log entry is limited to 63 characters. The port is in the entry itself.
         let log_name = is_logged.then(|| format!("basalt_net{}-default-{direction_label}", net.number));
         let condition = format!("{} == \"{}\"", port_field(direction), port.name);
         let action = action_during_migration(is_migrating(port), direction, action);
         let row = AclRow { direction, priority: 100, condition, action, log_name };
-        row.add(rows, Table::PortGroup, &group_key, net.key(&format!("acl-default/{}/{direction_label}", port.key)));
+        row.add(
+            rows,
+            Table::PortGroup,
+            &group_key,
+            net.row_key(&format!("acl-default/{}/{direction_label}", port.key)),
+        );
     }
 }
 
@@ -218,7 +225,7 @@ fn add_baseline_rules(rows: &mut Rows, net: &Network) {
     rules.extend(egress_rules.into_iter().map(|(label, condition)| (Egress, label, condition)));
     for (direction, rule_label, condition) in rules {
         let row = AclRow { direction, priority: 200, condition, action: Action::Allow, log_name: None };
-        let key = net.key(&format!("acl-baseline/{rule_label}/{}", direction_name(direction)));
-        row.add(rows, Table::LogicalSwitch, &net.key("ls-int"), key);
+        let key = net.row_key(&format!("acl-baseline/{rule_label}/{}", direction_name(direction)));
+        row.add(rows, Table::LogicalSwitch, &net.row_key("ls-int"), key);
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
     }
     let all_ports = confinement.tenants.iter().flat_map(|tenant| &tenant.ports);
     let confined_group = Group::add(rows, net, "confined".to_owned(), all_ports);
-    let protected_match = confined_group.add_destination_sets(rows, "protected", &confinement.protected);
+    let protected_match = confined_group.add_destination_sets(rows, "protected", &confinement.protected_subnets);
     confined_group.add_rule(rows, "protected", Verdict::Drop, &protected_match);
     // The protected addresses on which routers have forwards or load balancers.
     let routers_match = confined_group.add_destination_sets(rows, "routers", &confinement.router_listeners);
@@ -42,7 +42,7 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
         // Project names may contain characters that OVN's match language does not allow in names.
         let hex_name: String = tenant.project.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
         let group = Group::add(rows, net, format!("tenant{hex_name}"), tenant.ports.iter());
-        let reachable_match = group.add_destination_sets(rows, "reachable", &tenant.reachable);
+        let reachable_match = group.add_destination_sets(rows, "reachable", &tenant.reachable_subnets);
         group.add_rule(rows, "reachable", Verdict::Allow, &reachable_match);
     }
 }
@@ -101,11 +101,11 @@ struct Group {
 
 impl Group {
     fn add<'a>(rows: &mut Rows, net: &Network, label: String, ports: impl Iterator<Item = &'a String>) -> Self {
-        let group = Group { key: net.key(&label), name: format!("basalt_net{}_{label}", net.number) };
+        let group = Group { key: net.row_key(&label), name: format!("basalt_net{}_{label}", net.number) };
         let row = rows.add(Table::PortGroup, group.key.as_str());
         row.set_text("name", group.name.as_str());
         for port in ports {
-            row.add_reference("ports", net.key(&format!("port/{port}")));
+            row.add_reference("ports", net.row_key(&format!("port/{port}")));
         }
         group
     }
@@ -140,7 +140,7 @@ impl Group {
         let row = rows.add(Table::Acl, key.as_str());
         row.set_integer("priority", priority).set_text("direction", "from-lport").set_text("action", action);
         row.set_text("match", format!("inport == @{} && ({condition})", self.name));
-        row.put("options", "apply-after-lb", "true");
+        row.put_map_entry("options", "apply-after-lb", "true");
         rows.add(Table::PortGroup, self.key.as_str()).add_reference("acls", key);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_model::{StateView, Version};
 use uuid::Uuid;
 
-use super::{Facts, read, rows};
+use super::{Facts, desired_rows, read};
 use crate::nb::Rows;
 use crate::northbound::Release;
 
@@ -14,7 +14,7 @@ use crate::northbound::Release;
 #[derive(Debug)]
 pub struct DesiredRowsCache {
     /// The id of the cluster that owns the rows.
-    owner: Uuid,
+    cluster_id: Uuid,
     /// Whether a port may be bound to several chassis (hosts).
     allows_several_chassis: bool,
     cached: Option<Cached>,
@@ -31,7 +31,7 @@ struct Cached {
 impl DesiredRowsCache {
     /// Creates an empty cache for the rows of the cluster with the id `owner`.
     pub fn new(owner: Uuid) -> Self {
-        DesiredRowsCache { owner, allows_several_chassis: true, cached: None }
+        DesiredRowsCache { cluster_id: owner, allows_several_chassis: true, cached: None }
     }
 
     /// Adapts the rows to the release of northd that reads them. An unknown release counts as recent.
@@ -58,7 +58,7 @@ impl DesiredRowsCache {
             facts.keep_first_chassis();
         }
         let reusable_entry = self.cached.take().filter(|cached| cached.facts == facts);
-        let rows = reusable_entry.map_or_else(|| Arc::new(rows(self.owner, &facts)), |cached| cached.rows);
+        let rows = reusable_entry.map_or_else(|| Arc::new(desired_rows(self.cluster_id, &facts)), |cached| cached.rows);
         self.cached = Some(Cached { version: view.version, facts, rows: Arc::clone(&rows) });
         rows
     }

@@ -15,8 +15,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Facts {
     pub networks: Vec<Network>,
-    pub lists: BTreeMap<AclKey, AccessList>,
-    pub sets: BTreeMap<SetKey, AddressSet>,
+    pub access_lists: BTreeMap<AclKey, AccessList>,
+    pub address_sets: BTreeMap<SetKey, AddressSet>,
 }
 
 /// How guests get their IPv6 addresses.
@@ -45,7 +45,7 @@ pub struct Network {
     pub gateway6: Option<Ipv6Net>,
     /// Duration of a DHCP lease in seconds; `None` if DHCP is off.
     pub dhcp4_lease_secs: Option<u32>,
-    pub mode6: Ipv6Mode,
+    pub ipv6_mode: Ipv6Mode,
     pub mtu: u32,
     pub domain: String,
     pub search_domains: Vec<String>,
@@ -65,7 +65,7 @@ pub struct Network {
 pub struct Confinement {
     pub tenants: Vec<Tenant>,
     /// The subnets that do not count as the internet. Tenants cannot reach them, except as the other fields allow.
-    pub protected: Vec<IpNet>,
+    pub protected_subnets: Vec<IpNet>,
     /// The protected addresses on which routers have forwards or load balancers.
     pub router_listeners: Vec<IpNet>,
     /// The ports that members publish on protected addresses.
@@ -81,7 +81,7 @@ pub struct Tenant {
     /// The keys of the project's ports.
     pub ports: Vec<String>,
     /// The subnets that the project's ports may reach, even if they are protected.
-    pub reachable: Vec<IpNet>,
+    pub reachable_subnets: Vec<IpNet>,
 }
 
 /// The connection of a network to its uplink.
@@ -123,7 +123,7 @@ pub struct Port {
     /// Whether the interface is cut off from the other isolated interfaces of the network.
     pub isolated: bool,
     /// Rate limits; priorities are not supported on these networks.
-    pub rates: Rates,
+    pub rate_limits: Rates,
     /// The access lists that apply to the interface; `None` if there are none.
     pub acls: Option<PortAcls>,
 }
@@ -152,7 +152,7 @@ pub struct AccessRule {
     pub action: Action,
     pub logged: bool,
     /// The sources, destinations and protocol that the rule matches.
-    pub terms: ParsedRule,
+    pub match_terms: ParsedRule,
 }
 
 /// The access control lists of an interface, including those of its network.
@@ -160,9 +160,9 @@ pub struct AccessRule {
 pub struct PortAcls {
     pub lists: BTreeSet<AclKey>,
     /// The action for traffic that no rule matches, and whether to log it.
-    pub ingress: (Action, bool),
-    /// The same as `ingress`, for outgoing traffic.
-    pub egress: (Action, bool),
+    pub default_ingress: (Action, bool),
+    /// The same as `default_ingress`, for outgoing traffic.
+    pub default_egress: (Action, bool),
 }
 
 /// A forward or a load balancer.
@@ -198,12 +198,12 @@ impl Facts {
 
 impl Network {
     /// The prefix of the names of its rows.
-    pub fn prefix(&self) -> String {
+    pub fn row_name_prefix(&self) -> String {
         basalt_model::network::northbound_prefix(self.number)
     }
 
     /// The key of one of its rows.
-    pub fn key(&self, suffix: &str) -> String {
+    pub fn row_key(&self, suffix: &str) -> String {
         format!("net{}/{suffix}", self.number)
     }
 

@@ -56,16 +56,16 @@ impl Balancer<'_> {
     fn add(&self, rows: &mut Rows, vips: &BTreeMap<String, Vec<String>>) {
         let net = self.net;
         let address = self.listener.address;
-        let key = net.key(&format!("lb/{address}/{}", self.name_suffix));
+        let key = net.row_key(&format!("lb/{address}/{}", self.name_suffix));
         let row = rows.add(Table::LoadBalancer, key.as_str());
-        row.set_text("name", format!("{}-lb-{address}-{}", net.prefix(), self.name_suffix))
+        row.set_text("name", format!("{}-lb-{address}-{}", net.row_name_prefix(), self.name_suffix))
             .set_texts("protocol", self.protocol);
         for (vip, targets) in vips {
-            row.put("vips", vip.as_str(), targets.join(","));
+            row.put_map_entry("vips", vip.as_str(), targets.join(","));
         }
         // The address is not one of the router's, but the router must answer ARP and neighbour solicitations for it.
         if self.listener.answers_neighbour_requests {
-            row.put("options", "neighbor_responder", "all");
+            row.put_map_entry("options", "neighbor_responder", "all");
         }
         if let Some(check) = self.listener.health_check
             && self.protocol.is_some()
@@ -73,8 +73,8 @@ impl Balancer<'_> {
         {
             self.add_health_checks(rows, &key, vips, check);
         }
-        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("load_balancer", key.as_str());
-        rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("load_balancer", key);
+        rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("load_balancer", key.as_str());
+        rows.add(Table::LogicalSwitch, net.row_key("ls-int")).add_reference("load_balancer", key);
     }
 
     /// Only backends that are interfaces on this network are checked; OVN cannot check other backends.
@@ -82,7 +82,7 @@ impl Balancer<'_> {
         let Some(source_address) = self.net.gateway4.map(subnet::health_check_address) else { return };
         for port in &self.net.ports {
             let Some(ip) = port.ipv4.filter(|ip| self.listener.forwards_to((*ip).into())) else { continue };
-            rows.add(Table::LoadBalancer, key).put(
+            rows.add(Table::LoadBalancer, key).put_map_entry(
                 "ip_port_mappings",
                 ip.to_string(),
                 format!("{}:{source_address}", port.name),
@@ -92,10 +92,10 @@ impl Balancer<'_> {
             let check_key = format!("{key}/check/{vip}");
             let row = rows.add(Table::HealthCheck, check_key.as_str());
             row.set_text("vip", vip.as_str());
-            row.put("options", "interval", check.interval.to_string());
-            row.put("options", "timeout", check.timeout.to_string());
-            row.put("options", "success_count", check.success_count.to_string());
-            row.put("options", "failure_count", check.failure_count.to_string());
+            row.put_map_entry("options", "interval", check.interval_secs.to_string());
+            row.put_map_entry("options", "timeout", check.timeout_secs.to_string());
+            row.put_map_entry("options", "success_count", check.success_count.to_string());
+            row.put_map_entry("options", "failure_count", check.failure_count.to_string());
             rows.add(Table::LoadBalancer, key).add_reference("health_check", check_key);
         }
     }

@@ -20,57 +20,73 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
 }
 
 fn add_router(rows: &mut Rows, net: &Network) {
-    let prefix = net.prefix();
-    let router = rows.add(Table::LogicalRouter, net.key("lr"));
-    router.set_text("name", format!("{prefix}-lr")).put("external_ids", "basalt_network", net.name.to_string());
+    let prefix = net.row_name_prefix();
+    let router = rows.add(Table::LogicalRouter, net.row_key("lr"));
+    router.set_text("name", format!("{prefix}-lr")).put_map_entry(
+        "external_ids",
+        "basalt_network",
+        net.name.to_string(),
+    );
     // The router resolves neighbours when it needs them, instead of trusting unsolicited ARP requests.
-    router.put("options", "always_learn_from_arp_request", "false").put("options", "dynamic_neigh_routers", "true");
+    router.put_map_entry("options", "always_learn_from_arp_request", "false").put_map_entry(
+        "options",
+        "dynamic_neigh_routers",
+        "true",
+    );
     if net.gateway4.is_none() && net.gateway6.is_none() {
         return;
     }
-    router.add_reference("ports", net.key("lrp-int"));
+    router.add_reference("ports", net.row_key("lrp-int"));
     let gateways = net.gateway4.iter().map(ToString::to_string).chain(net.gateway6.iter().map(ToString::to_string));
-    let port = rows.add(Table::LogicalRouterPort, net.key("lrp-int"));
+    let port = rows.add(Table::LogicalRouterPort, net.row_key("lrp-int"));
     port.set_text("name", format!("{prefix}-lr-lrp-int"))
         .set_text("mac", net.mac.to_string())
         .set_texts("networks", gateways);
-    port.put("options", "gateway_mtu", net.mtu.to_string());
+    port.put_map_entry("options", "gateway_mtu", net.mtu.to_string());
     if net.gateway6.is_some() {
         configure_router_advertisements(port, net);
     }
 }
 
 fn configure_router_advertisements(port: &mut crate::nb::Row, net: &Network) {
-    let mode = match net.mode6 {
+    let mode = match net.ipv6_mode {
         Ipv6Mode::Slaac => "slaac",
         Ipv6Mode::Stateless => "dhcpv6_stateless",
         Ipv6Mode::Stateful => "dhcpv6_stateful",
     };
     let column = "ipv6_ra_configs";
-    port.put(column, "send_periodic", "true").put(column, "address_mode", mode).put(column, "mtu", net.mtu.to_string());
-    port.put(column, "min_interval", "30").put(column, "max_interval", "60");
+    port.put_map_entry(column, "send_periodic", "true").put_map_entry(column, "address_mode", mode).put_map_entry(
+        column,
+        "mtu",
+        net.mtu.to_string(),
+    );
+    port.put_map_entry(column, "min_interval", "30").put_map_entry(column, "max_interval", "60");
     let domains = search_domains(net);
     if !domains.is_empty() {
-        port.put(column, "dnssl", domains.join(","));
+        port.put_map_entry(column, "dnssl", domains.join(","));
     }
     // OVN supports only one name server in router advertisements.
     if let Some(server) = resolvers(net, false).first() {
-        port.put(column, "rdnss", server.as_str());
+        port.put_map_entry(column, "rdnss", server.as_str());
     }
 }
 
 fn add_switch(rows: &mut Rows, net: &Network) {
-    let prefix = net.prefix();
+    let prefix = net.row_name_prefix();
     let has_gateway = net.gateway4.is_some() || net.gateway6.is_some();
-    let switch = rows.add(Table::LogicalSwitch, net.key("ls-int"));
-    switch.set_text("name", format!("{prefix}-ls-int")).put("external_ids", "basalt_network", net.name.to_string());
+    let switch = rows.add(Table::LogicalSwitch, net.row_key("ls-int"));
+    switch.set_text("name", format!("{prefix}-ls-int")).put_map_entry(
+        "external_ids",
+        "basalt_network",
+        net.name.to_string(),
+    );
     if has_gateway {
-        switch.add_reference("ports", net.key("ls-int-lsp-router"));
-        let port = rows.add(Table::LogicalSwitchPort, net.key("ls-int-lsp-router"));
+        switch.add_reference("ports", net.row_key("ls-int-lsp-router"));
+        let port = rows.add(Table::LogicalSwitchPort, net.row_key("ls-int-lsp-router"));
         port.set_text("name", format!("{prefix}-ls-int-lsp-router"))
             .set_text("type", "router")
             .set_texts("addresses", ["router"]);
-        port.put("options", "router-port", format!("{prefix}-lr-lrp-int"));
+        port.put_map_entry("options", "router-port", format!("{prefix}-lr-lrp-int"));
     }
 }
 
@@ -97,36 +113,44 @@ fn search_domains(net: &Network) -> Vec<&str> {
 
 fn add_dhcp4_options(rows: &mut Rows, net: &Network) {
     let (Some(gateway), Some(lease_secs)) = (net.gateway4, net.dhcp4_lease_secs) else { return };
-    let options = rows.add(Table::DhcpOptions, net.key("dhcp4"));
+    let options = rows.add(Table::DhcpOptions, net.row_key("dhcp4"));
     options.set_text("cidr", gateway.trunc().to_string());
     let router_address = gateway.addr().to_string();
-    options.put("options", "server_id", router_address.as_str()).put("options", "server_mac", net.mac.to_string());
-    options.put("options", "lease_time", lease_secs.to_string()).put("options", "router", router_address);
-    options.put("options", "mtu", net.mtu.to_string());
-    options.put("options", "dns_server", format!("{{{}}}", resolvers(net, true).join(", ")));
+    options.put_map_entry("options", "server_id", router_address.as_str()).put_map_entry(
+        "options",
+        "server_mac",
+        net.mac.to_string(),
+    );
+    options.put_map_entry("options", "lease_time", lease_secs.to_string()).put_map_entry(
+        "options",
+        "router",
+        router_address,
+    );
+    options.put_map_entry("options", "mtu", net.mtu.to_string());
+    options.put_map_entry("options", "dns_server", format!("{{{}}}", resolvers(net, true).join(", ")));
     if !net.domain.is_empty() {
-        options.put("options", "domain_name", format!("\"{}\"", net.domain));
+        options.put_map_entry("options", "domain_name", format!("\"{}\"", net.domain));
     }
     if !net.search_domains.is_empty() {
-        options.put("options", "domain_search_list", format!("\"{}\"", net.search_domains.join(",")));
+        options.put_map_entry("options", "domain_search_list", format!("\"{}\"", net.search_domains.join(",")));
     }
 }
 
 fn add_dhcp6_options(rows: &mut Rows, net: &Network) {
     let Some(gateway) = net.gateway6 else { return };
-    match net.mode6 {
+    match net.ipv6_mode {
         Ipv6Mode::Slaac => return,
         Ipv6Mode::Stateless | Ipv6Mode::Stateful => {}
     }
-    let options = rows.add(Table::DhcpOptions, net.key("dhcp6"));
-    options.set_text("cidr", gateway.trunc().to_string()).put("options", "server_id", net.mac.to_string());
-    options.put("options", "dns_server", format!("{{{}}}", resolvers(net, false).join(", ")));
+    let options = rows.add(Table::DhcpOptions, net.row_key("dhcp6"));
+    options.set_text("cidr", gateway.trunc().to_string()).put_map_entry("options", "server_id", net.mac.to_string());
+    options.put_map_entry("options", "dns_server", format!("{{{}}}", resolvers(net, false).join(", ")));
     let domains = search_domains(net);
     if !domains.is_empty() {
-        options.put("options", "domain_search", format!("\"{}\"", domains.join(",")));
+        options.put_map_entry("options", "domain_search", format!("\"{}\"", domains.join(",")));
     }
-    if net.mode6 == Ipv6Mode::Stateless {
-        options.put("options", "dhcpv6_stateless", "true");
+    if net.ipv6_mode == Ipv6Mode::Stateless {
+        options.put_map_entry("options", "dhcpv6_stateless", "true");
     }
 }
 
@@ -152,10 +176,10 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
     if records.is_empty() {
         return;
     }
-    rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("dns_records", net.key("dns"));
-    let row = rows.add(Table::Dns, net.key("dns"));
+    rows.add(Table::LogicalSwitch, net.row_key("ls-int")).add_reference("dns_records", net.row_key("dns"));
+    let row = rows.add(Table::Dns, net.row_key("dns"));
     for (name, (_, addresses)) in records {
-        row.put("records", name, addresses.join(" "));
+        row.put_map_entry("records", name, addresses.join(" "));
     }
 }
 
@@ -163,7 +187,7 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
 /// access lists use the same address sets.
 fn add_source_policies(rows: &mut Rows, net: &Network) {
     let set_name = |family: &str| format!("basalt_net{}_routes_{family}", net.number);
-    let inport = format!("inport == \"{}-lr-lrp-int\"", net.prefix());
+    let inport = format!("inport == \"{}-lr-lrp-int\"", net.row_name_prefix());
     let internal_subnets: Vec<_> = net.internal_subnets().collect();
     let mut has_subnets = false;
     for (family, is_ipv4) in [("ip4", true), ("ip6", false)] {
@@ -173,19 +197,19 @@ fn add_source_policies(rows: &mut Rows, net: &Network) {
             continue;
         }
         has_subnets = true;
-        rows.add(Table::AddressSet, net.key(&format!("routes-{family}")))
+        rows.add(Table::AddressSet, net.row_key(&format!("routes-{family}")))
             .set_text("name", set_name(family))
             .set_texts("addresses", nets);
-        let key = net.key(&format!("policy-inside-{family}"));
+        let key = net.row_key(&format!("policy-inside-{family}"));
         let policy = rows.add(Table::Policy, key.as_str());
         policy.set_integer("priority", 600).set_text("action", "allow");
         policy.set_text("match", format!("{inport} && {family}.src == ${}", set_name(family)));
-        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
+        rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("policies", key);
     }
     if has_subnets {
-        let key = net.key("policy-inside-rest");
+        let key = net.row_key("policy-inside-rest");
         let policy = rows.add(Table::Policy, key.as_str());
         policy.set_integer("priority", 500).set_text("action", "drop").set_text("match", inport);
-        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
+        rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("policies", key);
     }
 }

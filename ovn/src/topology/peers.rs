@@ -28,14 +28,14 @@ fn port_name(network_number: u32, peer_number: u32) -> String {
 }
 
 fn add_peer_port(rows: &mut Rows, net: &Network, peer: &Peering) {
-    let key = net.key(&format!("lrp-peer-net{}", peer.number));
+    let key = net.row_key(&format!("lrp-peer-net{}", peer.number));
     let address4 = net.gateway4.map(|net| IpNet::from(IpAddr::V4(net.addr())));
     let router_addresses = address4.into_iter().chain(net.gateway6.map(|net| IpNet::from(IpAddr::V6(net.addr()))));
     let row = rows.add(Table::LogicalRouterPort, key.as_str());
     row.set_text("name", port_name(net.number, peer.number)).set_text("mac", net.mac.to_string());
     row.set_texts("networks", router_addresses.map(|net| net.to_string()))
         .set_texts("peer", [port_name(peer.number, net.number)]);
-    rows.add(Table::LogicalRouter, net.key("lr")).add_reference("ports", key);
+    rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("ports", key);
 }
 
 fn add_peer_routes(rows: &mut Rows, net: &Network, peer: &Peering) {
@@ -45,18 +45,18 @@ fn add_peer_routes(rows: &mut Rows, net: &Network, peer: &Peering) {
             IpNet::V6(_) => peer.gateway6.map(IpAddr::V6),
         };
         let Some(hop) = hop else { continue };
-        let key = net.key(&format!("route-peer-net{}/{subnet}", peer.number));
+        let key = net.row_key(&format!("route-peer-net{}/{subnet}", peer.number));
         let row = rows.add(Table::StaticRoute, key.as_str());
         row.set_text("ip_prefix", subnet.to_string()).set_text("nexthop", hop.to_string());
         row.set_texts("output_port", [port_name(net.number, peer.number)]);
-        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
+        rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("static_routes", key);
     }
 }
 
 /// Packets from the peer must have a source address of the peer, and packets from the uplink must not.
 fn add_peer_policies(rows: &mut Rows, net: &Network, peer: &Peering) {
     let from_peer = format!("inport == \"{}\"", port_name(net.number, peer.number));
-    let from_uplink = format!("inport == \"{}-lr-lrp-ext\"", net.prefix());
+    let from_uplink = format!("inport == \"{}-lr-lrp-ext\"", net.row_name_prefix());
     let mut policies = vec![("rest".to_owned(), 500, "drop", from_peer.clone())];
     for (family, is_ipv4) in [("ip4", true), ("ip6", false)] {
         if !peer.subnets.iter().any(|net| net.addr().is_ipv4() == is_ipv4) {
@@ -69,11 +69,11 @@ fn add_peer_policies(rows: &mut Rows, net: &Network, peer: &Peering) {
         }
     }
     for (label, priority, action, condition) in policies {
-        let key = net.key(&format!("policy-peer-net{}/{label}", peer.number));
+        let key = net.row_key(&format!("policy-peer-net{}/{label}", peer.number));
         rows.add(Table::Policy, key.as_str())
             .set_integer("priority", priority)
             .set_text("action", action)
             .set_text("match", condition);
-        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
+        rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("policies", key);
     }
 }

@@ -17,18 +17,18 @@ const MIN_BURST_KBITS: i64 = 1_000;
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     let mut keys = Vec::with_capacity(net.ports.len());
     for port in &net.ports {
-        let key = net.key(&format!("port/{}", port.key));
+        let key = net.row_key(&format!("port/{}", port.key));
         add_logical_port(rows, net, port, &key);
         add_port_routes(rows, net, port);
         add_rate_limits(rows, net, port);
         keys.push(key);
     }
     // `ls-int` is the network's internal switch.
-    let switch = rows.add(Table::LogicalSwitch, net.key("ls-int"));
+    let switch = rows.add(Table::LogicalSwitch, net.row_key("ls-int"));
     for key in &keys {
         switch.add_reference("ports", key.as_str());
     }
-    let group = rows.add(Table::PortGroup, net.key("group"));
+    let group = rows.add(Table::PortGroup, net.row_key("group"));
     group.set_text("name", format!("basalt_net{}", net.number));
     for key in keys {
         group.add_reference("ports", key);
@@ -44,19 +44,19 @@ fn add_isolation_rule(rows: &mut Rows, net: &Network) {
         return;
     }
     let name = format!("basalt_net{}_isolated", net.number);
-    let rule = rows.add(Table::Acl, net.key("isolated/rule"));
+    let rule = rows.add(Table::Acl, net.row_key("isolated/rule"));
     rule.set_integer("priority", 1000).set_text("direction", "to-lport").set_text("action", "drop");
     let families = [("ip4", net.gateway4.is_some()), ("ip6", net.gateway6.is_some())];
     let families = families.into_iter().filter(|(_, has_gateway)| *has_gateway);
     let sender_matches: String = families.map(|(family, _)| format!(" || {family}.src == ${name}_{family}")).collect();
     rule.set_text("match", format!("outport == @{name} && (eth.src == ${name}_mac{sender_matches})"));
-    let macs = rows.add(Table::AddressSet, net.key("isolated/mac"));
+    let macs = rows.add(Table::AddressSet, net.row_key("isolated/mac"));
     macs.set_text("name", format!("{name}_mac"))
         .set_texts("addresses", isolated_ports.iter().map(|port| port.mac.to_string()));
-    let group = rows.add(Table::PortGroup, net.key("isolated"));
-    group.set_text("name", name).add_reference("acls", net.key("isolated/rule"));
+    let group = rows.add(Table::PortGroup, net.row_key("isolated"));
+    group.set_text("name", name).add_reference("acls", net.row_key("isolated/rule"));
     for port in isolated_ports {
-        group.add_reference("ports", net.key(&format!("port/{}", port.key)));
+        group.add_reference("ports", net.row_key(&format!("port/{}", port.key)));
     }
 }
 
@@ -76,7 +76,7 @@ fn add_logical_port(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         // `unknown`: frames to unknown addresses are sent to this port too.
         false => row.set_texts("addresses", [address.as_str(), "unknown"]),
     };
-    if port.rates.egress == Some(0) {
+    if port.rate_limits.egress == Some(0) {
         // A meter cannot have a rate of zero.
         row.set_boolean("enabled", false);
     }
@@ -84,13 +84,13 @@ fn add_logical_port(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         // If several chassis are requested, each gets all packets. The option `activation-strategy`, which drops
         // packets until the guest announces itself, is not set: the agent of the migration target keeps only the
         // packets that arrive while the guest is paused.
-        row.put("options", "requested-chassis", port.chassis.join(","));
+        row.put_map_entry("options", "requested-chassis", port.chassis.join(","));
     }
     if net.gateway4.is_some() && net.dhcp4_lease_secs.is_some() && port.ipv4.is_some() {
-        row.add_reference("dhcpv4_options", net.key("dhcp4"));
+        row.add_reference("dhcpv4_options", net.row_key("dhcp4"));
     }
-    if net.gateway6.is_some() && net.mode6 != Ipv6Mode::Slaac && port.ipv6.is_some() {
-        row.add_reference("dhcpv6_options", net.key("dhcp6"));
+    if net.gateway6.is_some() && net.ipv6_mode != Ipv6Mode::Slaac && port.ipv6.is_some() {
+        row.add_reference("dhcpv6_options", net.row_key("dhcp6"));
     }
 }
 
@@ -101,23 +101,25 @@ fn allowed_sources(address: &str, port: &Port) -> String {
 
 /// Meters, applied on the member where the packet enters or leaves the network.
 fn add_rate_limits(rows: &mut Rows, net: &Network, port: &Port) {
-    let limits =
-        [("ingress", "to-lport", "outport", port.rates.ingress), ("egress", "from-lport", "inport", port.rates.egress)];
+    let limits = [
+        ("ingress", "to-lport", "outport", port.rate_limits.ingress),
+        ("egress", "from-lport", "inport", port.rate_limits.egress),
+    ];
     for (label, direction, interface_field, rate) in limits {
         let Some(rate) = rate.filter(|rate| *rate > 0) else { continue };
         // In kilobits per second. The burst is a tenth of a second's worth, and at least two of the largest packets
         // that a guest can send.
         let kbits = rate.div_ceil(1000).cast_signed();
-        let key = net.key(&format!("qos/{}/{label}", port.key));
+        let key = net.row_key(&format!("qos/{}/{label}", port.key));
         let row = rows.add(Table::Qos, key.as_str());
         row.set_integer("priority", QOS_PRIORITY).set_text("direction", direction);
         row.set_text("match", format!("{interface_field} == \"{}\"", port.name));
-        row.put_integer("bandwidth", "rate", kbits).put_integer(
+        row.put_integer_map_entry("bandwidth", "rate", kbits).put_integer_map_entry(
             "bandwidth",
             "burst",
             (kbits / 10).max(MIN_BURST_KBITS),
         );
-        rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("qos_rules", key);
+        rows.add(Table::LogicalSwitch, net.row_key("ls-int")).add_reference("qos_rules", key);
     }
 }
 
@@ -128,11 +130,11 @@ fn add_port_routes(rows: &mut Rows, net: &Network, port: &Port) {
             IpNet::V6(_) => port.ipv6.map(IpAddr::V6),
         };
         let Some(hop) = hop else { continue };
-        let key = net.key(&format!("route/{}/{subnet}", port.key));
+        let key = net.row_key(&format!("route/{}/{subnet}", port.key));
         let route = rows.add(Table::StaticRoute, key.as_str());
         route.set_text("ip_prefix", subnet.to_string()).set_text("nexthop", hop.to_string());
         // `lr` is the network's router, and `lrp-int` its internal port.
-        route.set_texts("output_port", [format!("{}-lr-lrp-int", net.prefix())]);
-        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
+        route.set_texts("output_port", [format!("{}-lr-lrp-int", net.row_name_prefix())]);
+        rows.add(Table::LogicalRouter, net.row_key("lr")).add_reference("static_routes", key);
     }
 }

@@ -26,12 +26,12 @@ const LEASE_SECONDS: u32 = 3600;
 pub fn read(state: &ClusterState) -> Facts {
     let chassis = gateway_chassis(state);
     // A network's `number` is its unique part in the names of its northbound rows.
-    let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.number > 0;
+    let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.ovn_number > 0;
     let mut networks: BTreeMap<u32, Network> =
-        state.networks.values().filter(is_logical).map(|n| (n.number, network(state, n, &chassis))).collect();
+        state.networks.values().filter(is_logical).map(|n| (n.ovn_number, network(state, n, &chassis))).collect();
     let mut projects_by_port = tenants::ProjectsByPort::new();
     for port in port::all_logical_ports(state) {
-        if let Some(net) = networks.get_mut(&port.network.number)
+        if let Some(net) = networks.get_mut(&port.network.ovn_number)
             && let Some(interface) = read_port(state, &port)
         {
             projects_by_port.insert(interface.key.clone(), &port.instance.project);
@@ -39,7 +39,7 @@ pub fn read(state: &ClusterState) -> Facts {
         }
     }
     let logical_networks = state.networks.values().filter(is_logical);
-    let peers: Vec<_> = logical_networks.map(|n| (n.number, objects::peers(state, n, &networks))).collect();
+    let peers: Vec<_> = logical_networks.map(|n| (n.ovn_number, objects::peers(state, n, &networks))).collect();
     for (number, peers) in peers {
         if let Some(net) = networks.get_mut(&number) {
             net.peers = peers;
@@ -50,17 +50,21 @@ pub fn read(state: &ClusterState) -> Facts {
             net.confinement = confinement;
         }
     }
-    Facts { networks: networks.into_values().collect(), lists: objects::lists(state), sets: objects::sets(state) }
+    Facts {
+        networks: networks.into_values().collect(),
+        access_lists: objects::access_lists(state),
+        address_sets: objects::address_sets(state),
+    }
 }
 
 /// Returns the chassis (OVN's name for a host) that can be gateways. Members with the OVN role are preferred, and among
 /// them those that are not evacuated. A preference that no member meets is ignored.
 fn gateway_chassis(state: &ClusterState) -> Vec<String> {
     let chassis_members: Vec<&Member> =
-        state.members.values().filter(|member| member.announced.chassis.is_some()).collect();
+        state.members.values().filter(|member| member.announced.ovn_chassis.is_some()).collect();
     let members_with_role = matching_or_all(chassis_members, |member| member.roles.contains(&Role::OvnChassis));
     let active_members = matching_or_all(members_with_role, |member| member.duty == Duty::Active);
-    active_members.into_iter().filter_map(|member| member.announced.chassis.clone()).collect()
+    active_members.into_iter().filter_map(|member| member.announced.ovn_chassis.clone()).collect()
 }
 
 /// Chassis through which a network can reach its uplink, the preferred one first; none for an isolated network.
@@ -68,7 +72,7 @@ pub fn gateways(state: &ClusterState, network: &model::Network) -> Vec<String> {
     if network.uplink().is_none() {
         return Vec::new();
     }
-    let mut priorities = gateway_priorities(&model::northbound_prefix(network.number), gateway_chassis(state));
+    let mut priorities = gateway_priorities(&model::northbound_prefix(network.ovn_number), gateway_chassis(state));
     priorities.sort_by_key(|(_, priority)| std::cmp::Reverse(*priority));
     priorities.into_iter().map(|(name, _)| name).collect()
 }
@@ -84,14 +88,18 @@ fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -
     let gateway6 = network.subnet6();
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
     Network {
-        number: network.number,
+        number: network.ovn_number,
         name: network.id(),
-        mac: router_mac(state.cluster_id, network.number),
+        mac: router_mac(state.cluster_id, network.ovn_number),
         gateway4,
         gateway6,
         dhcp4_lease_secs: network.has_dhcp().then_some(LEASE_SECONDS),
         // Guests cannot choose their own address in a prefix longer than /64.
-        mode6: if gateway6.is_some_and(|net| net.prefix_len() > 64) { Ipv6Mode::Stateful } else { Ipv6Mode::Stateless },
+        ipv6_mode: if gateway6.is_some_and(|net| net.prefix_len() > 64) {
+            Ipv6Mode::Stateful
+        } else {
+            Ipv6Mode::Stateless
+        },
         mtu: u32::try_from(logical::BRIDGE_MTU.of(&network.config)).unwrap_or(u32::MAX),
         domain: logical::DNS_DOMAIN.of(&network.config),
         search_domains: Vec::new(),
@@ -119,8 +127,8 @@ fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis:
     let uplink_subnet4 = uplink.subnet4();
     let uplink_subnet6 = uplink.subnet6();
     // For each address family: the router's address on the uplink, and the uplink's gateway with its prefix length.
-    let attachment4 = network.router.ipv4.zip(uplink_subnet4);
-    let attachment6 = network.router.ipv6.zip(uplink_subnet6);
+    let attachment4 = network.router_address.ipv4.zip(uplink_subnet4);
+    let attachment6 = network.router_address.ipv6.zip(uplink_subnet6);
     let addresses4 = attachment4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
     let addresses6 = attachment6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
     // The argument of `has_nat` is `is_ipv4`.
@@ -135,12 +143,12 @@ fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis:
         addresses: addresses4.into_iter().chain(addresses6).collect(),
         next_hops: hop4.into_iter().chain(hop6).collect(),
         snat: snat4.into_iter().chain(snat6).collect(),
-        chassis: gateway_priorities(&model::northbound_prefix(network.number), chassis.iter().cloned()),
+        chassis: gateway_priorities(&model::northbound_prefix(network.ovn_number), chassis.iter().cloned()),
     }
 }
 
 fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
-    let assignment = port.address.filter(|assignment| port.network.has_id(&assignment.network));
+    let assignment = port.allocated_addresses.filter(|assignment| port.network.has_id(&assignment.network));
     let ipv4 = assignment.and_then(|assignment| assignment.ipv4);
     let ipv6 = assignment.and_then(|assignment| assignment.ipv6);
     let lacks_address =
@@ -155,13 +163,13 @@ fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
         mac: port.mac?,
         ipv4,
         ipv6,
-        routes: port.logical.routes.iter().chain(&port.logical.external_routes).copied().collect(),
+        routes: port.managed_settings.routes.iter().chain(&port.managed_settings.external_routes).copied().collect(),
         proxied_addresses: proxied_addresses_of(state, port, ipv4, ipv6),
         chassis: allowed_chassis(state, port.instance),
         // `filter.mac` is the setting that drops packets with other source addresses. It is on by default here.
-        has_port_security: port.filter.mac.unwrap_or(true),
+        has_port_security: port.filter.filters_mac.unwrap_or(true),
         isolated: port.filter.isolated,
-        rates: port.rates,
+        rate_limits: port.rate_limits,
         acls: objects::acls(port),
     })
 }
@@ -181,7 +189,7 @@ fn proxied_addresses_of(
     }
     let unmasked_address4 = if network.has_nat(true) { None } else { ipv4.map(IpAddr::V4) };
     let unmasked_address6 = if network.has_nat(false) { None } else { ipv6.map(IpAddr::V6) };
-    let external_addresses = port.logical.external_routes.iter().flat_map(listen::proxied_addresses);
+    let external_addresses = port.managed_settings.external_routes.iter().flat_map(listen::proxied_addresses);
     unmasked_address4.into_iter().chain(unmasked_address6).chain(external_addresses).collect()
 }
 
@@ -190,13 +198,13 @@ fn proxied_addresses_of(
 /// resumes.
 fn allowed_chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let owner = instance.placement.owner().map(|(node, _)| node);
-    let migration = instance.placement.moving();
+    let migration = instance.placement.current_move();
     let mut nodes: Vec<_> = owner.into_iter().chain(migration.and_then(|migration| migration.to)).collect();
     if migration.and_then(Move::stage).is_some_and(LiveStage::is_guest_halted) {
         nodes.reverse();
     }
     nodes.dedup();
-    nodes.iter().filter_map(|node| state.members.get(node)?.announced.chassis.clone()).collect()
+    nodes.iter().filter_map(|node| state.members.get(node)?.announced.ovn_chassis.clone()).collect()
 }
 
 #[cfg(test)]

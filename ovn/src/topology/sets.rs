@@ -15,12 +15,13 @@ const FAMILIES: [(&str, bool); 2] = [("ip4", true), ("ip6", false)];
 /// Adds the address sets that a network's access control lists refer to.
 pub(super) fn add<'a>(rows: &mut Rows, facts: &Facts, net: &Network, lists: impl Iterator<Item = &'a AccessList>) {
     let used_sets: BTreeSet<&SetName> =
-        lists.flat_map(|list| &list.rules).flat_map(|rule| referenced_sets(&rule.terms)).collect();
-    for set in used_sets.into_iter().filter_map(|name| facts.sets.get(&net.name.in_same_project(name.clone()))) {
+        lists.flat_map(|list| &list.rules).flat_map(|rule| referenced_sets(&rule.match_terms)).collect();
+    for set in used_sets.into_iter().filter_map(|name| facts.address_sets.get(&net.name.in_same_project(name.clone())))
+    {
         for (family, is_ipv4) in FAMILIES {
             let nets: Vec<String> = subnets_of_family(set, is_ipv4).collect();
             if !nets.is_empty() {
-                rows.add(Table::AddressSet, net.key(&format!("set/{}-{family}", set.number)))
+                rows.add(Table::AddressSet, net.row_key(&format!("set/{}-{family}", set.number)))
                     .set_text("name", row_name(set, net, family))
                     .set_texts("addresses", nets);
             }
@@ -50,8 +51,8 @@ fn row_name(set: &AddressSet, net: &Network, family: &str) -> String {
 }
 
 /// Matches a packet's `src` or `dst` against the set: one match for each address family in the set.
-pub(super) fn matches(facts: &Facts, net: &Network, name: &SetName, side: &str) -> Vec<String> {
-    let Some(set) = facts.sets.get(&net.name.in_same_project(name.clone())) else { return Vec::new() };
+pub(super) fn match_expressions(facts: &Facts, net: &Network, name: &SetName, side: &str) -> Vec<String> {
+    let Some(set) = facts.address_sets.get(&net.name.in_same_project(name.clone())) else { return Vec::new() };
     let present_families =
         FAMILIES.into_iter().filter(|(_, is_ipv4)| subnets_of_family(set, *is_ipv4).next().is_some());
     present_families.map(|(family, _)| format!("{family}.{side} == ${}", row_name(set, net, family))).collect()

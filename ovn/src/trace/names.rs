@@ -31,7 +31,7 @@ impl Names {
     pub fn new(facts: &Facts, rows: &Rows) -> Self {
         let mut datapaths = BTreeMap::new();
         for net in &facts.networks {
-            let prefix = net.prefix();
+            let prefix = net.row_name_prefix();
             let name = &net.name;
             datapaths.insert(format!("{prefix}-lr"), format!("router of {name}"));
             datapaths.insert(format!("{prefix}-ls-int"), format!("switch of {name}"));
@@ -76,8 +76,8 @@ fn rule_name(facts: &Facts, key: &str) -> Option<String> {
     match (parts.next()?, parts.next()?, parts.next()) {
         ("acl", number, Some(direction)) => {
             let number: u32 = number.parse().ok()?;
-            // `facts.lists` holds the network ACLs.
-            let list = facts.lists.values().find(|list| list.number == number)?;
+            // `facts.access_lists` holds the network ACLs.
+            let list = facts.access_lists.values().find(|list| list.number == number)?;
             Some(format!("ACL {}, {direction} rule {}", list.name, parts.next()?))
         }
         ("acl-default", _, Some(_)) => {

@@ -40,7 +40,7 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
         }
     })?;
     // The network's internal logical switch, to which its guests are connected.
-    let switch = format!("{}-ls-int", net.prefix());
+    let switch = format!("{}-ls-int", net.row_name_prefix());
     Ok(Packet {
         port: port.to_owned(),
         switch,

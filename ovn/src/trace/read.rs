@@ -26,18 +26,18 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
         flow: Flow::default(),
         steps: Vec::new(),
         unresolved_neighbour: None,
-        hop: None,
+        next_hop: None,
         rule: None,
         has_router_answered: false,
     };
     for line in text.lines() {
         if let Some(outcome) = reader.parse_line(line.trim()) {
-            return PacketPath { steps: reader.steps, end: outcome };
+            return PacketPath { steps: reader.steps, outcome };
         }
     }
     // The packet reached no destination: the last matching flow dropped it.
     let cause = reader.dropped_by();
-    PacketPath { steps: reader.steps, end: PacketOutcome::Dropped { by: cause } }
+    PacketPath { steps: reader.steps, outcome: PacketOutcome::Dropped { by: cause } }
 }
 
 struct Reader<'a> {
@@ -52,7 +52,7 @@ struct Reader<'a> {
     /// neighbour solicitation, not the packet.
     unresolved_neighbour: Option<String>,
     /// The next hop chosen by the router.
-    hop: Option<String>,
+    next_hop: Option<String>,
     /// The last matching rule of an access list. Newer versions of OVN match rules in one table, and apply the verdict
     /// in the next.
     rule: Option<String>,
@@ -130,13 +130,13 @@ impl Reader<'_> {
             }
             "lr_in_ip_routing" => {
                 if let Some(hop) = assigned_value("reg0").or_else(|| assigned_value("xxreg0")) {
-                    self.hop = (hop.parse::<std::net::IpAddr>().is_ok()).then(|| hop.to_owned());
+                    self.next_hop = (hop.parse::<std::net::IpAddr>().is_ok()).then(|| hop.to_owned());
                 }
                 if let Some(port) = assigned_value("outport") {
                     let port = port.trim_matches('"');
                     let local_direction = if port.ends_with("-lr-lrp-ext") { "to the uplink" } else { "inside" };
                     let direction = if port.contains("-lr-lrp-peer-") { "to a peer" } else { local_direction };
-                    let hop = self.hop.as_ref().map(|hop| format!(", next hop {hop}")).unwrap_or_default();
+                    let hop = self.next_hop.as_ref().map(|hop| format!(", next hop {hop}")).unwrap_or_default();
                     self.add_step(format!("is routed {direction}{hop}"));
                 }
             }
@@ -153,7 +153,7 @@ impl Reader<'_> {
             }
         }
         if line.starts_with("arp {") || line.starts_with("nd_ns {") {
-            let neighbour = self.hop.clone().unwrap_or_else(|| "the destination".into());
+            let neighbour = self.next_hop.clone().unwrap_or_else(|| "the destination".into());
             self.add_step(format!("requests the unknown hardware address of {neighbour}"));
             self.unresolved_neighbour = Some(neighbour);
         }
@@ -271,7 +271,7 @@ multicast(dp="ext", mcgroup="_MC_unknown")
             "lr: its source becomes 192.0.2.10 (NAT)",
         ];
         assert_eq!(
-            (steps, path.end),
+            (steps, path.outcome),
             (expected.map(str::to_owned).into(), PacketOutcome::LeftThroughUplink { port: "b".into() })
         );
     }
@@ -279,12 +279,12 @@ multicast(dp="ext", mcgroup="_MC_unknown")
     #[test]
     fn the_last_flow_dropped_a_packet_without_destination() {
         let spoofed = "ingress(dp=\"ls\", inport=\"p3\")\n 1. ls_in_apply_port_sec (northd.c:8435): reg0[15] == 1, priority 50, uuid f11aa74c\n    drop;";
-        let PacketOutcome::Dropped { by } = read(spoofed, &names()).end else { panic!() };
+        let PacketOutcome::Dropped { by } = read(spoofed, &names()).outcome else { panic!() };
         assert!(by.contains("port security"), "{by}");
         // With logging enabled, `ovn-trace` does not print `drop`.
         let logged = "ingress(dp=\"ls\", inport=\"p3\")\n 8. ls_in_acl (northd.c:1): x, priority 1500, uuid f11aa74c\n    log(name=\"x\");\nLOG: ACL name=x\n----";
-        let PacketOutcome::Dropped { by } = read(logged, &names()).end else { panic!() };
+        let PacketOutcome::Dropped { by } = read(logged, &names()).outcome else { panic!() };
         assert!(by.contains("ls_in_acl: x (priority 1500)"), "{by}");
-        assert!(matches!(read("", &names()).end, PacketOutcome::Dropped { by } if by.contains("does not know")));
+        assert!(matches!(read("", &names()).outcome, PacketOutcome::Dropped { by } if by.contains("does not know")));
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 #[derive(thiserror::Error, Debug)]
 pub enum Error {
     /// The database cannot be reached, or refuses.
-    #[error("Open vSwitch: cannot {doing}")]
+    #[error("Open vSwitch: cannot {operation}")]
     Session {
         /// The attempted operation.
-        doing: &'static str,
+        operation: &'static str,
         /// The error of the session.
         source: crate::Error,
     },
@@ -21,22 +21,22 @@ pub enum Error {
     NoBridge { bridge: String },
     /// The device is a port that Basalt does not manage.
     #[error("Open vSwitch: interface {interface} is already a port that Basalt does not manage; it was not changed")]
-    Foreign { interface: String },
+    UnmanagedPort { interface: String },
     /// The name cannot be part of a bridge mapping.
     #[error("Open vSwitch: {name:?} cannot be part of a mapping; a valid name is not empty and contains no ':' or ','")]
-    Name { name: String },
+    InvalidMappingName { name: String },
     /// The daemon has not applied the configuration in time.
-    #[error("Open vSwitch: the change was not applied within {deadline:?}; is ovs-vswitchd running?")]
+    #[error("Open vSwitch: the change was not applied within {timeout:?}; is ovs-vswitchd running?")]
     NotApplied {
         /// The time limit.
-        deadline: Duration,
+        timeout: Duration,
     },
     /// The logical port is not up.
-    #[error("Open vSwitch: logical port {iface_id} is not up after {deadline:?}: {why}")]
+    #[error("Open vSwitch: logical port {iface_id} is not up after {timeout:?}: {why}")]
     NotUp {
         iface_id: String,
         /// The time limit.
-        deadline: Duration,
+        timeout: Duration,
         /// The state that the port has reached.
         why: String,
     },

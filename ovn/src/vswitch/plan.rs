@@ -43,7 +43,7 @@ fn mappings(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Reads the host's OVN settings from the root row; `None` if the database has no root row.
-pub(super) fn facts(tables: &Tables) -> Option<SwitchSettings> {
+pub(super) fn switch_settings(tables: &Tables) -> Option<SwitchSettings> {
     let (_, row) = root(tables).ok()?;
     let external_ids = string_map(row.get("external_ids"));
     let setting = |key: &str| external_ids.get(key).cloned();
@@ -53,7 +53,7 @@ pub(super) fn facts(tables: &Tables) -> Option<SwitchSettings> {
         encap_ip: setting("ovn-encap-ip"),
         remote: setting("ovn-remote"),
         integration_bridge: setting("ovn-bridge").unwrap_or_else(|| "br-int".to_owned()),
-        mappings: setting(MAPPINGS_KEY).map(|text| mappings(&text)).unwrap_or_default(),
+        bridge_mappings: setting(MAPPINGS_KEY).map(|text| mappings(&text)).unwrap_or_default(),
         version: row.get("ovs_version").and_then(Datum::as_str).map(str::to_owned),
         external_ids,
     })
@@ -94,7 +94,7 @@ fn bound_ports(tables: &Tables, is_selected: impl Fn(&Datum) -> bool) -> Vec<Bou
             ofport: row.get("ofport").and_then(Datum::as_integer).filter(|n| *n > 0),
             error: non_empty_text("error"),
             is_down: row.get("admin_state").and_then(Datum::as_str) == Some("down"),
-            installed: external_ids.get("ovn-installed") == Some("true"),
+            has_flows_installed: external_ids.get("ovn-installed") == Some("true"),
         });
     }
     selected_ports
@@ -122,7 +122,7 @@ pub(super) fn why_not_up(port: Option<&BoundPort>) -> String {
 }
 
 /// Sets keys in the root row's `external_ids`, and removes the keys whose value is `None`.
-pub(super) fn set_external(
+pub(super) fn set_external_ids(
     tables: &Tables,
     values: &BTreeMap<String, Option<String>>,
 ) -> Result<Vec<Operation>, Error> {
@@ -157,7 +157,7 @@ pub(super) fn set_mapping(tables: &Tables, uplink: &str, bridge: Option<&str>) -
     // The new value is derived from the old one, so the transaction must fail if that has changed meanwhile.
     let expected_columns = row.get("external_ids").map(|ids| Row::from([("external_ids".into(), ids.clone())]));
     let mut operations = vec![Operation::guard("Open_vSwitch", id, expected_columns.unwrap_or_default())];
-    operations.extend(set_external(tables, &new_values)?);
+    operations.extend(set_external_ids(tables, &new_values)?);
     Ok(operations)
 }
 
@@ -173,7 +173,7 @@ pub(super) fn ensure_bridge(tables: &Tables, name: &str, datapath: Datapath) -> 
         });
     }
     if find_by_name(tables.table("Port"), name).is_some() {
-        return Err(Error::Foreign { interface: name.to_owned() });
+        return Err(Error::UnmanagedPort { interface: name.to_owned() });
     }
     let interface = Row::from([("name".into(), name.into()), ("type".into(), "internal".into())]);
     let port = Row::from([("name".into(), name.into()), ("interfaces".into(), new_row_reference("interface"))]);
@@ -251,7 +251,7 @@ fn bound_logical_port<'a>(tables: &'a Tables, interface: &str) -> Result<Option<
     let external_ids = find_by_name(tables.table("Interface"), interface).and_then(|(_, row)| row.get("external_ids"));
     match external_ids.filter(|ids| ids.get(PORT_TAG).is_some()) {
         Some(ids) => Ok(ids.get("iface-id")),
-        None => Err(Error::Foreign { interface: interface.to_owned() }),
+        None => Err(Error::UnmanagedPort { interface: interface.to_owned() }),
     }
 }
 

@@ -69,7 +69,7 @@ async fn outcomes_are_true_when_the_server_is_killed() {
                 kinds[0] += 1;
                 assert_eq!(there(name), 0, "{name}: {error}");
             }
-            Err(Error::Unknown { .. }) => {
+            Err(Error::OutcomeUnknown { .. }) => {
                 kinds[1] += 1;
                 assert!(there(name) <= 1, "{name}");
             }
@@ -94,7 +94,7 @@ async fn a_hanging_server_is_dropped() {
     hangs.signal(Signal::SIGSTOP);
     let began = Instant::now();
     let error = session.transact(vec![insert("x")]).await.unwrap_err();
-    assert!(matches!(error, Error::Unknown { .. }) && error.to_string().contains("no data"), "{error}");
+    assert!(matches!(error, Error::OutcomeUnknown { .. }) && error.to_string().contains("no data"), "{error}");
     assert!(began.elapsed() < 3 * SECOND);
     // The next remote is used.
     session.transact(vec![insert("y")]).await.unwrap();
@@ -148,29 +148,29 @@ async fn a_reconnect_reads_only_what_changed() {
     let through = session(vec![proxy.remote()], options());
     let mut monitor = through.monitor(vec![MonitorTable::new("Logical_Switch", &[])]);
     assert_eq!(monitor.wait_until_loaded(20 * SECOND).await.unwrap().table("Logical_Switch").len(), ROWS);
-    let dump = through.counts();
+    let dump = through.traffic_counts();
     assert_eq!((dump.full_loads, dump.resumed_loads), (1, 0));
 
     let find = |tables: &Tables| tables.find("Logical_Switch", "name", &"switch-00007".into()).map(|(id, _)| id);
     let known = find(&monitor.snapshot().unwrap()).unwrap();
     let mut resumed = 0;
     for restart in [false, true] {
-        let before = through.counts();
-        let epoch = monitor.snapshot().unwrap().epoch();
+        let before = through.traffic_counts();
+        let epoch = monitor.snapshot().unwrap().link_number();
         proxy.cut();
         let name = format!("new-{restart}");
         direct.transact(vec![insert(&name)]).await.unwrap();
         let renamed = [("name".into(), format!("renamed-{restart}").into())].into();
         let renamed = Operation::update("Logical_Switch", known, renamed);
         direct.transact(vec![renamed]).await.unwrap();
-        assert!(monitor.current_tables().is_none() || monitor.snapshot().unwrap().epoch() == epoch);
+        assert!(monitor.current_tables().is_none() || monitor.snapshot().unwrap().link_number() == epoch);
         if restart {
             server.kill();
             server.start().await;
         }
         proxy.restore();
         let found = monitor
-            .wait_for(10 * SECOND, |tables| (tables.epoch() > epoch).then(|| tables.clone()))
+            .wait_for(10 * SECOND, |tables| (tables.link_number() > epoch).then(|| tables.clone()))
             .await
             .unwrap()
             .unwrap();
@@ -178,10 +178,10 @@ async fn a_reconnect_reads_only_what_changed() {
         assert_eq!(found.table("Logical_Switch").len(), ROWS + resumed);
         assert!(found.find("Logical_Switch", "name", &name.as_str().into()).is_some());
         assert_eq!(found.row("Logical_Switch", known).unwrap()["name"], format!("renamed-{restart}").into());
-        let after = through.counts();
+        let after = through.traffic_counts();
         assert_eq!((after.full_loads, after.resumed_loads), (1, resumed as u64));
-        let read = after.received - before.received;
-        let full = dump.received;
+        let read = after.received_bytes - before.received_bytes;
+        let full = dump.received_bytes;
         eprintln!("restart {restart}: {read} bytes read after the reconnect, {full} at first");
         assert!(read * 40 < full, "{read} of {full}");
     }
@@ -212,12 +212,12 @@ async fn a_server_without_history_causes_a_full_reload() {
         ],
     );
     server.start().await;
-    let epoch = first.epoch();
-    let later = monitor.wait_for(5 * SECOND, |t| (t.epoch() > epoch).then(|| t.clone())).await.unwrap().unwrap();
+    let epoch = first.link_number();
+    let later = monitor.wait_for(5 * SECOND, |t| (t.link_number() > epoch).then(|| t.clone())).await.unwrap().unwrap();
     assert_eq!(later.table("Logical_Switch").len(), 1);
     assert!(later.find("Logical_Switch", "name", &"b".into()).is_some());
     assert_eq!(first.table("Logical_Switch").len(), 1, "an earlier snapshot does not change");
-    assert_eq!(session.counts().full_loads, 2);
+    assert_eq!(session.traffic_counts().full_loads, 2);
 }
 
 /// A link is dropped, with bounded memory, if the server sends an endless message or invalid JSON.

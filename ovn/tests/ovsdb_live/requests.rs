@@ -54,12 +54,12 @@ async fn transactions_succeed_or_explain_why_not() {
     let duplicate = Operation::insert_named("Logical_Switch_Port", "p", row(&[("name", "p1".into())]));
     let join = Operation::mutate("Logical_Switch", switch, vec![Mutation::insert("ports", named("p"))]);
     let (refusal, text) = refused(vec![insert("x"), duplicate, join]).await;
-    assert_eq!((refusal.operation, refusal.error.as_str()), (None, "constraint violation"), "{text}");
+    assert_eq!((refusal.operation_index, refusal.error.as_str()), (None, "constraint violation"), "{text}");
     assert!(text.contains("p1"), "{text}");
     let (refusal, text) =
         refused(vec![insert("x"), Operation::insert("Logical_Switch", row(&[("nome", "y".into())]))]).await;
     assert_eq!(
-        (refusal.operation, refusal.operation_description.as_str()),
+        (refusal.operation_index, refusal.operation_description.as_str()),
         (Some(1), "insert Logical_Switch"),
         "{text}"
     );
@@ -178,7 +178,7 @@ async fn follows(deny: &[&'static str], seed: u64) {
         (state >> 33) % sides
     };
     follow(&session, &mut monitor, &mut dice).await;
-    assert_eq!(session.counts().links, 1);
+    assert_eq!(session.traffic_counts().established_links, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,7 +226,7 @@ async fn monitors_are_independent_and_end_when_dropped() {
     let wrong = MonitorTable::new("Logical_Switch", &["name"]).with_condition(Condition::equal("nome", "x"));
     let error = session.monitor(vec![wrong]).wait_until_loaded(5 * SECOND).await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }) && error.to_string().contains("nome"), "{error}");
-    assert_eq!(session.counts().links, 1, "the link stays up");
+    assert_eq!(session.traffic_counts().established_links, 1, "the link stays up");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,7 +264,7 @@ async fn an_idle_session_stays_connected() {
     tokio::time::sleep(13 * SECOND).await;
     for session in [&silent, &asking] {
         session.transact(vec![insert("x")]).await.unwrap();
-        assert_eq!(session.counts().links, 1);
+        assert_eq!(session.traffic_counts().established_links, 1);
     }
     let log = std::fs::read_to_string(server.path("log")).unwrap();
     assert!(!log.contains("inactivity"), "{log}");

@@ -16,7 +16,7 @@ fn vsctl(server: &Server, args: &[&str]) -> String {
 async fn switch() -> (Server, Switch) {
     let server = Server::standalone(SWITCH).started().await;
     let switch = Switch::connect(server.remote()).unwrap();
-    assert!(matches!(switch.facts().await, Err(Error::Uninitialised)));
+    assert!(matches!(switch.settings().await, Err(Error::Uninitialised)));
     vsctl(&server, &["init"]);
     wait("the root row is visible", || !switch.watch().snapshot().unwrap().table("Open_vSwitch").is_empty()).await;
     (server, switch)
@@ -48,15 +48,15 @@ async fn facts_and_mappings() {
     switch.set_mapping("up3", None).await.unwrap();
     switch.set_external_ids(&wanted).await.unwrap();
     assert_eq!(configuration(&server), before, "unchanged values are not written again");
-    let facts = switch.facts().await.unwrap();
+    let facts = switch.settings().await.unwrap();
     assert_eq!((facts.system_id.as_deref(), facts.encap_ip.as_deref()), (Some("n1"), Some("10.9.0.1")));
     assert_eq!(facts.integration_bridge, "br-int");
-    assert_eq!(facts.mappings, [("up1".into(), "br-other".into()), ("up2".into(), "br-up2".into())].into());
+    assert_eq!(facts.bridge_mappings, [("up1".into(), "br-other".into()), ("up2".into(), "br-up2".into())].into());
     assert_eq!(facts.external_ids["hostname"], "kept");
     switch.set_mapping("up1", None).await.unwrap();
     switch.set_mapping("up2", None).await.unwrap();
     assert!(!vsctl(&server, &["get", "open", ".", "external-ids"]).contains("mappings"));
-    assert!(matches!(switch.set_mapping("a:b", Some("x")).await, Err(Error::Name { .. })));
+    assert!(matches!(switch.set_mapping("a:b", Some("x")).await, Err(Error::InvalidMappingName { .. })));
 
     // With many at a time, none is lost.
     let all: Vec<_> = (0..8)
@@ -73,7 +73,7 @@ async fn facts_and_mappings() {
     for task in all {
         task.join().await.unwrap();
     }
-    assert_eq!(switch.facts().await.unwrap().mappings.len(), 8);
+    assert_eq!(switch.settings().await.unwrap().bridge_mappings.len(), 8);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,8 +108,8 @@ async fn ports_are_bound_once_and_foreign_ones_are_kept() {
         (Some("br-int"), "v2", "lsp2")
     );
 
-    assert!(matches!(switch.bind_port("br-int", "foreign", "lsp3").await, Err(Error::Foreign { .. })));
-    assert!(matches!(switch.unbind_port("foreign").await, Err(Error::Foreign { .. })));
+    assert!(matches!(switch.bind_port("br-int", "foreign", "lsp3").await, Err(Error::UnmanagedPort { .. })));
+    assert!(matches!(switch.unbind_port("foreign").await, Err(Error::UnmanagedPort { .. })));
     switch.unbind_port("v2").await.unwrap();
     switch.unbind_port("v2").await.unwrap();
     assert_eq!(ports("br-int"), "foreign");

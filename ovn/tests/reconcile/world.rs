@@ -28,7 +28,7 @@ fn port(net: u8) -> impl Strategy<Value = Port> {
             chassis: if owner == 0 { Vec::new() } else { vec![format!("chassis{owner}")] },
             has_port_security: n % 3 != 0,
             isolated: n % 2 == 0,
-            rates: Rates { ingress: (n == 1).then_some(10_000_000), egress: v6.then_some(1_500), priority: None },
+            rate_limits: Rates { ingress: (n == 1).then_some(10_000_000), egress: v6.then_some(1_500), priority: None },
             acls: (device == 0).then(|| acls(n)),
         },
     )
@@ -36,7 +36,11 @@ fn port(net: u8) -> impl Strategy<Value = Port> {
 
 fn acls(n: u8) -> PortAcls {
     let lists = [["web"], ["db"]][usize::from(n % 2)].map(list);
-    PortAcls { lists: lists.into(), ingress: (Action::Reject, n.is_multiple_of(3)), egress: (Action::Allow, false) }
+    PortAcls {
+        lists: lists.into(),
+        default_ingress: (Action::Reject, n.is_multiple_of(3)),
+        default_egress: (Action::Allow, false),
+    }
 }
 
 /// The key of an access list in the default project.
@@ -70,7 +74,7 @@ fn lists(logged: bool) -> BTreeMap<AclKey, AccessList> {
             icmp_code: none,
         };
         let terms = parse_rule(&rule, direction).unwrap();
-        AccessRule { index: 0, direction, action: Action::Drop, logged, terms }
+        AccessRule { index: 0, direction, action: Action::Drop, logged, match_terms: terms }
     };
     let rules = vec![parsed(Direction::Ingress, "db,@external,$office"), parsed(Direction::Egress, "10.0.0.0/8")];
     let all = [("web", 1, rules), ("db", 2, Vec::new())];
@@ -87,8 +91,8 @@ fn sets(more: bool) -> BTreeMap<SetKey, AddressSet> {
 fn listeners(net: u8, by: u32) -> Vec<Listener> {
     let target = |n: u8| [10, 0, net, 10 + n].into();
     let check = by.is_multiple_of(2).then_some(HealthCheck {
-        interval: by % 7 + 1,
-        timeout: 9,
+        interval_secs: by % 7 + 1,
+        timeout_secs: 9,
         success_count: 1,
         failure_count: 2,
     });
@@ -147,7 +151,7 @@ fn network(number: u8) -> impl Strategy<Value = Network> {
                 gateway4: v4.then(|| format!("10.0.{number}.1/24").parse().unwrap()),
                 gateway6: v6.then(|| format!("fd42:0:{number:x}::1/64").parse().unwrap()),
                 dhcp4_lease_secs: dhcp.then_some(3600),
-                mode6,
+                ipv6_mode: mode6,
                 mtu,
                 domain: "basalt".into(),
                 search_domains: Vec::new(),
@@ -169,7 +173,7 @@ pub(crate) fn facts() -> impl Strategy<Value = Facts> {
         if let [first, second, ..] = networks.as_mut_slice() {
             (first.peers, second.peers) = (vec![peering(second)], vec![peering(first)]);
         }
-        Facts { networks, lists: lists(logged), sets: sets(logged) }
+        Facts { networks, access_lists: lists(logged), address_sets: sets(logged) }
     })
 }
 
@@ -187,7 +191,7 @@ pub(crate) fn instance(net: u8, n: u8) -> Port {
         chassis: vec![format!("chassis{}", n % 3)],
         has_port_security: true,
         isolated: false,
-        rates: Rates::default(),
+        rate_limits: Rates::default(),
         acls: None,
     }
 }
@@ -196,7 +200,7 @@ pub(crate) fn instance(net: u8, n: u8) -> Port {
 pub(crate) fn example() -> Facts {
     let mut router = instance(7, 3);
     router.isolated = true;
-    router.rates = Rates { ingress: Some(10_000_000), egress: Some(20_000_000_000), priority: None };
+    router.rate_limits = Rates { ingress: Some(10_000_000), egress: Some(20_000_000_000), priority: None };
     router.routes = vec!["10.70.0.0/24".parse().unwrap()];
     let network = Network {
         number: 7,
@@ -205,7 +209,7 @@ pub(crate) fn example() -> Facts {
         gateway4: Some("10.7.0.1/24".parse().unwrap()),
         gateway6: Some("fd42:7::1/64".parse().unwrap()),
         dhcp4_lease_secs: Some(3600),
-        mode6: Ipv6Mode::Stateful,
+        ipv6_mode: Ipv6Mode::Stateful,
         mtu: 1442,
         domain: "basalt".into(),
         search_domains: vec!["basalt".into(), "example.org".into()],

@@ -46,7 +46,8 @@ pub struct Acl {
     pub project: ProjectName,
     /// Number that names the list in the OVN northbound database (`basalt_acl{number}`). Assigned by apply and never
     /// reused.
-    pub number: u32,
+    #[serde(rename = "number")]
+    pub ovn_number: u32,
     pub description: String,
     /// `user.*` only.
     pub config: BTreeMap<String, String>,
@@ -63,7 +64,7 @@ impl Acl {
         let ingress = Vec::new();
         let egress = Vec::new();
         let project = ProjectName::default_project();
-        Acl { name, project, number: 0, description, config, ingress, egress, generation: Generation(1) }
+        Acl { name, project, ovn_number: 0, description, config, ingress, egress, generation: Generation(1) }
     }
 
     /// Returns the key of the list.

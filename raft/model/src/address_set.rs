@@ -26,7 +26,8 @@ pub struct AddressSet {
     pub project: ProjectName,
     /// Number that names the set in the OVN northbound database (`basalt_set{number}_...`). Assigned by apply and never
     /// reused.
-    pub number: u32,
+    #[serde(rename = "number")]
+    pub ovn_number: u32,
     pub description: String,
     /// `user.*` only.
     pub config: BTreeMap<String, String>,
@@ -42,7 +43,7 @@ impl AddressSet {
         let config = BTreeMap::new();
         let addresses = Vec::new();
         let project = ProjectName::default_project();
-        AddressSet { name, project, number: 0, description, config, addresses, generation: Generation(1) }
+        AddressSet { name, project, ovn_number: 0, description, config, addresses, generation: Generation(1) }
     }
 
     /// Returns the key of the set.
@@ -119,7 +120,7 @@ impl Change for AddressSetCommand {
             object_type: OBJECT_TYPE,
             collection: "network-address-sets",
             name: id.name.to_string(),
-            removal: Some(AddressSetCommand::Remove(id.clone())),
+            removal_command: Some(AddressSetCommand::Remove(id.clone())),
         };
         state.address_sets.keys().filter(|id| id.project == *project).map(to_object).collect()
     }
@@ -131,8 +132,8 @@ impl Change for AddressSetCommand {
                 violations
                     .push(format!("network address set {name} is kept under another name, or in a wrong project"));
             }
-            // `address_sets_numbered` is the number of the last set that was created.
-            if set.number == 0 || set.number > state.address_sets_numbered {
+            // `last_address_set_number` is the number of the last set that was created.
+            if set.ovn_number == 0 || set.ovn_number > state.last_address_set_number {
                 violations.push(format!("network address set {name} has a number that was not given out"));
             }
             if let Err(why) = check(set, state.feature_level) {
@@ -147,17 +148,17 @@ fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
     state.check_has_own_networks(&set.project, "network address sets")?;
     let existing_set = state.address_sets.get(&id);
     let generation = next_generation(OBJECT_TYPE, &set.name, existing_set.map(|s| s.generation), expect)?;
-    let number = existing_set.map_or(state.address_sets_numbered + 1, |existing_set| existing_set.number);
+    let number = existing_set.map_or(state.last_address_set_number + 1, |existing_set| existing_set.ovn_number);
     check(set, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
-    state.address_sets_numbered = state.address_sets_numbered.max(number);
-    state.address_sets.insert(id, AddressSet { number, generation, ..set.clone() });
+    state.last_address_set_number = state.last_address_set_number.max(number);
+    state.address_sets.insert(id, AddressSet { ovn_number: number, generation, ..set.clone() });
     Ok(())
 }
 
 /// Returns the set, if no rule refers to it.
 fn find_unused(state: &ClusterState, id: &SetKey) -> Result<AddressSet, Rejected> {
     let set = state.address_sets.get(id).cloned().ok_or_else(|| not_found(OBJECT_TYPE, &id.name))?;
-    match state.address_set_users(id).into_iter().next() {
+    match state.address_set_user_urls(id).into_iter().next() {
         Some(user) => Err(Rejected::Taken(format!("{OBJECT_TYPE} {} is used by {user}", id.name))),
         None => Ok(set),
     }

@@ -83,7 +83,10 @@ impl ClusterState {
     fn apply_change(&mut self, command: &Command) -> Result<(), Rejected> {
         let is_init = matches!(command, Command::Cluster(crate::command::ClusterCommand::Init(_)));
         if !is_init && command.feature_level() > self.feature_level {
-            return Err(Rejected::FeatureLevel { needs: command.feature_level(), at: self.feature_level });
+            return Err(Rejected::FeatureLevel {
+                required_level: command.feature_level(),
+                current_level: self.feature_level,
+            });
         }
         let change = command.change();
         // The scope names the projects whose limits the command could violate.

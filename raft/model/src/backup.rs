@@ -38,12 +38,15 @@ pub struct Backup {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Options {
     /// Omit the snapshots.
-    pub alone: bool,
+    #[serde(rename = "alone")]
+    pub omits_snapshots: bool,
     /// Use the native stream format of the pool's file system, if it has one.
-    pub optimized: bool,
+    #[serde(rename = "optimized")]
+    pub uses_native_stream: bool,
     /// Read the volume itself during the download, without a snapshot. Used for pools on which a snapshot is a full
     /// copy, if nothing writes to the volume.
-    pub in_place: bool,
+    #[serde(rename = "in_place")]
+    pub reads_without_snapshot: bool,
     pub compression: Compression,
     /// Include a backup of each storage volume of the instance (from feature level 10). See [`crate::snapshot_group`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

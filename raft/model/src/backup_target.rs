@@ -54,18 +54,22 @@ pub struct BackupTarget {
     pub generation: Generation,
     /// Result of the last trial restore from this target.
     #[serde(default)]
-    pub verified: Option<Verified>,
+    #[serde(rename = "verified")]
+    pub last_trial_restore: Option<Verified>,
 }
 
 /// Result of a trial restore, which restores a backup into a temporary instance or volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
     /// End time of the trial restore.
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub ended_at: Timestamp,
     /// Human-readable name of the instance or volume that was restored.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub restored_name: String,
     /// The error message, if the trial restore failed.
-    pub failed: Option<String>,
+    #[serde(rename = "failed")]
+    pub failure: Option<String>,
 }
 
 /// The backups of one volume in one target.
@@ -74,20 +78,26 @@ pub struct Series {
     /// Identifies the series in the target: the id of the volume, or of the volume that it was moved from.
     pub id: VolumeId,
     /// Snapshot id of the backup in progress.
-    pub current: Option<SnapshotId>,
+    #[serde(rename = "current")]
+    pub running_backup_id: Option<SnapshotId>,
     /// The last finished attempt.
-    pub last: Option<Run>,
+    #[serde(rename = "last")]
+    pub last_attempt: Option<Run>,
     /// Time of the last successful backup.
-    pub newest: Timestamp,
+    #[serde(rename = "newest")]
+    pub last_success_at: Timestamp,
     /// From feature level 10: the last trial restore of one of its backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trial: Option<Verified>,
+    #[serde(rename = "trial")]
+    pub last_trial_restore: Option<Verified>,
     /// From feature level 10: end time of the last successful trial restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verified_at: Option<Timestamp>,
+    #[serde(rename = "verified_at")]
+    pub last_trial_success_at: Option<Timestamp>,
     /// From feature level 11: result of the last check of the target by the volume's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub contents: Option<Contents>,
+    #[serde(rename = "contents")]
+    pub checked_contents: Option<Contents>,
 }
 
 impl Series {
@@ -95,25 +105,25 @@ impl Series {
     pub fn new(id: VolumeId) -> Self {
         Series {
             id,
-            current: None,
-            last: None,
-            newest: Timestamp::NEVER,
-            trial: None,
-            verified_at: None,
-            contents: None,
+            running_backup_id: None,
+            last_attempt: None,
+            last_success_at: Timestamp::NEVER,
+            last_trial_restore: None,
+            last_trial_success_at: None,
+            checked_contents: None,
         }
     }
 
     /// Returns the result of the last check, unless a later backup has outdated it.
-    pub fn contents(&self) -> Option<Contents> {
-        self.contents.filter(|contents| contents.newest == self.newest)
+    pub fn current_checked_contents(&self) -> Option<Contents> {
+        self.checked_contents.filter(|contents| contents.as_of_backup_at == self.last_success_at)
     }
 
     /// Returns the time of the newest backup that is not known to be damaged or deleted.
-    pub fn last_good(&self) -> Option<Timestamp> {
-        match self.contents() {
-            Some(contents) => contents.last_good,
-            None => (self.newest != Timestamp::NEVER).then_some(self.newest),
+    pub fn last_good_at(&self) -> Option<Timestamp> {
+        match self.current_checked_contents() {
+            Some(contents) => contents.last_good_at,
+            None => (self.last_success_at != Timestamp::NEVER).then_some(self.last_success_at),
         }
     }
 }
@@ -121,12 +131,15 @@ impl Series {
 /// State of a series as found in the target. Only the target shows which backups are damaged or were deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// The value of [`Series::newest`] when the target was read. A later backup makes this record outdated.
-    pub newest: Timestamp,
+    /// The value of [`Series::last_success_at`] when the target was read. A later backup makes this record outdated.
+    #[serde(rename = "newest")]
+    pub as_of_backup_at: Timestamp,
     /// Time of the newest backup that is not known to be damaged.
-    pub last_good: Option<Timestamp>,
+    #[serde(rename = "last_good")]
+    pub last_good_at: Option<Timestamp>,
     /// Number of backups that are damaged, or build on one that is.
-    pub damaged: usize,
+    #[serde(rename = "damaged")]
+    pub damaged_count: usize,
 }
 
 /// A finished backup attempt.
@@ -134,9 +147,11 @@ pub struct Contents {
 pub struct Run {
     pub id: SnapshotId,
     /// End time of the attempt.
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub ended_at: Timestamp,
     /// The error message, if the attempt failed.
-    pub failed: Option<String>,
+    #[serde(rename = "failed")]
+    pub failure: Option<String>,
 }
 
 /// Retention policy: a series keeps the first backup of each of this many recent hours, days, weeks and months that
@@ -207,7 +222,7 @@ impl ClusterState {
     /// Returns the series that a volume has, by target. The root volume of an instance has the instance's id.
     pub fn series_of(&self, volume: impl Into<VolumeId>) -> impl Iterator<Item = (&BackupTargetName, &Series)> {
         let volume = volume.into();
-        self.series
+        self.backup_series
             .iter()
             .filter(move |((series_volume, _), _)| *series_volume == volume)
             .map(|((_, backup_target), series)| (backup_target, series))
@@ -217,8 +232,8 @@ impl ClusterState {
     pub fn is_in_transit_to_target(&self, backup: &Backup) -> bool {
         let key = (backup.volume, backup.id);
         // The backup of a storage volume may be part of an instance's backup, whose root volume then has the series.
-        let (volume, id) = self.group_root(key).unwrap_or(key);
-        self.series_of(volume).any(|(_, series)| series.current == Some(id))
+        let (volume, id) = self.snapshot_group_root(key).unwrap_or(key);
+        self.series_of(volume).any(|(_, series)| series.running_backup_id == Some(id))
     }
 
     /// Returns the instances and storage volumes of a member whose `backups.target` names this target.
@@ -235,20 +250,20 @@ impl ClusterState {
 
     /// Returns how many damaged backups of existing instances and volumes were last found in a target.
     pub fn count_damaged_backups(&self, target: &BackupTargetName) -> usize {
-        let series = self.series.iter().filter(|((_, target_name), _)| target_name == target);
-        series.filter_map(|(_, series)| series.contents).map(|contents| contents.damaged).sum()
+        let series = self.backup_series.iter().filter(|((_, target_name), _)| target_name == target);
+        series.filter_map(|(_, series)| series.checked_contents).map(|contents| contents.damaged_count).sum()
     }
 
     /// Returns the failed trial restores from a target. A success only supersedes a failure of the same series.
     pub fn failed_trials<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a Verified> {
-        let series = self.series.iter().filter(|((_, target_name), _)| *target_name == target.name);
-        let trials = series.filter_map(|(_, series)| series.trial.as_ref());
-        let earlier_trials = trials.filter(|trial| Some(*trial) != target.verified.as_ref());
-        target.verified.iter().chain(earlier_trials).filter(|trial| trial.failed.is_some()).collect()
+        let series = self.backup_series.iter().filter(|((_, target_name), _)| *target_name == target.name);
+        let trials = series.filter_map(|(_, series)| series.last_trial_restore.as_ref());
+        let earlier_trials = trials.filter(|trial| Some(*trial) != target.last_trial_restore.as_ref());
+        target.last_trial_restore.iter().chain(earlier_trials).filter(|trial| trial.failure.is_some()).collect()
     }
 
     /// Returns the URLs of the instances, profiles and volumes that name a target in their own configuration.
-    pub fn backup_target_users(&self, backup_target: &BackupTargetName) -> Vec<String> {
+    pub fn backup_target_user_urls(&self, backup_target: &BackupTargetName) -> Vec<String> {
         let names_target =
             |config: &Config| tables::instance::BACKUPS_TARGET.text(config) == Some(backup_target.as_str());
         let instances = self.instances.values().filter(|instance| names_target(&instance.spec.config));
@@ -258,7 +273,8 @@ impl ClusterState {
         let profiles =
             profiles.map(|profile| format!("/1.0/profiles/{}{}", profile.name, profile.project.query_suffix()));
         // A volume holds its name as long as users see it.
-        let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names_target(&volume.config));
+        let volumes =
+            self.volumes.values().filter(|volume| volume.is_not_being_deleted() && names_target(&volume.config));
         instances.chain(profiles).chain(volumes.map(crate::volume::CustomVolume::url)).collect()
     }
 }

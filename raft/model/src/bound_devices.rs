@@ -6,19 +6,19 @@ use crate::{ClusterState, ProjectName};
 
 impl ClusterState {
     /// Returns the name of a device that depends on the instance's current member, and so prevents a start elsewhere.
-    pub fn bound_device(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
-        self.bound_devices(project, spec).into_iter().next()
+    pub fn first_member_bound_device(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
+        self.member_bound_devices(project, spec).into_iter().next()
     }
 
     /// Returns the names of all devices that depend on the instance's current member.
-    pub(crate) fn bound_devices(&self, project: &ProjectName, spec: &Spec) -> Vec<String> {
+    pub(crate) fn member_bound_devices(&self, project: &ProjectName, spec: &Spec) -> Vec<String> {
         let is_bound = |device: &Device| {
             // An engine ignores devices that it does not support.
             let is_used = device.check_engine(spec.default_engine()).is_ok();
             // Managed bridges exist on every member, whether the interface names them with `network` or with `parent`.
             let is_on_managed_network = device.nic().is_some_and(|nic| self.network_of_nic(project, nic).is_some());
             // A local reference is one to a resource of a single member that the cluster does not manage.
-            is_used && !is_on_managed_network && device.references().iter().any(Reference::is_local)
+            is_used && !is_on_managed_network && device.references().iter().any(Reference::is_member_local)
         };
         self.parsed_devices(project, spec)
             .into_iter()

@@ -51,13 +51,15 @@ pub struct Progress {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// The new CA.
-    pub authority: Authority,
-    pub members: BTreeMap<NodeId, Progress>,
+    #[serde(rename = "authority")]
+    pub new_authority: Authority,
+    #[serde(rename = "members")]
+    pub member_progress: BTreeMap<NodeId, Progress>,
 }
 
 impl Rotation {
     /// Returns the stage that all of these members have reached; `None` if one of them is not prepared.
     pub fn common_stage<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Option<Stage> {
-        members.map(|id| self.members.get(id).map(|progress| progress.stage)).min().flatten()
+        members.map(|id| self.member_progress.get(id).map(|progress| progress.stage)).min().flatten()
     }
 }

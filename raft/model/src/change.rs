@@ -75,7 +75,7 @@ pub struct ProjectObject<C> {
     pub collection: &'static str,
     pub name: String,
     /// Command that removes the object; `None` if that takes several commands, or if it is removed with the project.
-    pub removal: Option<C>,
+    pub removal_command: Option<C>,
 }
 
 impl<C> ProjectObject<C> {
@@ -85,8 +85,8 @@ impl<C> ProjectObject<C> {
     }
 
     pub(crate) fn map<D>(self, wrap: impl FnOnce(C) -> D) -> ProjectObject<D> {
-        let ProjectObject { section, object_type, collection, name, removal } = self;
-        ProjectObject { section, object_type, collection, name, removal: removal.map(wrap) }
+        let ProjectObject { section, object_type, collection, name, removal_command: removal } = self;
+        ProjectObject { section, object_type, collection, name, removal_command: removal.map(wrap) }
     }
 }
 

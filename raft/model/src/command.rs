@@ -118,7 +118,7 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         let change = self.change();
         // The devices that a command sets may need a higher level than the command itself.
-        change.feature_level().max(change.devices().map_or(0, device::since))
+        change.feature_level().max(change.devices().map_or(0, device::required_feature_level))
     }
 
     /// Whether the command frees space, or is a report that a removal waits for. On a full disk, only such commands are
@@ -188,7 +188,7 @@ mod tests {
             id,
             intent,
             restart: false,
-            stop: StopMode::default(),
+            stop_mode: StopMode::default(),
             at: Timestamp(1),
         };
         let forget = InstanceCommand::Forget { id, epoch: crate::Epoch(1) };

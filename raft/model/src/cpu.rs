@@ -77,7 +77,7 @@ pub struct Baseline {
     pub flags: BTreeMap<String, bool>,
     /// The CPU that all members to which the VM may move can provide. `None` if the group names a model, or the VM
     /// cannot move.
-    pub common: Option<CpuModel>,
+    pub common_cpu: Option<CpuModel>,
 }
 
 #[cfg(test)]

@@ -18,11 +18,12 @@ impl ClusterState {
         let group = self.cpu_group(instance, owner);
         let model = group.and_then(|group| CPU_BASELINE.of(&group.config));
         // A bound device depends on the instance's current member, so the VM cannot move and needs no common CPU.
-        let is_automatic = model.is_none() && self.bound_device(&instance.project, &instance.spec).is_none();
+        let is_automatic =
+            model.is_none() && self.first_member_bound_device(&instance.project, &instance.spec).is_none();
         Baseline {
             group: group.map(|group| group.name.clone()),
             flags: group.and_then(|group| CPU_BASELINE_FLAGS.of(&group.config)).unwrap_or_default(),
-            common: is_automatic.then(|| self.common_cpu(instance, owner, group)).flatten(),
+            common_cpu: is_automatic.then(|| self.common_cpu(instance, owner, group)).flatten(),
             model,
         }
     }
@@ -32,10 +33,10 @@ impl ClusterState {
         let defines_cpu = |group: &&Group| {
             CPU_BASELINE.text(&group.config).is_some() || CPU_BASELINE_FLAGS.text(&group.config).is_some()
         };
-        match &instance.target {
-            Target::Group(name) => self.groups.get(name),
+        match &instance.placement_target {
+            Target::Group(name) => self.cluster_groups.get(name),
             Target::Any | Target::Member(_) => {
-                owner.groups.iter().filter_map(|name| self.groups.get(name)).find(defines_cpu)
+                owner.groups.iter().filter_map(|name| self.cluster_groups.get(name)).find(defines_cpu)
             }
         }
     }
@@ -43,19 +44,19 @@ impl ClusterState {
     /// Returns the CPU that all members to which the VM may move can provide. Offline and evacuated members count,
     /// because they may return while the VM is still running.
     fn common_cpu(&self, instance: &Instance, owner: &Member, group: Option<&Group>) -> Option<CpuModel> {
-        let owner_cpu = owner.announced.cpu.as_ref()?;
+        let owner_cpu = owner.announced.best_vm_cpu.as_ref()?;
         let allowed_groups = self.projects.get(&instance.project).and_then(restriction::allowed_groups);
         let needs_nesting =
             HARDWARE_NESTED.read(self.config_value(&instance.project, &instance.spec, HARDWARE_NESTED.name()));
         let is_possible_target = |member: &&Member| {
             group.is_none_or(|group| member.groups.contains(&group.name))
                 && allowed_groups.as_ref().is_none_or(|allowed_groups| !allowed_groups.is_disjoint(&member.groups))
-                // `offer` holds the VM capabilities that the member announces.
-                && (!needs_nesting || member.announced.offer.is_some_and(|offer| offer.nested))
+                // `vm_capabilities` holds the VM capabilities that the member announces.
+                && (!needs_nesting || member.announced.vm_capabilities.is_some_and(|offer| offer.supports_nesting))
                 && SCHEDULER_INSTANCE.of(&member.config) != "manual"
         };
         let target_cpus =
-            self.members.values().filter(is_possible_target).filter_map(|member| member.announced.cpu.as_ref());
+            self.members.values().filter(is_possible_target).filter_map(|member| member.announced.best_vm_cpu.as_ref());
         Some(target_cpus.filter(|cpu| cpu.vendor == owner_cpu.vendor).fold(owner_cpu.clone(), CpuModel::intersect))
     }
 }
@@ -89,11 +90,11 @@ mod tests {
         for (id, cpu) in (1..).zip(cpus) {
             let mut member = testing::member(NodeId(id), &format!("node{id}"));
             member.groups.extend((id <= 2).then(fast));
-            member.announced.offer = Some(VmCapabilities { nested: id <= 2, huge_pages: 0 });
-            member.announced.cpu = cpu;
+            member.announced.vm_capabilities = Some(VmCapabilities { supports_nesting: id <= 2, huge_page_bytes: 0 });
+            member.announced.best_vm_cpu = cpu;
             state.members.insert(member.id, member);
         }
-        state.groups.insert(fast(), Group { name: fast(), description: String::new(), config: Config::new() });
+        state.cluster_groups.insert(fast(), Group { name: fast(), description: String::new(), config: Config::new() });
         let placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
         (state, Instance { placement, ..testing::instance("v1") })
     }
@@ -103,16 +104,19 @@ mod tests {
         let (mut state, vm) = cluster();
         let all = Some(cpu("AMD", 43, "aes avx"));
         let newer = Some(cpu("AMD", 48, "aes avx avx512f svm"));
-        assert_eq!(state.cpu_baseline(&vm), Baseline { common: all, ..Baseline::default() });
-        assert_eq!(state.cpu_baseline(&Instance { target: Target::Group(fast()), ..vm.clone() }).common, newer);
+        assert_eq!(state.cpu_baseline(&vm), Baseline { common_cpu: all, ..Baseline::default() });
+        assert_eq!(
+            state.cpu_baseline(&Instance { placement_target: Target::Group(fast()), ..vm.clone() }).common_cpu,
+            newer
+        );
         let mut nested = vm.clone();
         nested.spec.config = map(&[("hardware.nested", "true")]);
-        assert_eq!(state.cpu_baseline(&nested).common, newer);
+        assert_eq!(state.cpu_baseline(&nested).common_cpu, newer);
         let mut bound = vm.clone();
         bound.spec.devices.insert("data".into(), map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv")]));
-        assert_eq!(state.cpu_baseline(&bound).common, None);
+        assert_eq!(state.cpu_baseline(&bound).common_cpu, None);
         state.members.get_mut(&NodeId(3)).unwrap().config = map(&[("scheduler.instance", "manual")]);
-        assert_eq!(state.cpu_baseline(&vm).common, newer);
+        assert_eq!(state.cpu_baseline(&vm).common_cpu, newer);
     }
 
     #[test]
@@ -120,13 +124,13 @@ mod tests {
         let (mut state, vm) = cluster();
         let mut with = |key: &str, value: &str| {
             let config = map(&[(key, value)]);
-            state.groups.insert(fast(), Group { name: fast(), description: String::new(), config });
+            state.cluster_groups.insert(fast(), Group { name: fast(), description: String::new(), config });
             state.cpu_baseline(&vm)
         };
         let named = Baseline { group: Some(fast()), model: Some("EPYC".into()), ..Baseline::default() };
         assert_eq!(with(CPU_BASELINE.name(), "EPYC"), named);
         let flagged = with(CPU_BASELINE_FLAGS.name(), "+aes, -AVX");
         assert_eq!(flagged.flags, [("aes".to_owned(), true), ("avx".to_owned(), false)].into());
-        assert_eq!(flagged.common, Some(cpu("AMD", 48, "aes avx avx512f svm")));
+        assert_eq!(flagged.common_cpu, Some(cpu("AMD", 48, "aes avx avx512f svm")));
     }
 }

@@ -64,9 +64,9 @@ pub enum Device {
 struct Requirement {
     ability: Ability,
     /// Key that requires the ability.
-    key: &'static str,
+    config_key: &'static str,
     /// Advice for users of an engine without the ability.
-    refusal: &'static str,
+    advice: &'static str,
 }
 
 impl Device {
@@ -76,7 +76,7 @@ impl Device {
             Device::Root(root) => vec![Reference::Pool(&root.pool)],
             Device::Mount(mount) => vec![Reference::Path(&mount.source)],
             // The disks for cloud-init and for the guest agent are generated, and refer to nothing.
-            Device::Drive(drive) if drive.is_for_cloud_init() || drive.is_for_agent() => Vec::new(),
+            Device::Drive(drive) if drive.is_for_cloud_init() || drive.is_guest_agent_disk() => Vec::new(),
             Device::Drive(drive) => vec![Reference::Path(&drive.source)],
             Device::Volume(disk) => vec![Reference::Pool(&disk.pool), Reference::Volume(&disk.pool, &disk.volume)],
             Device::Nic(nic) => nic.references(),
@@ -96,13 +96,13 @@ impl Device {
     fn requirement(&self) -> Option<&'static Requirement> {
         match self {
             Device::Drive(drive) if drive.is_for_cloud_init() => Some(&disk::CLOUD_INIT_REQUIREMENT),
-            Device::Drive(drive) if drive.is_for_agent() => Some(&disk::AGENT_REQUIREMENT),
+            Device::Drive(drive) if drive.is_guest_agent_disk() => Some(&disk::AGENT_REQUIREMENT),
             Device::Drive(_) | Device::Volume(VolumeDisk { path: None, .. }) => Some(&disk::DRIVE_REQUIREMENT),
             Device::Unix(_) => Some(&unix::DEVICE_FILE_REQUIREMENT),
-            Device::Proxy(proxy) => proxy.requirement(),
+            Device::Proxy(proxy) => proxy.engine_requirement(),
             Device::Tpm => Some(&tpm::TPM_REQUIREMENT),
             Device::Passthrough(_) => Some(&passthrough::NEEDS_EMULATED_BUS),
-            Device::Nic(nic) => nic.requirement(),
+            Device::Nic(nic) => nic.engine_requirement(),
             Device::Root(_) | Device::Mount(_) | Device::Volume(_) | Device::None => None,
         }
     }
@@ -113,7 +113,7 @@ impl Device {
     /// disagree. The API calls it before it proposes a command, and the agent before it starts a guest.
     pub fn check_engine(&self, engine: Engine) -> Result<(), InvalidKey> {
         match self.requirement().filter(|requirement| !engine.abilities().contains(&requirement.ability)) {
-            Some(requirement) => Err(key_error(requirement.key, requirement.refusal)),
+            Some(requirement) => Err(key_error(requirement.config_key, requirement.advice)),
             None => Ok(()),
         }
     }
@@ -123,10 +123,10 @@ impl Device {
         match self {
             Device::Volume(_) => LEVEL_9,
             Device::Drive(drive) if drive.is_for_cloud_init() => LEVEL_9,
-            Device::Drive(drive) if drive.is_for_agent() => LEVEL_9,
-            Device::Unix(file) if file.number.is_none() && !file.source.starts_with("/dev/") => LEVEL_10,
+            Device::Drive(drive) if drive.is_guest_agent_disk() => LEVEL_9,
+            Device::Unix(file) if file.major_minor.is_none() && !file.source.starts_with("/dev/") => LEVEL_10,
             Device::Drive(_) | Device::Unix(_) | Device::Proxy(_) => LEVEL_9,
-            Device::Nic(nic) => nic.since(),
+            Device::Nic(nic) => nic.required_feature_level(),
             Device::Tpm => LEVEL_9,
             Device::Passthrough(_) => LEVEL_9,
             Device::Root(_) | Device::Mount(_) | Device::None => 0,
@@ -236,7 +236,7 @@ pub fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     if let Some(table) = kind.keys
         && let Some(key) = device_config.keys().find(|key| kind.entry(key).is_none())
     {
-        let suggestion = keys::hint(table, key, u32::MAX);
+        let suggestion = keys::suggestion_suffix(table, key, u32::MAX);
         return Err(key_error(key, format!("is not a key of this kind of device{suggestion}")));
     }
     (kind.parse)(device_config)
@@ -302,10 +302,10 @@ fn bus_since(device_config: &Properties) -> u32 {
 }
 
 /// Returns the lowest feature level at which all members accept these devices.
-pub fn since(devices: &BTreeMap<String, Properties>) -> u32 {
+pub fn required_feature_level(devices: &BTreeMap<String, Properties>) -> u32 {
     let level_of = |device_config: &Properties| {
         let kind = DeviceType::of(device_config).ok()?;
-        let key_level = device_config.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
+        let key_level = device_config.keys().filter_map(|key| Some(kind.entry(key)?.since_level)).max();
         key_level.max(parse(device_config).ok().map(|device| device.since().max(bus_since(device_config))))
     };
     devices.values().filter_map(level_of).max().unwrap_or_default()

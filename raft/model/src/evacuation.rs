@@ -10,7 +10,7 @@
 //!               (containers run on while they are moved)
 //!                  |                                      ^            |
 //!                  +-- stays on its member: stop ---------+            |
-//!                  +-- not stopped or moved: `failed` ----+------------+
+//!                  +-- not stopped or moved: `failure` ----+------------+
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,8 @@ pub const ORIGIN_KEY: &str = keys::instance::VOLATILE_EVACUATE_ORIGIN.name();
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     /// Follows each instance's `cluster.evacuate`.
-    Own,
+    #[serde(rename = "Own")]
+    PerInstance,
     /// Moves the guests; those that cannot be moved keep running and are reported by name.
     Migrate,
     /// Shuts the guests down, and leaves them on the member.
@@ -49,15 +50,20 @@ pub enum Task {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     pub task: Task,
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub ordered_at: Timestamp,
 }
 
 /// Progress of an instance's evacuation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// The guest is to be stopped on member `from`, and then moved away if `moves` is set.
+    /// The guest is to be stopped on member `from`, and then moved away if `moves_away` is set.
     #[serde(rename = "Out")]
-    Leaving { from: NodeId, moves: bool },
+    Leaving {
+        from: NodeId,
+        #[serde(rename = "moves")]
+        moves_away: bool,
+    },
     /// The instance is to be moved back to its original member.
     #[serde(rename = "Back")]
     Returning,
@@ -72,18 +78,23 @@ pub enum Stage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuation {
     /// The member from which the instance was evacuated, and to which it returns.
-    pub origin: NodeId,
+    #[serde(rename = "origin")]
+    pub origin_member: NodeId,
     /// Placement target that the user had chosen before the evacuation.
-    pub target: Target,
+    #[serde(rename = "target")]
+    pub original_placement_target: Target,
     /// Whether to start the instance at the end.
-    pub starts: bool,
+    #[serde(rename = "starts")]
+    pub starts_afterwards: bool,
     #[serde(rename = "leg")]
     pub stage: Stage,
     /// Time of the last order that applied to the instance, which identifies that order.
-    pub order: Timestamp,
+    #[serde(rename = "order")]
+    pub ordered_at: Timestamp,
     /// Why that order could not be executed for the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed: Option<String>,
+    #[serde(rename = "failed")]
+    pub failure: Option<String>,
 }
 
 impl Evacuation {
@@ -94,6 +105,6 @@ impl Evacuation {
 
     /// Whether the instance must be moved off its member.
     pub fn moves_away(&self) -> bool {
-        matches!(self.stage, Stage::Leaving { moves: true, .. })
+        matches!(self.stage, Stage::Leaving { moves_away: true, .. })
     }
 }

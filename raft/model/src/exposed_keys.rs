@@ -33,7 +33,7 @@ fn strip_private_keys(certificate: &mut String) -> bool {
 }
 
 /// Removes the private keys from all stored certificates, and records those keys that the API has exposed.
-pub(crate) fn remove(state: &mut ClusterState) {
+pub(crate) fn remove_private_keys(state: &mut ClusterState) {
     let mut strip_setting = |key: &str| state.config.get_mut(key).is_some_and(strip_private_keys);
     let strip_results = [
         (ShownCertificate::OvnClient, strip_setting(NETWORK_OVN_CLIENT_CERT.name())),
@@ -43,19 +43,19 @@ pub(crate) fn remove(state: &mut ClusterState) {
     for (certificate, had_key) in strip_results {
         if had_key {
             let key = key_identifier(state, certificate);
-            state.secrets.exposed.insert(certificate, key);
+            state.secrets.exposed_keys.insert(certificate, key);
         }
     }
     // This is the certificate of the listener for browsers. Only the certificates in its PEM text were ever served, so
     // its key was not exposed.
-    if let Some(web) = &mut state.secrets.web {
+    if let Some(web) = &mut state.secrets.web_certificate {
         strip_private_keys(&mut web.certificate);
     }
 }
 
 /// Adds a warning for the exposed keys that are still in use.
 pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
-    for (certificate, key) in &state.secrets.exposed {
+    for (certificate, key) in &state.secrets.exposed_keys {
         if key.is_empty() || *key != key_identifier(state, *certificate) {
             continue;
         }

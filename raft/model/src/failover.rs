@@ -48,11 +48,13 @@ pub struct Failover {
     /// Only decisions of this round are executed.
     pub round: Round,
     /// Longest lease that any leader may have granted before this round or grants now, in milliseconds.
-    pub lease_ms: u64,
+    #[serde(rename = "lease_ms")]
+    pub max_lease_ms: u64,
     /// The members that an operator has declared powered off, with the time of that declaration. An entry is removed
     /// when its member is online again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub fenced: BTreeMap<NodeId, Timestamp>,
+    #[serde(rename = "fenced")]
+    pub fenced_members: BTreeMap<NodeId, Timestamp>,
 }
 
 impl Failover {
@@ -63,26 +65,29 @@ impl Failover {
 
 impl Instance {
     /// Whether the owner terminates the guest when the owner's failover lease ends.
-    pub fn is_guarded(&self) -> bool {
-        self.placement.owner().is_some_and(|(_, epoch)| self.pending.guarded == Some(epoch))
+    pub fn is_lease_guarded(&self) -> bool {
+        self.placement.owner().is_some_and(|(_, epoch)| self.pending.lease_guard_epoch == Some(epoch))
     }
 
     /// Whether the user wants the guest to be running, even if an evacuation has stopped it in order to move it.
     pub fn should_run(&self) -> bool {
         let evacuation = self.pending.evacuation.as_ref();
-        match self.run.intent {
+        match self.desired_run.intent {
             Intent::Running | Intent::Frozen => true,
-            // `starts` means that the evacuation starts the instance again at its end.
-            Intent::Stopped => evacuation.is_some_and(|evacuation| evacuation.starts && evacuation.moves_away()),
+            // `starts_afterwards` means that the evacuation starts the instance again at its end.
+            Intent::Stopped => {
+                evacuation.is_some_and(|evacuation| evacuation.starts_afterwards && evacuation.moves_away())
+            }
             Intent::Deleted => false,
         }
     }
 
     /// Whether the guest starts as soon as another member takes over. That includes a paused guest, whose memory is
     /// lost, and one that an evacuation had stopped.
-    pub fn starts_after_loss(&self) -> bool {
-        let was_running = self.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.starts);
-        matches!(self.run.intent, Intent::Running | Intent::Frozen) || self.is_down_for_evacuation() && was_running
+    pub fn starts_after_failover(&self) -> bool {
+        let was_running = self.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.starts_afterwards);
+        matches!(self.desired_run.intent, Intent::Running | Intent::Frozen)
+            || self.is_down_for_evacuation() && was_running
     }
 }
 
@@ -106,7 +111,7 @@ impl ClusterState {
         are_copies_outdated.then(|| "its standby copies are missing or too old: see `basalt warning list`".to_owned())
     }
 
-    /// Whether a member has reported that its standby copy is older than [`Self::max_copy_age`].
+    /// Whether a member has reported that its standby copy is older than [`Self::max_standby_copy_age`].
     fn has_outdated_copy(&self, node: NodeId, instance: &Instance) -> bool {
         let cause = Cause {
             kind: Kind::StandbyCopy,
@@ -118,19 +123,19 @@ impl ClusterState {
     }
 
     /// Returns the interval between the standby copies of an instance.
-    pub fn copy_interval(&self, instance: &Instance) -> Duration {
+    pub fn standby_copy_interval(&self, instance: &Instance) -> Duration {
         let key = keys::instance::REPLICATION_INTERVAL;
         Duration::from_secs(key.read(self.config_value(&instance.project, &instance.spec, key.name())))
     }
 
     /// Returns the age beyond which a standby copy has a warning, and is only started if an operator fences the owner.
-    pub fn max_copy_age(&self, instance: &Instance) -> Duration {
-        self.copy_interval(instance) * MAX_COPY_AGE_INTERVALS + COPY_GRACE
+    pub fn max_standby_copy_age(&self, instance: &Instance) -> Duration {
+        self.standby_copy_interval(instance) * MAX_COPY_AGE_INTERVALS + COPY_GRACE
     }
 
     /// Returns why no other member could take over the instance, even after a fence.
     pub fn takeover_blocker(&self, instance: &Instance) -> Option<String> {
-        if self.standbys_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
+        if self.standby_members_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
             return Some("no other member is to have a copy: see replication.targets".to_owned());
         }
         self.failover_obstacle(instance).or_else(|| self.standby_member_obstacle(instance))
@@ -145,7 +150,7 @@ impl ClusterState {
                 "storage volume {volume} (device {device}) is not copied until all members are upgraded"
             ));
         }
-        let group = self.group_of(instance);
+        let group = self.instance_group_of(instance);
         let describe_missing_key = |other: &&Instance| {
             let key = if !self.wants_standby_copies(other) && !self.is_shared_volume(other.id) {
                 keys::instance::REPLICATION_TARGETS.name()
@@ -166,15 +171,15 @@ impl ClusterState {
 
     /// Returns why none of the members with a standby copy of the instance could take over its group.
     fn standby_member_obstacle(&self, instance: &Instance) -> Option<String> {
-        let group = self.group_of(instance);
+        let group = self.instance_group_of(instance);
         let obstacle_on = |node: NodeId| {
             if group.instances.iter().all(|other| self.is_assigned_standby(node, other.id)) {
-                group.volumes.iter().find_map(|volume| self.name_conflict(node, volume))
+                group.volumes.iter().find_map(|volume| self.volume_name_conflict(node, volume))
             } else {
                 Some("no member keeps copies of all instances that share its storage volumes".to_owned())
             }
         };
-        self.standbys_of(instance.id).map(obstacle_on).collect::<Option<Vec<_>>>()?.pop()
+        self.standby_members_of(instance.id).map(obstacle_on).collect::<Option<Vec<_>>>()?.pop()
     }
 
     /// Returns warnings about the gaps in an instance's protection, if its configuration asks for standby copies.
@@ -188,18 +193,18 @@ impl ClusterState {
         if let Some(why) = self.failover_obstacle(instance).or_else(|| self.standby_member_obstacle(instance)) {
             return vec![format!("the instance cannot fail over: {why}")];
         }
-        let group = self.group_of(instance);
+        let group = self.instance_group_of(instance);
         let is_writable = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
         let may_be_inconsistent = group.needs_atomic_copy() && self.feature_level < LEVEL_11;
         let pool = if may_be_inconsistent {
-            group.volume_ids().filter(is_writable).find_map(|id| self.dir_pool_of(id))
+            group.volume_ids().filter(is_writable).find_map(|id| self.non_atomic_pool_of(id))
         } else {
             None
         };
         let consistency_warning = pool.map(|pool| {
             format!("standby copies of files in dir pool {pool} are not from one moment until all members are upgraded")
         });
-        let device_warnings = self.bound_devices(&instance.project, &instance.spec).into_iter();
+        let device_warnings = self.member_bound_devices(&instance.project, &instance.spec).into_iter();
         let device_warnings =
             device_warnings.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
         let lacks_voters = self.wants_failover(instance) && !has_three_voters(self);
@@ -216,8 +221,8 @@ impl ClusterState {
     /// Whether a root or storage volume was lost with its owner under this epoch. That owner may have data which the standby
     /// copy lacked.
     pub fn was_abandoned(&self, id: VolumeId, epoch: Epoch) -> bool {
-        let root_epochs = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.pending.abandoned);
-        root_epochs.or_else(|| self.abandoned_volumes.get(&id)).is_some_and(|epochs| epochs.contains(&epoch))
+        let root_epochs = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.pending.abandoned_epochs);
+        root_epochs.or_else(|| self.abandoned_volume_epochs.get(&id)).is_some_and(|epochs| epochs.contains(&epoch))
     }
 
     /// Whether the expanded configuration asks for other members to take over the instance.
@@ -230,7 +235,7 @@ impl ClusterState {
     /// evacuated or fenced.
     pub fn planned_member(&self, instance: &Instance) -> Option<NodeId> {
         let (owner, _) = instance.placement.owner()?;
-        self.members.get(&owner)?.planned.get(&instance.id).copied()
+        self.members.get(&owner)?.planned_members.get(&instance.id).copied()
     }
 
     /// Whether the instance's owner is fenced.
@@ -240,6 +245,6 @@ impl ClusterState {
 
     /// Whether an operator has declared the member powered off.
     pub fn is_fenced(&self, node: NodeId) -> bool {
-        self.failover.fenced.contains_key(&node)
+        self.failover.fenced_members.contains_key(&node)
     }
 }

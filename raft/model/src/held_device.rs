@@ -32,7 +32,7 @@ pub(crate) fn check_volumes(state: &ClusterState, instance: &Instance, spec: &Sp
 fn held_devices(state: &ClusterState, instance: &Instance) -> Devices {
     let Instance { project, spec, .. } = instance;
     let is_running_microvm = spec.kind == Kind::VirtualMachine
-        && instance.may_run()
+        && instance.is_running_or_starting()
         && microvm::is_microvm(&state.expanded_config(project, spec));
     if is_running_microvm { state.expanded_devices(project, spec) } else { Devices::new() }
 }
@@ -85,7 +85,7 @@ mod tests {
         });
         let mut state = ClusterState::default();
         let mut user = testing::instance("v1");
-        (user.spec.kind, user.run.intent) = (Kind::VirtualMachine, intent);
+        (user.spec.kind, user.desired_run.intent) = (Kind::VirtualMachine, intent);
         let mut after = state.clone();
         let key = (present.project.clone(), present.name.clone());
         state.profiles.insert(key.clone(), present);

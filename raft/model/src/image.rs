@@ -121,7 +121,8 @@ pub struct Image {
     /// From feature level 10: the project in which a restricted client added the image. It differs from `project` if
     /// that project shares the images of the default project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tenant: Option<ProjectName>,
+    #[serde(rename = "tenant")]
+    pub tenant_project: Option<ProjectName>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
@@ -137,7 +138,7 @@ impl Image {
 
     /// Returns the project whose quotas and restrictions apply to the image.
     pub fn quota_project(&self) -> &ProjectName {
-        self.tenant.as_ref().unwrap_or(&self.project)
+        self.tenant_project.as_ref().unwrap_or(&self.project)
     }
 
     /// Whether the image has settings that members of feature level 1 do not know.

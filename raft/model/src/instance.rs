@@ -5,8 +5,8 @@
 //! settled once the owner has executed it, or reported its failure.
 //!
 //! ```text
-//!  user     Run { intent, request: 7, start: 3 }      `request` counts every start, stop, restart and pause by
-//!                                                     the user, `start` only those that need a fresh guest
+//!  user     Run { intent, request: 7, start: 3 }      `request_number` counts every start, stop, restart and pause by
+//!                                                     the user, `start_number` only those that need a fresh guest
 //!  agent    Report { request: 6, phase: Running, .. }  6 < 7: work is pending
 //!           Report { request: 7, phase: Stopped, .. }  settled. A guest that exits later only changes the phase: only
 //!                                                     autorestart or a new request starts it again
@@ -59,7 +59,7 @@ pub type Config = BTreeMap<String, String>;
 /// Devices by name. The `type` of each map determines how the rest is parsed (see [`crate::device`]).
 pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 
-/// Memory of a virtual machine without `limits.memory`, in bytes.
+/// Memory of a virtual machine without `limits.memory_action`, in bytes.
 pub const DEFAULT_VM_MEMORY: u64 = 1 << 30;
 /// File that records the virtual hardware of a VM, in the engine's directory on the VM's volume.
 pub const VM_HARDWARE_FILE: &str = "hardware.json";
@@ -96,7 +96,7 @@ pub enum Origin {
 
 impl Origin {
     /// Returns the lowest feature level at which all members know such an origin.
-    pub(crate) fn since(&self) -> u32 {
+    pub(crate) fn required_feature_level(&self) -> u32 {
         match self {
             Origin::Empty | Origin::Image(_) => 1,
             Origin::Copy(_) => 2,
@@ -110,9 +110,11 @@ impl Origin {
 pub struct CopyOf {
     pub source: InstanceId,
     /// Snapshot to copy; `None` copies the source as it is when the copy is made.
-    pub point: Option<SnapshotId>,
+    #[serde(rename = "point")]
+    pub source_snapshot: Option<SnapshotId>,
     /// Snapshots to include, oldest first: the id in the source, and the id in the copy.
-    pub snapshots: Vec<(SnapshotId, SnapshotId)>,
+    #[serde(rename = "snapshots")]
+    pub snapshot_id_pairs: Vec<(SnapshotId, SnapshotId)>,
 }
 
 /// Configuration of the instance that the user wants.
@@ -186,28 +188,41 @@ pub struct StopMode {
 pub struct Run {
     pub intent: Intent,
     /// Counter of the user's requests.
-    pub request: u64,
+    #[serde(rename = "request")]
+    pub request_number: u64,
     /// Counter of requests that need a fresh guest: start and restart.
-    pub start: u64,
+    #[serde(rename = "start")]
+    pub start_number: u64,
     /// How to execute the current stop or restart.
-    pub stop: StopMode,
+    #[serde(rename = "stop")]
+    pub stop_mode: StopMode,
     /// From feature level 9: whether to save or discard the memory of a virtual machine.
     #[serde(default, skip_serializing_if = "Memory::is_usual")]
-    pub memory: Memory,
+    #[serde(rename = "memory")]
+    pub memory_action: Memory,
 }
 
 impl Run {
     /// Returns the initial value for an instance that was just created.
     pub fn stopped() -> Self {
-        Run { intent: Intent::Stopped, request: 0, start: 0, stop: StopMode::default(), memory: Memory::Usual }
+        Run {
+            intent: Intent::Stopped,
+            request_number: 0,
+            start_number: 0,
+            stop_mode: StopMode::default(),
+            memory_action: Memory::Usual,
+        }
     }
 }
 
 /// Where an instance lives. An enum, so that invalid combinations cannot be represented.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
-    /// No owner yet. `refused` says why the scheduler found none, if it has tried.
-    Unplaced { refused: Option<String> },
+    /// No owner yet. `refusal` says why the scheduler found none, if it has tried.
+    Unplaced {
+        #[serde(rename = "refused")]
+        refusal: Option<String>,
+    },
     /// Placed on `node`. Only that agent may run the instance, and only under this epoch.
     On { node: NodeId, epoch: Epoch },
     /// Moving to another member, or to another pool on the same one. The guest does not run during the move, unless it
@@ -219,7 +234,8 @@ pub enum Placement {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovePlan {
     /// Placement target that the user wants from now on.
-    pub target: Target,
+    #[serde(rename = "target")]
+    pub placement_target: Target,
     pub project: ProjectName,
     pub name: InstanceName,
     pub spec: Spec,
@@ -272,7 +288,7 @@ impl Placement {
     }
 
     /// Whether the instance is placed on `node`, or is moving to it.
-    pub fn concerns(&self, node: NodeId) -> bool {
+    pub fn is_on_or_moving_to(&self, node: NodeId) -> bool {
         self.owner().is_some_and(|(owner, _)| owner == node) || self.moving_to(node).is_some()
     }
 
@@ -287,11 +303,11 @@ impl Placement {
 
     /// Returns the move in progress, if its destination is `node`.
     pub fn moving_to(&self, node: NodeId) -> Option<&Move> {
-        self.moving().filter(|m| m.to == Some(node))
+        self.current_move().filter(|m| m.to == Some(node))
     }
 
     /// Returns the move in progress.
-    pub fn moving(&self) -> Option<&Move> {
+    pub fn current_move(&self) -> Option<&Move> {
         match self {
             Placement::Moving(current_move) => Some(current_move),
             Placement::Unplaced { .. } | Placement::On { .. } => None,
@@ -304,7 +320,8 @@ impl Placement {
 pub struct Restore {
     pub snapshot: SnapshotId,
     /// Number of the request for this restore; the restore is settled when that request is.
-    pub request: u64,
+    #[serde(rename = "request")]
+    pub request_number: u64,
 }
 
 /// State of the operations on an instance other than starting and stopping it: restores, rebuilds, moves, refreshes,
@@ -314,56 +331,68 @@ pub struct Restore {
 pub struct PendingWork {
     /// Last restore that was requested, done or not.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub restore: Option<Restore>,
+    #[serde(rename = "restore")]
+    pub last_restore: Option<Restore>,
     /// Configuration before the restore in progress. The instance reverts to it if the restore fails.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub former_spec: Option<Box<Spec>>,
+    #[serde(rename = "former_spec")]
+    pub spec_before_restore: Option<Box<Spec>>,
     /// Why the last restore failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub restore_failed: Option<String>,
+    #[serde(rename = "restore_failed")]
+    pub restore_failure: Option<String>,
     /// Highest epoch ever assigned to a move or a rebuild, committed or not.
     #[serde(rename = "landings")]
     pub highest_epoch: Epoch,
     /// Epoch under which the root file system is rebuilt, replacing the one of an earlier epoch.
     #[serde(rename = "remake", skip_serializing_if = "Option::is_none")]
-    pub rebuild: Option<Epoch>,
+    pub rebuild_epoch: Option<Epoch>,
     /// The root file system that the rebuild in progress will replace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_root: Option<Box<FormerRoot>>,
     /// Epoch of the root volume, if it is lower than the owner's epoch because a rebuild has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub kept_root: Option<Epoch>,
+    #[serde(rename = "kept_root")]
+    pub kept_root_epoch: Option<Epoch>,
     /// Why the last move failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub move_failed: Option<Reason>,
+    #[serde(rename = "move_failed")]
+    pub move_failure: Option<Reason>,
     /// Refresh in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refresh: Option<Box<Refresh>>,
     /// Why the last refresh failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub refresh_failed: Option<String>,
+    #[serde(rename = "refresh_failed")]
+    pub refresh_failure: Option<String>,
     /// Evacuation of the instance, while it is evacuated or about to be.
     #[serde(rename = "trip", skip_serializing_if = "Option::is_none")]
     pub evacuation: Option<Evacuation>,
     /// Epoch under which the owner terminates the guest when its failover lease ends, so that another member may take
     /// over.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub guarded: Option<Epoch>,
+    #[serde(rename = "guarded")]
+    pub lease_guard_epoch: Option<Epoch>,
     /// Epochs of the root volumes that were lost with former owners. They may hold data missing from the standby copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub abandoned: BTreeSet<Epoch>,
+    #[serde(rename = "abandoned")]
+    pub abandoned_epochs: BTreeSet<Epoch>,
     /// From feature level 10: the other instances of its instance group, while they are moved together.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub moves_with: BTreeSet<InstanceId>,
+    #[serde(rename = "moves_with")]
+    pub instances_moving_along: BTreeSet<InstanceId>,
     /// From feature level 10: why the instance is on its member.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub placed: Option<Box<Placed>>,
+    #[serde(rename = "placed")]
+    pub placement_reason: Option<Box<Placed>>,
     /// From feature level 10: why the leader chose the destination of the move in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub chosen: Option<String>,
+    #[serde(rename = "chosen")]
+    pub move_target_explanation: Option<String>,
     /// From feature level 11: the resources that the running guest still occupies after its limits were lowered.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub retained: Option<Retained>,
+    #[serde(rename = "retained")]
+    pub retained_resources: Option<Retained>,
 }
 
 impl PendingWork {
@@ -384,8 +413,10 @@ pub struct Instance {
     pub generation: Generation,
     pub spec: Spec,
     /// Where the user wants the instance to be placed.
-    pub target: Target,
-    pub run: Run,
+    #[serde(rename = "target")]
+    pub placement_target: Target,
+    #[serde(rename = "run")]
+    pub desired_run: Run,
     pub placement: Placement,
     pub report: Option<Report>,
     #[serde(rename = "errands", default, skip_serializing_if = "PendingWork::is_empty")]
@@ -399,18 +430,19 @@ impl Instance {
         self.pending
             .evacuation
             .as_ref()
-            .is_some_and(|evacuation| evacuation.is_in_progress() || Some(evacuation.origin) == owner)
+            .is_some_and(|evacuation| evacuation.is_in_progress() || Some(evacuation.origin_member) == owner)
     }
 
     /// Returns the restore that the owner has not settled yet.
     pub fn pending_restore(&self) -> Option<Restore> {
-        let is_unsettled = |r: &Restore| self.current_report().is_none_or(|report| report.request < r.request);
-        self.pending.restore.filter(is_unsettled)
+        let is_unsettled =
+            |r: &Restore| self.current_report().is_none_or(|report| report.request_number < r.request_number);
+        self.pending.last_restore.filter(is_unsettled)
     }
 
     /// Whether the root file system exists, according to the owner.
     pub fn has_root_volume(&self) -> bool {
-        self.current_report().is_some_and(|report| report.made)
+        self.current_report().is_some_and(|report| report.is_root_created)
     }
 
     /// Returns the last phase that the owner reported under the current epoch, if any.
@@ -419,13 +451,14 @@ impl Instance {
     }
 
     /// Whether the guest is running or frozen, according to the owner.
-    pub fn runs(&self) -> bool {
-        self.phase().is_some_and(Phase::runs)
+    pub fn is_running_or_frozen(&self) -> bool {
+        self.phase().is_some_and(Phase::is_running_or_frozen)
     }
 
     /// Whether the guest runs, or is about to.
-    pub fn may_run(&self) -> bool {
-        self.runs() || matches!(self.run.intent, Intent::Running | Intent::Frozen) && !self.is_settled()
+    pub fn is_running_or_starting(&self) -> bool {
+        self.is_running_or_frozen()
+            || matches!(self.desired_run.intent, Intent::Running | Intent::Frozen) && !self.is_settled()
     }
 
     /// Returns the report of the current epoch.
@@ -441,6 +474,6 @@ impl Instance {
 
     /// Whether the owner has settled the user's latest request: it has executed it, or reported that it failed.
     pub fn is_settled(&self) -> bool {
-        self.current_report().is_some_and(|r| r.request >= self.run.request)
+        self.current_report().is_some_and(|r| r.request_number >= self.desired_run.request_number)
     }
 }

@@ -28,33 +28,41 @@ pub struct Announcement {
     /// Hardware threads.
     pub cpus: u32,
     /// Physical memory, in bytes.
-    pub memory: u64,
+    #[serde(rename = "memory")]
+    pub memory_bytes: u64,
     /// Types of guests that the host can run (see `instance::Kind::as_str`), with the engine's version.
-    pub drivers: BTreeMap<String, String>,
+    #[serde(rename = "drivers")]
+    pub engine_versions: BTreeMap<String, String>,
     /// Storage drivers that the host supports, with their versions.
     pub storage_drivers: BTreeMap<String, String>,
     /// OVN's name for this host (`system-id` of its switch), if it takes part in logical networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub chassis: Option<String>,
+    #[serde(rename = "chassis")]
+    pub ovn_chassis: Option<String>,
     /// From feature level 9: whether virtual machines are emulated here, which is about ten times slower.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub emulates: bool,
+    #[serde(rename = "emulates")]
+    pub emulates_vms: bool,
     /// From feature level 9: the VM capabilities of the member. `None` if it does not announce them; then all are
     /// assumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub offer: Option<VmCapabilities>,
+    #[serde(rename = "offer")]
+    pub vm_capabilities: Option<VmCapabilities>,
     /// From feature level 10: the best CPU that a virtual machine can have here. `None` without KVM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cpu: Option<CpuModel>,
+    #[serde(rename = "cpu")]
+    pub best_vm_cpu: Option<CpuModel>,
 }
 
 /// A member's VM capabilities, which other members may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VmCapabilities {
     /// Whether VMs can use nested virtualization.
-    pub nested: bool,
+    #[serde(rename = "nested")]
+    pub supports_nesting: bool,
     /// Bytes that are reserved as huge pages of the default size, whether in use or not.
-    pub huge_pages: u64,
+    #[serde(rename = "huge_pages")]
+    pub huge_page_bytes: u64,
 }
 
 /// Whether the operator allows new instances on a member.
@@ -112,25 +120,30 @@ pub struct Member {
     pub id: NodeId,
     pub name: MemberName,
     /// Fingerprint of the node's own certificate, issued by the cluster's CA.
-    pub certificate: Fingerprint,
+    #[serde(rename = "certificate")]
+    pub certificate_fingerprint: Fingerprint,
     /// The certificate as PEM: a joining member whose reply was lost gets the same one again.
     #[serde(default)]
     pub certificate_pem: String,
     pub joined_at: Timestamp,
     /// Hash of the redeemed token's secret, so that a joining member whose reply was lost can ask again.
     #[serde(default)]
-    pub redeemed: Option<Fingerprint>,
+    #[serde(rename = "redeemed")]
+    pub join_secret_hash: Option<Fingerprint>,
     /// Whether the member was admitted but has not responded yet. It may have died before it learned of its admission.
     #[serde(default)]
-    pub awaited: bool,
+    #[serde(rename = "awaited")]
+    pub awaits_first_contact: bool,
     pub duty: Duty,
     /// Evacuation or restore in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub order: Option<Order>,
+    #[serde(rename = "order")]
+    pub evacuation_order: Option<Order>,
     /// From feature level 11: where its instances go in the present evacuation or fence, if the operator has confirmed
     /// a plan.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub planned: PlannedMembers,
+    #[serde(rename = "planned")]
+    pub planned_members: PlannedMembers,
     pub health: Health,
     pub failure_domain: String,
     pub description: String,
@@ -154,15 +167,15 @@ impl Member {
     /// Returns the cause of the warning that the leader cannot connect to this member, although its heartbeats arrive.
     pub fn unreachable_warning_cause(&self) -> Cause {
         let entity = format!("/1.0/cluster/members/{}", self.name);
-        Cause { kind: Kind::HostLacks, project: None, entity, node: None }
+        Cause { kind: Kind::MissingHostFacility, project: None, entity, node: None }
     }
 }
 
 /// Whether a warning is about a member that the leader cannot connect to. Members below feature level 9 know no
-/// separate kind for that, so it is a `HostLacks` warning without a node. The `HostLacks` warnings that a member raises
+/// separate kind for that, so it is a `MissingHostFacility` warning without a node. The `MissingHostFacility` warnings that a member raises
 /// itself have a node.
-pub fn is_unreachable(cause: &Cause) -> bool {
-    cause.kind == Kind::HostLacks && cause.node.is_none()
+pub fn is_unreachable_warning(cause: &Cause) -> bool {
+    cause.kind == Kind::MissingHostFacility && cause.node.is_none()
 }
 
 /// The group that members join by default, as in LXD and Incus. Until its first change, it is not stored and contains

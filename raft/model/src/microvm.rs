@@ -35,7 +35,7 @@ pub fn is_windows(config: &Config) -> bool {
 }
 
 /// Returns the keys and devices of an instance that conflict with its `vm.engine`. `config` and `devices` are expanded.
-pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
+pub fn engine_conflicts(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
     if spec.kind != Kind::VirtualMachine {
         return Vec::new();
     }
@@ -160,7 +160,10 @@ mod tests {
             devices,
             profiles: Vec::new(),
         };
-        faults(&spec, &spec.config, &spec.devices).into_iter().map(|(field, why)| format!("{field}: {why}")).collect()
+        engine_conflicts(&spec, &spec.config, &spec.devices)
+            .into_iter()
+            .map(|(field, why)| format!("{field}: {why}"))
+            .collect()
     }
 
     #[test]

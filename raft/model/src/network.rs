@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  Bridge    a Linux bridge on each member               may be the uplink of logical networks
-//!            joined by VXLAN, see `span`                 NICs have addresses from `ClusterState::addresses`
-//!  Ovn       one logical switch and router for all       NICs have addresses from `ClusterState::addresses`
+//!            joined by VXLAN, see `span`                 NICs have addresses from `ClusterState::nic_addresses`
+//!  Ovn       one logical switch and router for all       NICs have addresses from `ClusterState::nic_addresses`
 //!  Physical  an interface of each member                 only an uplink: its ranges give the routers their addresses
 //! ```
 //! Networks of type `Ovn` may belong to a project, see [`own`].
@@ -131,13 +131,16 @@ pub struct Network {
     /// Number in the names of the network's rows in the OVN northbound database, assigned by apply and never reused. 0
     /// for a bridge that was created at feature level 1.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub number: u32,
+    #[serde(rename = "number")]
+    pub ovn_number: u32,
     /// Addresses of the router on the uplink, once chosen.
     #[serde(default, skip_serializing_if = "RouterAddress::is_none")]
-    pub router: RouterAddress,
+    #[serde(rename = "router")]
+    pub router_address: RouterAddress,
     /// Last IPv4 address chosen for an interface. The search for the next one starts after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub given: Option<Ipv4Addr>,
+    #[serde(rename = "given")]
+    pub last_allocated_ipv4: Option<Ipv4Addr>,
     /// By listen address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub forwards: BTreeMap<IpAddr, Forward>,
@@ -162,9 +165,9 @@ impl Network {
             description: String::new(),
             config: BTreeMap::new(),
             generation: Generation(1),
-            number: 0,
-            router: RouterAddress::default(),
-            given: None,
+            ovn_number: 0,
+            router_address: RouterAddress::default(),
+            last_allocated_ipv4: None,
             forwards: BTreeMap::new(),
             balancers: BTreeMap::new(),
             peers: BTreeMap::new(),

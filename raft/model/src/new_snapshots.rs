@@ -1,4 +1,4 @@
-//! Enforces `restricted.snapshots` for every command that adds snapshots to a project.
+//! Enforces `restricted.snapshot_id_pairs` for every command that adds snapshots to a project.
 //!
 //! The API checks this before each proposal. Apply does not: a project keeps the snapshots that it had before they were
 //! blocked, and a recovery brings them back with the same commands.
@@ -43,27 +43,34 @@ fn project_taking_snapshot<'a>(state: &'a ClusterState, command: &Command) -> Op
 
 /// Returns the project to which a command copies, imports or moves snapshots.
 fn project_receiving_snapshots<'a>(state: &'a ClusterState, command: &'a Command) -> Option<&'a ProjectName> {
-    use InstanceCommand::{Create, CreateOn, Import, Move, MoveRunning, Receive, Refresh};
+    use InstanceCommand::{Create, CreateOn, Import, Move, MoveRunning, Refresh, RefreshFromExternal};
     let (project, count) = match command {
         Command::Instance(Create(instance) | CreateOn { instance, .. }) => {
             let Origin::Copy(copy) = &instance.spec.origin else { return None };
-            (&instance.project, copy.snapshots.len())
+            (&instance.project, copy.snapshot_id_pairs.len())
         }
         Command::Instance(Import { instance, snapshots }) => (&instance.project, snapshots.len()),
-        Command::Instance(Refresh { id, source, .. }) => (state.owning_project((*id).into())?, source.snapshots.len()),
-        Command::Instance(Receive { id, snapshots, .. }) => (state.owning_project((*id).into())?, snapshots.len()),
+        Command::Instance(Refresh { id, source, .. }) => {
+            (state.owning_project((*id).into())?, source.snapshot_id_pairs.len())
+        }
+        Command::Instance(RefreshFromExternal { id, snapshots, .. }) => {
+            (state.owning_project((*id).into())?, snapshots.len())
+        }
         Command::Instance(Move { id, plan, .. } | MoveRunning { id, plan, .. })
             if state.owning_project((*id).into()) != Some(&plan.project) =>
         {
-            (&plan.project, state.snapshots_of(*id).filter(|snapshot| snapshot.holds_name()).count())
+            (
+                &plan.project,
+                state.snapshots_of_instance(*id).filter(|snapshot| snapshot.is_ready_or_being_created()).count(),
+            )
         }
         Command::Volume(VolumeCommand::Create { volume, snapshots }) => {
             let stays_in_project = matches!(&volume.origin, volume::Origin::Copy(copy)
-                if copy.moves && state.owning_project(copy.source) == Some(&volume.project));
+                if copy.replaces_source && state.owning_project(copy.source) == Some(&volume.project));
             (&volume.project, if stays_in_project { 0 } else { snapshots.len() })
         }
         // A job that replaces the volume's content, such as a refresh.
-        Command::Volume(VolumeCommand::Begin { id, snapshots, .. }) => (state.owning_project(*id)?, snapshots.len()),
+        Command::Volume(VolumeCommand::BeginJob { id, snapshots, .. }) => (state.owning_project(*id)?, snapshots.len()),
         _ => return None,
     };
     (count > 0).then_some(project)

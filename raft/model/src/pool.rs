@@ -81,7 +81,7 @@ impl PoolKind {
     }
 
     /// Whether LXD and Incus can read the native send streams of this driver's instances.
-    pub fn has_common_streams(self) -> bool {
+    pub fn has_lxd_compatible_streams(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
             PoolKind::Btrfs => true,
@@ -180,7 +180,7 @@ impl PoolKind {
     }
 
     /// Returns the lowest feature level at which all members know such pools.
-    pub(crate) fn since(self) -> u32 {
+    pub(crate) fn required_feature_level(self) -> u32 {
         match self {
             PoolKind::Dir | PoolKind::Zfs => 1,
             PoolKind::Btrfs => LEVEL_9,
@@ -203,7 +203,8 @@ pub enum Locality {
 pub enum PoolStatus {
     Ready {
         /// Total capacity in bytes.
-        total: u64,
+        #[serde(rename = "total")]
+        total_bytes: u64,
     },
     Failed {
         reason: String,

@@ -35,20 +35,20 @@ pub struct ReadError(pub String);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     /// This member's id.
-    pub me: NodeId,
+    pub local_id: NodeId,
     pub leader: Option<NodeId>,
     pub term: u64,
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
     /// Time since this member last heard from a leader with a quorum (on the leader: since the last quorum of
     /// acknowledgements).
-    pub last_contact: Option<Duration>,
+    pub since_leader_contact: Option<Duration>,
     /// Whether [`Cluster::view`] may return an old state: no leader, or silence for longer than an election timeout.
-    pub stale: bool,
+    pub is_view_stale: bool,
     /// Index of the last log entry known to this member.
-    pub last_log: u64,
+    pub last_log_index: u64,
     /// Index of the last applied entry.
-    pub applied: Version,
+    pub applied_index: Version,
 }
 
 /// The replicated state, as seen by every service.
@@ -82,15 +82,15 @@ pub trait Cluster: Send + Sync + fmt::Debug {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Load {
     /// Time since the last heartbeat.
-    pub age: Duration,
+    pub heartbeat_age: Duration,
     /// 1-minute load average.
     pub load1: f64,
     /// Available memory in bytes (`MemAvailable`).
     pub memory_available: u64,
     /// Further bytes that ZFS uses as a cache, and gives back when they are needed.
-    pub memory_cached: u64,
+    pub zfs_cache_bytes: u64,
     /// Free bytes by pool name.
-    pub pool_free: std::collections::BTreeMap<String, u64>,
+    pub pool_free_bytes: std::collections::BTreeMap<String, u64>,
     /// Time since the host booted.
     pub uptime: Duration,
 }

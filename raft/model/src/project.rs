@@ -19,7 +19,8 @@ pub struct Project {
     pub generation: Generation,
     /// From feature level 10: set while the project is over its `limits.traffic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub over_traffic: Option<TrafficExcess>,
+    #[serde(rename = "over_traffic")]
+    pub traffic_excess: Option<TrafficExcess>,
 }
 
 /// The monthly traffic total with which a project has reached its limit.
@@ -28,12 +29,13 @@ pub struct TrafficExcess {
     /// In UTC, such as 203001 for January 2030.
     pub month: u32,
     /// Bytes sent in that month.
-    pub sent: u64,
+    #[serde(rename = "sent")]
+    pub sent_bytes: u64,
 }
 
 impl TrafficExcess {
     /// Whether the total reaches the project's current limit.
     pub fn reaches_limit_of(&self, project: &Project) -> bool {
-        LIMITS_TRAFFIC.of(&project.config).is_some_and(|limit| self.sent >= limit)
+        LIMITS_TRAFFIC.of(&project.config).is_some_and(|limit| self.sent_bytes >= limit)
     }
 }

@@ -40,8 +40,8 @@ use crate::{ClusterState, NetworkName, PoolName, ProjectName, Rejected, VolumeId
 
 pub(crate) use counts::add_count_limits_to_all;
 pub use counts::{add_count_limits, missing_count_limits};
-pub use memory::save_limit;
-pub(crate) use memory::{record_size as record_memory_size, with_size as with_memory_size};
+pub use memory::max_saved_bytes;
+pub(crate) use memory::{config_with_corrected_size as with_memory_size, record_size as record_memory_size};
 pub use processes::process_limit;
 pub(crate) use retained::{newly_retained, release_retained};
 pub use unenforced::allows_pool;
@@ -69,7 +69,7 @@ pub enum Resource {
     UplinkIps {
         uplink: NetworkName,
         /// True for IPv4, false for IPv6.
-        v4: bool,
+        is_ipv4: bool,
     },
     VirtualMachines,
 }
@@ -96,14 +96,14 @@ impl Resource {
             Resource::Networks => "networks".into(),
             Resource::Processes => "processes".into(),
             Resource::Snapshots => "snapshots".into(),
-            Resource::UplinkIps { uplink, v4: true } => format!("networks.uplink_ips.ipv4.{uplink}"),
-            Resource::UplinkIps { uplink, v4: false } => format!("networks.uplink_ips.ipv6.{uplink}"),
+            Resource::UplinkIps { uplink, is_ipv4: true } => format!("networks.uplink_ips.ipv4.{uplink}"),
+            Resource::UplinkIps { uplink, is_ipv4: false } => format!("networks.uplink_ips.ipv6.{uplink}"),
             Resource::VirtualMachines => "virtual-machines".into(),
         }
     }
 
     /// Returns the project key that limits the resource.
-    pub fn key(&self) -> String {
+    pub fn limit_key(&self) -> String {
         match self {
             Resource::DiskIn(pool) => project::LIMITS_DISK_POOL.key_for(pool),
             other => format!("limits.{}", other.api_name()),
@@ -113,7 +113,10 @@ impl Resource {
     fn of_key(key: &str) -> Option<Self> {
         let ipv4_uplink = project::LIMITS_NETWORKS_UPLINK_IPS_IPV4.wildcard_part(key);
         if let Some(uplink) = ipv4_uplink.or(project::LIMITS_NETWORKS_UPLINK_IPS_IPV6.wildcard_part(key)) {
-            return Some(Resource::UplinkIps { uplink: NetworkName::new(uplink).ok()?, v4: ipv4_uplink.is_some() });
+            return Some(Resource::UplinkIps {
+                uplink: NetworkName::new(uplink).ok()?,
+                is_ipv4: ipv4_uplink.is_some(),
+            });
         }
         Some(match key.strip_prefix("limits.")? {
             "backups" => Resource::Backups,
@@ -163,7 +166,7 @@ impl Resource {
             | Resource::Processes
             | Resource::Snapshots
             | Resource::UplinkIps { .. }
-            | Resource::VirtualMachines => self.key(),
+            | Resource::VirtualMachines => self.limit_key(),
         }
     }
 }
@@ -291,7 +294,7 @@ fn volume_usage(
 struct Usage {
     used: u64,
     /// A refusal for each instance or volume that declares no amount, and therefore counts as zero.
-    undeclared: Vec<Rejected>,
+    undeclared_refusals: Vec<Rejected>,
 }
 
 fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage {
@@ -301,7 +304,7 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
         Resource::Disk | Resource::Images => stored::image_bytes(state, name),
         Resource::Networks => count_networks(state, name),
         Resource::Snapshots => stored::snapshot_count(state, name),
-        Resource::UplinkIps { uplink, v4 } => uplink::count_addresses(state, name, uplink, *v4),
+        Resource::UplinkIps { uplink, is_ipv4: v4 } => uplink::count_addresses(state, name, uplink, *v4),
         Resource::Containers
         | Resource::Cpu
         | Resource::DiskIn(_)
@@ -328,11 +331,11 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
                 let project_name = name.as_str();
                 let name = volume.name.as_str();
                 let why = format!("project {project_name:?} is limited, so storage volume {name:?} must have a size");
-                undeclared.push(invalid(&resource.key(), why));
+                undeclared.push(invalid(&resource.limit_key(), why));
             }
         }
     }
-    Usage { used, undeclared }
+    Usage { used, undeclared_refusals: undeclared }
 }
 
 fn instances<'a>(state: &'a ClusterState, project: &'a ProjectName) -> impl Iterator<Item = &'a Instance> {
@@ -396,7 +399,9 @@ pub fn has_limits(project: &Project) -> bool {
 
 /// Whether a project has a disk quota that covers a pool.
 pub fn has_disk_quota(project: &Project, pool: &PoolName) -> bool {
-    [Resource::Disk, Resource::DiskIn(pool.clone())].iter().any(|resource| project.config.contains_key(&resource.key()))
+    [Resource::Disk, Resource::DiskIn(pool.clone())]
+        .iter()
+        .any(|resource| project.config.contains_key(&resource.limit_key()))
 }
 
 /// Whether a pool is hidden from a project, by a limit of zero.
@@ -408,20 +413,23 @@ pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
 /// that does not declare a limited resource, and a new disk whose size its pool would not enforce.
 pub(crate) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     for (resource, limit) in limits(project) {
-        let Usage { used, undeclared } = usage(state, project, &resource);
+        let Usage { used, undeclared_refusals: undeclared } = usage(state, project, &resource);
         if used <= limit && undeclared.is_empty() {
             continue;
         }
         let previous_usage = tolerated_usage(old_state, &project.name, &resource, limit);
-        if let Some(refusal) = undeclared.into_iter().find(|refusal| !previous_usage.undeclared.contains(refusal)) {
+        if let Some(refusal) =
+            undeclared.into_iter().find(|refusal| !previous_usage.undeclared_refusals.contains(refusal))
+        {
             return Err(refusal);
         }
         if used > limit.max(previous_usage.used) {
             let [limit, used] = resource.format_limit_and_use(limit, used);
             let name = project.name.as_str();
-            let advice = retained::advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
+            let advice =
+                retained::restart_advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
             let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
-            let key = resource.key();
+            let key = resource.limit_key();
             // The refusal is sent to the proposer, which must know its type.
             if state.feature_level < LEVEL_11 {
                 return Err(invalid(&key, why));
@@ -439,7 +447,10 @@ fn tolerated_usage(old_state: &ClusterState, project: &ProjectName, resource: &R
         old_state.feature_level >= LEVEL_10
             && limits(project).get(resource).is_some_and(|old_limit| *old_limit <= limit)
     });
-    project.map_or_else(|| Usage { used: 0, undeclared: Vec::new() }, |project| usage(old_state, project, resource))
+    project.map_or_else(
+        || Usage { used: 0, undeclared_refusals: Vec::new() },
+        |project| usage(old_state, project, resource),
+    )
 }
 
 /// Returns the end of the refusal for an exceeded limit.
@@ -469,7 +480,7 @@ fn undeclared_error(project: &Project, resource: &Resource, instance: &Instance,
         project.name.as_str(),
         instance.name.as_str(),
     );
-    invalid(&resource.key(), why)
+    invalid(&resource.limit_key(), why)
 }
 
 /// Whether `config` has keys that members of feature level 1 do not enforce.
@@ -489,7 +500,7 @@ mod tests {
         for key in project::TABLE.iter().filter(|k| is_declared(k.name)) {
             let name = key.name.replace('*', "local");
             let resource = Resource::of_key(&name).unwrap_or_else(|| panic!("{name} limits nothing"));
-            assert_eq!(resource.key(), name);
+            assert_eq!(resource.limit_key(), name);
         }
         assert_eq!(Resource::of_key("limits.colour"), None);
         assert_eq!(Resource::of_key("limits.disk.pool."), None);

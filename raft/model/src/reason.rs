@@ -70,11 +70,11 @@ pub enum Reason {
 impl Reason {
     /// Returns the reason in a form that all members of a cluster at this feature level can store.
     pub fn for_level(self, level: u32) -> Self {
-        if level < self.since() { Reason::Text(self.to_string()) } else { self }
+        if level < self.required_feature_level() { Reason::Text(self.to_string()) } else { self }
     }
 
     /// Returns the lowest feature level at which all members know this form.
-    pub(crate) fn since(&self) -> u32 {
+    pub(crate) fn required_feature_level(&self) -> u32 {
         match self {
             Reason::Text(_) => 1,
             Reason::Problems { .. } => LEVEL_11,

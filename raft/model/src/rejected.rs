@@ -7,13 +7,25 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
     /// `what` is the name of the kind of object, such as `instance`, here and in the next two variants.
-    #[error("{what} not found: {name}")]
-    NotFound { what: String, name: String },
-    #[error("{what} already exists: {name}")]
-    AlreadyExists { what: String, name: String },
+    #[error("{object_type} not found: {name}")]
+    NotFound {
+        #[serde(rename = "what")]
+        object_type: String,
+        name: String,
+    },
+    #[error("{object_type} already exists: {name}")]
+    AlreadyExists {
+        #[serde(rename = "what")]
+        object_type: String,
+        name: String,
+    },
     /// The object has changed since the caller read it (`If-Match`).
-    #[error("ETag doesn't match: the {what} was changed by somebody else (now at generation {generation})")]
-    Changed { what: String, generation: Generation },
+    #[error("ETag doesn't match: the {object_type} was changed by somebody else (now at generation {generation})")]
+    Changed {
+        #[serde(rename = "what")]
+        object_type: String,
+        generation: Generation,
+    },
     /// The object's current state does not allow the command.
     #[error("{0}")]
     Busy(String),
@@ -23,9 +35,16 @@ pub enum Rejected {
     /// The epoch, id or counter is not the current one: the proposer must plan again.
     #[error("{0}")]
     Stale(String),
-    /// Not all members support this command yet. `needs` is the required feature level, and `at` the current one.
-    #[error("needs cluster feature level {needs}, the cluster is at {at}: upgrade all members first")]
-    FeatureLevel { needs: u32, at: u32 },
+    /// Not all members support this command yet. `required_level` is the required feature level, and `current_level` the current one.
+    #[error(
+        "needs cluster feature level {required_level}, the cluster is at {current_level}: upgrade all members first"
+    )]
+    FeatureLevel {
+        #[serde(rename = "needs")]
+        required_level: u32,
+        #[serde(rename = "at")]
+        current_level: u32,
+    },
     /// The token is unknown, expired, used, or of another kind.
     #[error("the token is not valid: {0}")]
     Token(String),
@@ -40,11 +59,11 @@ pub enum Rejected {
 pub type Outcome = Result<(), Rejected>;
 
 pub fn not_found(object_type: &str, name: impl ToString) -> Rejected {
-    Rejected::NotFound { what: object_type.into(), name: name.to_string() }
+    Rejected::NotFound { object_type: object_type.into(), name: name.to_string() }
 }
 
 pub fn already_exists(object_type: &str, name: impl ToString) -> Rejected {
-    Rejected::AlreadyExists { what: object_type.into(), name: name.to_string() }
+    Rejected::AlreadyExists { object_type: object_type.into(), name: name.to_string() }
 }
 
 pub fn invalid(field: &str, why: impl ToString) -> Rejected {
@@ -55,7 +74,7 @@ pub fn invalid(field: &str, why: impl ToString) -> Rejected {
 pub fn check_generation(object_type: &str, expect: Option<Generation>, current_generation: Generation) -> Outcome {
     match expect {
         Some(generation) if generation != current_generation => {
-            Err(Rejected::Changed { what: object_type.into(), generation: current_generation })
+            Err(Rejected::Changed { object_type: object_type.into(), generation: current_generation })
         }
         Some(_) | None => Ok(()),
     }

@@ -186,7 +186,7 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
         imposed::check(state, project, instance)?;
         networks::check_routes(state, project, instance)?;
     }
-    for volume in state.volumes.values().filter(|v| v.project == project.name && v.holds_name()) {
+    for volume in state.volumes.values().filter(|v| v.project == project.name && v.is_not_being_deleted()) {
         check_backup_target(project, &format!("storage volume {:?}", volume.name.as_str()), &volume.config)?;
     }
     for network in state.networks.values().filter(|n| n.project == project.name) {

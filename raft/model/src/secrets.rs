@@ -20,17 +20,20 @@ pub struct Secrets {
     pub api_key: String,
     /// Certificate of the listener for browsers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub web: Option<WebCertificate>,
+    #[serde(rename = "web")]
+    pub web_certificate: Option<WebCertificate>,
     /// Certificate that answers the pending TLS-ALPN-01 challenge. The authority may connect to any member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_challenge: Option<WebCertificate>,
     /// From feature level 11: the replacement of the CA, while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rotation: Option<Box<Rotation>>,
+    #[serde(rename = "rotation")]
+    pub ca_rotation: Option<Box<Rotation>>,
     /// From feature level 11: the certificates that the API exposed with a private key, each with a string that
     /// identifies that key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub exposed: BTreeMap<ShownCertificate, String>,
+    #[serde(rename = "exposed")]
+    pub exposed_keys: BTreeMap<ShownCertificate, String>,
 }
 
 /// A certificate that the API shows.
@@ -53,11 +56,12 @@ pub struct WebCertificate {
     pub certificate: String,
     pub key: String,
     /// The domain and the ACME directory with which it was ordered; empty if it was uploaded.
-    pub order: String,
+    #[serde(rename = "order")]
+    pub acme_order: String,
 }
 
 impl fmt::Debug for WebCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WebCertificate").field("order", &self.order).finish_non_exhaustive()
+        f.debug_struct("WebCertificate").field("order", &self.acme_order).finish_non_exhaustive()
     }
 }

@@ -40,15 +40,16 @@ pub enum Stage {
     #[serde(rename = "Coming")]
     Receiving,
     /// From feature level 9: obsolete; it is removed if the rebuild or refresh in progress succeeds.
-    Former,
+    #[serde(rename = "Former")]
+    Obsolete,
 }
 
 impl Stage {
     /// Whether a snapshot in this stage occupies its name.
-    pub(crate) fn holds_name(&self) -> bool {
+    pub(crate) fn is_ready_or_being_created(&self) -> bool {
         match self {
             Stage::Pending | Stage::Ready | Stage::Receiving => true,
-            Stage::Failed { .. } | Stage::Deleting | Stage::Former => false,
+            Stage::Failed { .. } | Stage::Deleting | Stage::Obsolete => false,
         }
     }
 }
@@ -93,8 +94,8 @@ impl<S: ?Sized> Snapshot<S> {
     }
 
     /// Whether the snapshot occupies its name.
-    pub fn holds_name(&self) -> bool {
-        self.stage.holds_name()
+    pub fn is_ready_or_being_created(&self) -> bool {
+        self.stage.is_ready_or_being_created()
     }
 }
 
@@ -125,20 +126,20 @@ impl ClusterState {
     }
 
     /// Returns the snapshots of any volume in any stage, oldest first.
-    pub fn snapshots_of_any(&self, id: VolumeId) -> impl Iterator<Item = &AnySnapshot> {
-        let root_snapshots = self.snapshots_of(InstanceId(id.0)).map(|snapshot| snapshot as &AnySnapshot);
+    pub fn snapshots_of_any_volume(&self, id: VolumeId) -> impl Iterator<Item = &AnySnapshot> {
+        let root_snapshots = self.snapshots_of_instance(InstanceId(id.0)).map(|snapshot| snapshot as &AnySnapshot);
         root_snapshots.chain(self.snapshots_of_volume(id).map(|snapshot| snapshot as &AnySnapshot))
     }
 
     /// Returns the snapshots of an instance in any stage, oldest first.
-    pub fn snapshots_of(&self, id: InstanceId) -> impl Iterator<Item = &Snapshot> {
+    pub fn snapshots_of_instance(&self, id: InstanceId) -> impl Iterator<Item = &Snapshot> {
         let key_for = |uuid: Uuid| (id, SnapshotId(uuid));
         self.snapshots.range(key_for(Uuid::nil())..=key_for(Uuid::max())).map(|(_, snapshot)| snapshot)
     }
 
     /// Returns the available snapshot with this name.
     pub fn snapshot_named(&self, id: InstanceId, name: &SnapshotName) -> Option<&Snapshot> {
-        self.snapshots_of(id).find(|s| s.is_ready() && s.name == *name)
+        self.snapshots_of_instance(id).find(|s| s.is_ready() && s.name == *name)
     }
 
     /// Returns the snapshots of a storage volume in any stage, oldest first.

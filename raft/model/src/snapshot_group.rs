@@ -63,13 +63,13 @@ impl ClusterState {
     }
 
     /// Returns the snapshots that are taken together with this snapshot or backup of a root volume.
-    pub fn group_volumes(&self, root: impl Into<VolumeId>, id: SnapshotId) -> &[GroupVolume] {
+    pub fn snapshot_group_volumes(&self, root: impl Into<VolumeId>, id: SnapshotId) -> &[GroupVolume] {
         self.snapshot_groups.get(&(root.into(), id)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the key (volume and snapshot id) of the root volume's snapshot or backup whose group contains `key`, the
     /// snapshot of a storage volume.
-    pub fn group_root(&self, key: (VolumeId, SnapshotId)) -> Option<(VolumeId, SnapshotId)> {
+    pub fn snapshot_group_root(&self, key: (VolumeId, SnapshotId)) -> Option<(VolumeId, SnapshotId)> {
         let mut groups = self.snapshot_groups.iter();
         groups.find(|(_, volumes)| volumes.iter().any(|volume| volume.key() == key)).map(|(root, _)| *root)
     }

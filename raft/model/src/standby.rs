@@ -13,43 +13,47 @@ use crate::{ClusterState, InstanceId, NodeId, PoolName, VolumeId};
 
 impl ClusterState {
     /// Returns the members that keep a copy of an instance.
-    pub fn standbys_of(&self, id: InstanceId) -> impl Iterator<Item = NodeId> {
-        self.standbys.get(&id).into_iter().flatten().copied()
+    pub fn standby_members_of(&self, id: InstanceId) -> impl Iterator<Item = NodeId> {
+        self.standby_members.get(&id).into_iter().flatten().copied()
     }
 
     /// Returns the members that have the data to take over an instance.
     pub fn takeover_candidates(&self, instance: &Instance) -> Vec<NodeId> {
         if !self.has_only_shared_volumes(instance) {
-            return self.standbys_of(instance.id).collect();
+            return self.standby_members_of(instance.id).collect();
         }
         let owner = instance.placement.owner().map(|(owner, _)| owner);
         self.members.keys().copied().filter(|node| Some(*node) != owner).collect()
     }
 
     /// Returns the instances of which a member keeps a copy.
-    pub fn standbys_on(&self, node: NodeId) -> impl Iterator<Item = InstanceId> {
+    pub fn standby_instances_on(&self, node: NodeId) -> impl Iterator<Item = InstanceId> {
         let id_if_on_node = move |(id, nodes): (&InstanceId, &BTreeSet<NodeId>)| nodes.contains(&node).then_some(*id);
-        self.standbys.iter().filter_map(id_if_on_node)
+        self.standby_members.iter().filter_map(id_if_on_node)
     }
 
     /// Returns the part of an instance's group of which a member keeps copies. The member updates these copies
     /// together.
-    pub fn copied_group<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
-        let group = self.group_among(instance, |other| self.is_assigned_standby(node, other.id));
-        if self.standby_copy_blocker(&group).is_some() { InstanceGroup::alone(instance) } else { group }
+    pub fn standby_group_on<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
+        let group = self.instance_group_among(instance, |other| self.is_assigned_standby(node, other.id));
+        if self.standby_copy_blocker(&group).is_some() {
+            InstanceGroup::single_without_volumes(instance)
+        } else {
+            group
+        }
     }
 
     /// Whether a member is assigned a copy of an instance.
     pub fn is_assigned_standby(&self, node: NodeId, id: InstanceId) -> bool {
-        self.standbys_of(id).any(|standby_member| standby_member == node)
+        self.standby_members_of(id).any(|standby_member| standby_member == node)
     }
 
     /// Whether a member is assigned a copy of a root volume or a storage volume.
-    pub fn is_copied_to(&self, node: NodeId, id: VolumeId) -> bool {
+    pub fn is_assigned_volume_standby(&self, node: NodeId, id: VolumeId) -> bool {
         let Some(volume) = self.volumes.get(&id) else { return self.is_assigned_standby(node, InstanceId(id.0)) };
         let mut instances = self.instances_using(volume).filter(|instance| self.is_assigned_standby(node, instance.id));
         instances.any(|instance| {
-            self.copied_group(node, instance).volumes.iter().any(|copied_volume| copied_volume.id == id)
+            self.standby_group_on(node, instance).volumes.iter().any(|copied_volume| copied_volume.id == id)
         })
     }
 
@@ -63,7 +67,8 @@ impl ClusterState {
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
         let original_id = volume.original(node);
         let is_owner_offline = self.volume_owner(original_id).is_some_and(|owner| !self.is_online(owner));
-        let is_assigned = || self.is_copied_to(node, original_id) && self.pool_of(original_id).as_ref() == Some(pool);
+        let is_assigned =
+            || self.is_assigned_volume_standby(node, original_id) && self.pool_of(original_id).as_ref() == Some(pool);
         volume.is_standby() && (is_owner_offline || is_assigned())
     }
 
@@ -78,14 +83,14 @@ impl ClusterState {
         // Without atomic snapshots, VMs would have to be paused for a full copy at each update.
         let vms = group.instances.iter().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
         let disks = group.volumes.iter().filter(|volume| volume.content == Content::Block).map(|volume| volume.id);
-        let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.dir_pool_of(id))?;
+        let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.non_atomic_pool_of(id))?;
         Some(format!(
             "storage volumes are not copied with a VM disk in dir pool {pool}: move that to a zfs or btrfs pool"
         ))
     }
 
     /// Returns the pool of a volume, if it is a local pool without atomic snapshots.
-    pub(crate) fn dir_pool_of(&self, id: VolumeId) -> Option<PoolName> {
+    pub(crate) fn non_atomic_pool_of(&self, id: VolumeId) -> Option<PoolName> {
         self.pool_of(id).filter(|name| {
             self.pools.get(name).is_some_and(|pool| !pool.kind.has_instant_clones() && !pool.kind.is_shared())
         })

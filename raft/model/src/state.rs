@@ -45,12 +45,14 @@ pub struct ClusterState {
     /// Commands above this level are refused.
     pub feature_level: u32,
     /// Id of the next member. Ids are never reused.
-    pub next_node: u64,
+    #[serde(rename = "next_node")]
+    pub next_node_id: u64,
     pub config: BTreeMap<String, String>,
     pub config_generation: Generation,
     pub members: Table<NodeId, Member>,
     /// Groups of members. The groups of identities are in `access`.
-    pub groups: Table<GroupName, Group>,
+    #[serde(rename = "groups")]
+    pub cluster_groups: Table<GroupName, Group>,
     pub certificates: Table<Fingerprint, Certificate>,
     /// Tokens for joining the cluster and for trusting a client.
     pub tokens: Table<TokenId, Token>,
@@ -59,53 +61,62 @@ pub struct ClusterState {
     pub instances: Instances,
     /// Index of `instances` by project and name.
     pub instance_names: Table<(ProjectName, InstanceName), InstanceId>,
-    /// Recently removed instances, each with its number in `instances_removed`; new entries displace the oldest. They
+    /// Recently removed instances, each with its number in `removed_instance_count`; new entries displace the oldest. They
     /// prevent a create command that was proposed twice, with the second copy applied late, from bringing an instance
     /// back.
     #[serde(rename = "graves")]
-    pub tombstones: Table<InstanceId, u64>,
+    pub instance_tombstones: Table<InstanceId, u64>,
     /// Total number of instances removed.
     #[serde(rename = "burials")]
-    pub instances_removed: u64,
+    pub removed_instance_count: u64,
     pub images: Table<ImageKey, Image>,
-    pub aliases: Table<AliasKey, Alias>,
+    #[serde(rename = "aliases")]
+    pub image_aliases: Table<AliasKey, Alias>,
     pub networks: Table<NetworkKey, Network>,
     /// Number of the last network created. Numbers are never reused.
-    pub networks_numbered: u32,
+    #[serde(rename = "networks_numbered")]
+    pub last_network_number: u32,
     pub acls: Table<AclKey, Acl>,
     /// Number of the last access control list created.
-    pub acls_numbered: u32,
+    #[serde(rename = "acls_numbered")]
+    pub last_acl_number: u32,
     /// DNS zones.
     pub zones: Table<ZoneName, Zone>,
     pub address_sets: Table<SetKey, AddressSet>,
     /// Number of the last address set created.
-    pub address_sets_numbered: u32,
+    #[serde(rename = "address_sets_numbered")]
+    pub last_address_set_number: u32,
     /// Addresses of interfaces on logical networks and on bridges that span the cluster, by instance and device.
-    pub addresses: Table<(InstanceId, String), NicAddress>,
-    /// Index of `addresses` by network and address.
-    pub address_holders: Table<(NetworkKey, IpAddr), (InstanceId, String)>,
+    #[serde(rename = "addresses")]
+    pub nic_addresses: Table<(InstanceId, String), NicAddress>,
+    /// Index of `nic_addresses` by network and address.
+    #[serde(rename = "address_holders")]
+    pub nics_by_address: Table<(NetworkKey, IpAddr), (InstanceId, String)>,
     pub pools: Table<PoolName, Pool>,
     /// Copies of instances that are in progress: the id of each copy, and of its source, which must exist until the
     /// copy is complete.
-    pub copies: Table<InstanceId, InstanceId>,
+    #[serde(rename = "copies")]
+    pub instance_copy_sources: Table<InstanceId, InstanceId>,
     /// From feature level 9: members that keep a standby copy of an instance.
     #[serde(skip_serializing_if = "Table::is_empty")]
-    pub standbys: Table<InstanceId, BTreeSet<NodeId>>,
+    #[serde(rename = "standbys")]
+    pub standby_members: Table<InstanceId, BTreeSet<NodeId>>,
     /// From feature level 9: decisions about lost members.
     #[serde(skip_serializing_if = "Failover::is_unused")]
     pub failover: Failover,
     /// From feature level 9: instances that were deleted while their member was fenced, each with that member and the
     /// pool of its root disk. The member removes these disks when it returns.
     #[serde(skip_serializing_if = "Table::is_empty")]
-    pub leftovers: Table<InstanceId, (NodeId, PoolName)>,
+    #[serde(rename = "leftovers")]
+    pub leftover_root_disks: Table<InstanceId, (NodeId, PoolName)>,
     /// Keyed by instance first, so that snapshots of one instance are adjacent; ids increase with time.
     pub snapshots: Table<(InstanceId, SnapshotId), Snapshot>,
-    /// Recently removed snapshots of instances and storage volumes, and backups, like `tombstones` for instances.
+    /// Recently removed snapshots of instances and storage volumes, and backups, like `instance_tombstones` for instances.
     #[serde(rename = "snapshot_graves")]
     pub snapshot_tombstones: Table<SnapshotId, u64>,
     /// Total number of snapshots and backups removed, which numbers the entries of `snapshot_tombstones`.
     #[serde(rename = "snapshot_burials")]
-    pub snapshots_removed: u64,
+    pub removed_snapshot_count: u64,
     pub warnings: Table<WarningId, Warning>,
     /// Custom storage volumes. The root volumes of instances are not included.
     pub volumes: Table<VolumeId, CustomVolume>,
@@ -118,22 +129,25 @@ pub struct ClusterState {
     /// From feature level 10: epochs under which storage volumes were lost with former owners: see
     /// [`ClusterState::was_abandoned`].
     #[serde(skip_serializing_if = "Table::is_empty")]
-    pub abandoned_volumes: Table<VolumeId, BTreeSet<Epoch>>,
+    #[serde(rename = "abandoned_volumes")]
+    pub abandoned_volume_epochs: Table<VolumeId, BTreeSet<Epoch>>,
     /// Keyed by volume first, like `snapshots`.
     pub volume_snapshots: Table<(VolumeId, SnapshotId), Snapshot<VolumeSpec>>,
     /// Keyed by volume first, like `snapshots`.
     pub backups: Table<(VolumeId, SnapshotId), Backup>,
-    /// Recently removed volumes, like `tombstones` for instances.
+    /// Recently removed volumes, like `instance_tombstones` for instances.
     pub volume_tombstones: Table<VolumeId, u64>,
     /// Total number of volumes removed, which numbers the entries of `volume_tombstones`.
-    pub volumes_removed: u64,
+    #[serde(rename = "volumes_removed")]
+    pub removed_volume_count: u64,
     /// Custom and root volumes that were lost with a member that was removed by force. They have tombstones, but their
     /// data is still on that member's disks, and can be recovered.
     pub lost_volumes: Table<VolumeId, ()>,
     #[serde(rename = "vaults")]
     pub backup_targets: Table<BackupTargetName, BackupTarget>,
     /// The status of the scheduled backups of each volume, by target.
-    pub series: Table<(VolumeId, BackupTargetName), Series>,
+    #[serde(rename = "series")]
+    pub backup_series: Table<(VolumeId, BackupTargetName), Series>,
     /// From feature level 10: the snapshots of storage volumes that belong to a snapshot or backup of a root volume.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub snapshot_groups: Table<(VolumeId, SnapshotId), Vec<GroupVolume>>,

@@ -39,14 +39,14 @@ pub fn member(id: NodeId, name: &str) -> Member {
     Member {
         id,
         name: MemberName::new(name).expect("a valid name"),
-        certificate: Fingerprint::new(format!("{:064x}", id.0)).expect("64 digits"),
+        certificate_fingerprint: Fingerprint::new(format!("{:064x}", id.0)).expect("64 digits"),
         certificate_pem: String::new(),
         joined_at: Timestamp(1),
-        redeemed: None,
-        awaited: false,
+        join_secret_hash: None,
+        awaits_first_contact: false,
         duty: Duty::Active,
-        order: None,
-        planned: Default::default(),
+        evacuation_order: None,
+        planned_members: Default::default(),
         health: Health::Online,
         failure_domain: "default".into(),
         description: String::new(),
@@ -97,9 +97,9 @@ pub fn instance(name: &str) -> Instance {
             devices: Devices::new(),
             profiles: vec![ProfileName::default_profile()],
         },
-        target: Target::Any,
-        run: Run::stopped(),
-        placement: Placement::Unplaced { refused: None },
+        placement_target: Target::Any,
+        desired_run: Run::stopped(),
+        placement: Placement::Unplaced { refusal: None },
         report: None,
         pending: Default::default(),
     }
@@ -125,7 +125,7 @@ pub fn image(digit: &str) -> Image {
         cached: false,
         auto_update: false,
         update_source: None,
-        tenant: None,
+        tenant_project: None,
         profiles: None,
     }
 }
@@ -172,7 +172,7 @@ pub fn backup_target(name: &str) -> BackupTarget {
         description: String::new(),
         config: map(&[("path", "/srv/backups")]),
         generation: Generation(1),
-        verified: None,
+        last_trial_restore: None,
     }
 }
 
@@ -184,7 +184,7 @@ pub fn project(name: &str) -> Project {
         config: BTreeMap::new(),
         created_at: Timestamp(1),
         generation: Generation(1),
-        over_traffic: None,
+        traffic_excess: None,
     }
 }
 
@@ -210,7 +210,7 @@ pub fn set_default_profile(devices: Devices) -> Command {
     Command::Profile(ProfileCommand::Update {
         project: ProjectName::default_project(),
         name: ProfileName::default_profile(),
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: BTreeMap::new(),
         devices,

@@ -60,14 +60,14 @@ impl ClusterState {
     }
 
     /// Returns the instances that `node` owns.
-    pub fn assigned_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
+    pub fn instances_owned_by(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.instances_on_or_moving_to(node)
             .filter(move |i| i.placement.owner().is_some_and(|(owner, _)| owner == node))
     }
 
     /// Returns the instances that `node` has to handle: those placed on it and those moving to it.
     pub fn instances_on_or_moving_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
-        self.instances.concerning(node)
+        self.instances.on_or_moving_to(node)
     }
 
     /// Returns the project of a storage volume, or of the instance whose root volume this is.
@@ -82,7 +82,7 @@ impl ClusterState {
 
     /// Whether this is the default group and it is not stored yet, so that it implicitly contains every member.
     pub fn is_implicit_default_group(&self, group: &str) -> bool {
-        group == DEFAULT_GROUP && !self.groups.keys().any(|name| name.as_str() == DEFAULT_GROUP)
+        group == DEFAULT_GROUP && !self.cluster_groups.keys().any(|name| name.as_str() == DEFAULT_GROUP)
     }
 
     /// Whether the health controller considers `node` to be online.
@@ -160,7 +160,7 @@ impl ClusterState {
     }
 
     /// Returns the names of the devices that are network interfaces.
-    pub fn interfaces(&self, project: &ProjectName, spec: &Spec) -> BTreeSet<String> {
+    pub fn interface_names(&self, project: &ProjectName, spec: &Spec) -> BTreeSet<String> {
         let devices = self.parsed_devices(project, spec).into_iter();
         devices.filter(|(_, device)| device.nic().is_some()).map(|(name, _)| name).collect()
     }
@@ -201,7 +201,7 @@ impl ClusterState {
     }
 
     /// Returns the URLs of objects that use a network: instances, profiles, and networks that have it as their uplink.
-    pub fn network_users(&self, network: &NetworkKey) -> Vec<String> {
+    pub fn network_user_urls(&self, network: &NetworkKey) -> Vec<String> {
         // Members of earlier releases do not count interfaces that name a managed bridge as their `parent`, and all
         // members must agree on whether a network may be removed.
         let counts_parent_bridges = self.feature_level >= LEVEL_9;
@@ -221,7 +221,7 @@ impl ClusterState {
 
     /// Returns the URLs of objects that use an access control list: networks, instances, profiles, and other lists
     /// whose rules refer to it.
-    pub fn acl_users(&self, acl: &AclKey) -> Vec<String> {
+    pub fn acl_user_urls(&self, acl: &AclKey) -> Vec<String> {
         let networks = self.networks.values().filter(|n| n.acls().0.contains(acl));
         let mut users: Vec<String> = networks.map(network_url).collect();
         let reference = Reference::Acl(&acl.name);
@@ -252,7 +252,7 @@ impl ClusterState {
 
     /// Returns the URLs of access control lists whose rules refer to a peering of the network: `peer`, or any peering
     /// if `None`.
-    pub fn acls_naming_peer(&self, network: &NetworkKey, peer: Option<&PeerName>) -> Vec<String> {
+    pub fn acl_urls_naming_peer(&self, network: &NetworkKey, peer: Option<&PeerName>) -> Vec<String> {
         let is_match = |network_name: &NetworkName, name: &PeerName| {
             *network_name == network.name && peer.is_none_or(|peer| peer == name)
         };
@@ -262,7 +262,7 @@ impl ClusterState {
     }
 
     /// Returns the URLs of access control lists whose rules refer to an address set.
-    pub fn address_set_users(&self, set: &SetKey) -> Vec<String> {
+    pub fn address_set_user_urls(&self, set: &SetKey) -> Vec<String> {
         self.acls_using_set(set).map(acl_url).collect()
     }
 
@@ -285,10 +285,12 @@ impl ClusterState {
     }
 
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
-    pub fn pool_users(&self, pool: &PoolName) -> Vec<String> {
+    pub fn pool_user_urls(&self, pool: &PoolName) -> Vec<String> {
         let mut users = self.device_user_urls(|_, device| device.refers_to(Reference::Pool(pool)));
         // A volume holds its name as long as users see it.
-        users.extend(self.volumes.values().filter(|v| v.pool == *pool && v.holds_name()).map(CustomVolume::url));
+        users.extend(
+            self.volumes.values().filter(|v| v.pool == *pool && v.is_not_being_deleted()).map(CustomVolume::url),
+        );
         users
     }
 
@@ -317,7 +319,7 @@ impl ClusterState {
     pub fn find_image(&self, project: &ProjectName, text: &str) -> Option<ImageKey> {
         let project = self.image_project(project);
         let alias_key = AliasName::new(text).ok().map(|name| AliasKey { project: project.clone(), name });
-        if let Some(alias) = alias_key.and_then(|name| self.aliases.get(&name)) {
+        if let Some(alias) = alias_key.and_then(|name| self.image_aliases.get(&name)) {
             return Some(alias.image());
         }
         if text.is_empty() {
@@ -333,6 +335,6 @@ impl ClusterState {
 
     /// Returns the instances on `node` that are not being deleted.
     pub fn undeleted_instances_on(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
-        self.assigned_to(node).filter(|i| i.run.intent != Intent::Deleted)
+        self.instances_owned_by(node).filter(|i| i.desired_run.intent != Intent::Deleted)
     }
 }

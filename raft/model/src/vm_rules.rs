@@ -13,7 +13,7 @@ use crate::microvm::{self, Fault};
 pub const VSOCK_NEEDS_RUNNING_GUEST: &str = "only a running guest can release the device of vhost-device-vsock";
 
 /// Returns the refusal to move a paused VM that cannot be migrated because of `obstacle`.
-pub fn paused_refusal(obstacle: &str) -> String {
+pub fn paused_move_refusal(obstacle: &str) -> String {
     format!("it is paused, and a move would discard its memory ({obstacle}): resume or stop it first")
 }
 
@@ -44,14 +44,14 @@ impl UnsavableDevice {
     /// Returns `None` if the state of the device can be saved.
     pub fn of(device_config: &Config) -> Option<Self> {
         let tpm = device::parse(device_config).is_ok_and(|device| device == Device::Tpm).then_some(Self::TPM);
-        Self::disk(DiskIo::of(device_config).bus).or(Self::interface(NicBus::of(device_config))).or(tpm)
+        Self::for_disk_bus(DiskIo::of(device_config).bus).or(Self::for_nic_bus(NicBus::of(device_config))).or(tpm)
     }
 
-    pub fn disk(bus: DiskBus) -> Option<Self> {
+    pub fn for_disk_bus(bus: DiskBus) -> Option<Self> {
         (bus == DiskBus::Nvme).then_some(Self { description: "a disk on nvme", remedy: "choose another io.bus" })
     }
 
-    pub fn interface(bus: NicBus) -> Option<Self> {
+    pub fn for_nic_bus(bus: NicBus) -> Option<Self> {
         (bus == NicBus::Usb).then_some(Self { description: "an interface on usb", remedy: "choose another io.bus" })
     }
 
@@ -74,7 +74,7 @@ impl ClusterState {
             Some(false) => VSOCK_NEEDS_RUNNING_GUEST.to_owned(),
             None => "it was paused before the cluster was upgraded".to_owned(),
         };
-        Some(paused_refusal(&obstacle))
+        Some(paused_move_refusal(&obstacle))
     }
 
     /// Returns why a VM cannot be migrated live, judged by its configuration. This is for planning: the migration

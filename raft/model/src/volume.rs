@@ -147,7 +147,7 @@ impl<'a> Volume<'a> {
     pub fn path(self) -> String {
         match self.record {
             Record::Root(instance) => format!("/1.0/instances/{}", instance.name),
-            Record::Custom(volume) => format!("/1.0/{COLLECTION}/{}", volume.path()),
+            Record::Custom(volume) => format!("/1.0/{COLLECTION}/{}", volume.url_suffix()),
         }
     }
 
@@ -160,7 +160,7 @@ impl<'a> Volume<'a> {
 
     pub fn stage(self) -> Stage {
         match self.record {
-            Record::Root(instance) if instance.run.intent == Intent::Deleted => Stage::Deleting,
+            Record::Root(instance) if instance.desired_run.intent == Intent::Deleted => Stage::Deleting,
             Record::Root(instance) if instance.has_root_volume() => Stage::Ready,
             Record::Root(instance) => match instance.current_report() {
                 Some(report) if instance.is_settled() => {

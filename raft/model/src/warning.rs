@@ -20,7 +20,8 @@ pub enum Kind {
     PoolUnavailable,
     InstanceFailure,
     /// A host is missing a facility that guests may need.
-    HostLacks,
+    #[serde(rename = "HostLacks")]
+    MissingHostFacility,
     /// Fewer members vote than should: one more failure may stop the cluster.
     LowVoters,
     /// An image is on fewer reachable members than `cluster.images_minimal_replica` asks for.
@@ -71,7 +72,7 @@ impl Kind {
             Kind::OfflineMember => "Offline cluster member",
             Kind::PoolUnavailable => "Storage pool unavailable",
             Kind::InstanceFailure => "Instance failure",
-            Kind::HostLacks => "Host lacks a facility",
+            Kind::MissingHostFacility => "Host lacks a facility",
             Kind::LowVoters => "Too few voting cluster members",
             Kind::ImageReplicas => "Too few copies of an image",
             Kind::NorthboundUnreachable => "OVN northbound database unavailable",
@@ -96,12 +97,12 @@ impl Kind {
     }
 
     /// Returns the lowest feature level at which all members know the type.
-    pub(crate) fn since(self) -> u32 {
+    pub(crate) fn required_feature_level(self) -> u32 {
         match self {
             Kind::OfflineMember
             | Kind::PoolUnavailable
             | Kind::InstanceFailure
-            | Kind::HostLacks
+            | Kind::MissingHostFacility
             | Kind::LowVoters
             | Kind::ImageReplicas
             | Kind::NorthboundUnreachable
@@ -143,9 +144,11 @@ impl Kind {
             | Kind::AuditRetention
             | Kind::FailoverMemory
             | Kind::TrafficLimit => "moderate",
-            Kind::HostLacks | Kind::UnknownVolumes | Kind::LostDisk | Kind::DeferredChange | Kind::IncompleteCopy => {
-                "low"
-            }
+            Kind::MissingHostFacility
+            | Kind::UnknownVolumes
+            | Kind::LostDisk
+            | Kind::DeferredChange
+            | Kind::IncompleteCopy => "low",
         }
     }
 }
@@ -155,7 +158,7 @@ impl Kind {
 pub struct Cause {
     pub kind: Kind,
     pub project: Option<ProjectName>,
-    /// API path of the object, without `?project=`. For `Kind::HostLacks`, the name of the missing facility.
+    /// API path of the object, without `?project=`. For `Kind::MissingHostFacility`, the name of the missing facility.
     pub entity: String,
     pub node: Option<NodeId>,
 }
@@ -166,7 +169,7 @@ impl Cause {
     /// affected member.
     pub fn has_own_reporter(&self) -> bool {
         match self.kind {
-            Kind::HostLacks
+            Kind::MissingHostFacility
             | Kind::PoolDegraded
             | Kind::PoolFilling
             | Kind::UnknownVolumes

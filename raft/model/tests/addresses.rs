@@ -93,8 +93,8 @@ impl World {
             epoch: Epoch(1),
             generation: Generation(1),
             phase: Phase::Stopped,
-            made: true,
-            request: 0,
+            is_root_created: true,
+            request_number: 0,
             reason: None,
             at: Timestamp(2),
         };
@@ -110,7 +110,7 @@ impl World {
         spec.devices = devices;
         Command::Instance(InstanceCommand::UpdateSpec {
             id: testing::instance(name).id,
-            expect: None,
+            expected_generation: None,
             spec: Box::new(spec),
         })
     }
@@ -153,12 +153,19 @@ fn no_two_interfaces_of_a_network_have_the_same_address() {
         let id = secret(Devices::new()).id;
         let mut other = world.0.instances.get(&id).unwrap().spec.clone();
         other.devices = nic(&[]);
-        world.ok(Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(other.clone()) }));
+        world.ok(Command::Instance(InstanceCommand::UpdateSpec {
+            id,
+            expected_generation: None,
+            spec: Box::new(other.clone()),
+        }));
         let update = world.update("a", nic(fixed));
         world.ok(update);
         other.devices = nic(fixed);
-        let why =
-            world.refused(Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(other) }));
+        let why = world.refused(Command::Instance(InstanceCommand::UpdateSpec {
+            id,
+            expected_generation: None,
+            spec: Box::new(other),
+        }));
         assert!(matches!(why, Rejected::Taken(_)), "{why:?}");
     }
 }
@@ -204,7 +211,7 @@ fn a_managed_bridge_is_in_use_also_if_named_as_one_of_the_host() {
     let bridged = map(&[("type", "nic"), ("nictype", "bridged"), ("parent", "lab")]);
     world.make(instance("a", [("eth0".to_owned(), bridged)].into()));
     let key = NetworkKey::in_default(lab());
-    assert_eq!(world.0.network_users(&key), ["/1.0/instances/a"]);
+    assert_eq!(world.0.network_user_urls(&key), ["/1.0/instances/a"]);
     let remove = || Command::Network(NetworkCommand::Remove(key.clone()));
     assert_eq!(world.refused(remove()), Rejected::Busy("network lab is used by /1.0/instances/a".into()));
     let update = world.update("a", Devices::new());
@@ -249,9 +256,20 @@ fn a_restore_or_a_move_does_not_take_an_address_back() {
     world.ok(update);
     world.make(secret(nic(FIXED[0])));
     let stop = StopMode::default();
-    world.taken(Command::Instance(InstanceCommand::Restore { id, snapshot, spec: Box::new(before.clone()), stop }));
-    let plan = MovePlan { target: Target::Any, project: shared(), name: testing::instance("a").name, spec: before };
-    world.taken(Command::Instance(InstanceCommand::Move { id, to: Some(OWNER), plan: Box::new(plan), expect: None }));
+    world.taken(Command::Instance(InstanceCommand::Restore {
+        id,
+        snapshot,
+        spec: Box::new(before.clone()),
+        stop_mode: stop,
+    }));
+    let plan =
+        MovePlan { placement_target: Target::Any, project: shared(), name: testing::instance("a").name, spec: before };
+    world.taken(Command::Instance(InstanceCommand::Move {
+        id,
+        to: Some(OWNER),
+        plan: Box::new(plan),
+        expected_generation: None,
+    }));
 }
 
 #[test]
@@ -272,7 +290,7 @@ fn an_address_that_does_not_fit_is_refused_where_it_is_set() {
 fn subnet(address: &str) -> Command {
     let config = map(&[("ipv4.address", address)]);
     let name = NetworkKey::in_default(lab());
-    Command::Network(NetworkCommand::Update { name, expect: None, description: String::new(), config })
+    Command::Network(NetworkCommand::Update { name, expected_generation: None, description: String::new(), config })
 }
 
 #[test]
@@ -287,7 +305,7 @@ fn a_new_subnet_strands_an_address_with_a_warning_only() {
     let mut spec = world.0.instances.get(&testing::instance("a").id).unwrap().spec.clone();
     spec.config = map(&[("user.a", "1")]);
     let id = testing::instance("a").id;
-    world.ok(Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) }));
+    world.ok(Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) }));
     world.unfit(create(instance("b", nic(&[("ipv4.address", "10.9.0.6")]))));
     world.ok(subnet("10.9.0.1/16"));
     assert_eq!(world.warnings(), Vec::<String>::new());
@@ -347,7 +365,12 @@ fn routers_of_logical_networks_keep_their_addresses() {
         ("ipv4.ovn.ranges", "10.9.0.200-10.9.0.209"),
     ]);
     let name = NetworkKey::in_default(lab());
-    world.ok(Command::Network(NetworkCommand::Update { name, expect: None, description: String::new(), config }));
+    world.ok(Command::Network(NetworkCommand::Update {
+        name,
+        expected_generation: None,
+        description: String::new(),
+        config,
+    }));
     world.unfit(create(instance("a", nic(&[("ipv4.address", "10.9.0.205")]))));
     world.ok(create(instance("a", nic(&[("ipv4.address", "10.9.0.210")]))));
 }
@@ -417,7 +440,12 @@ fn routes_to_a_bridge_take_nothing_from_others() {
         ("bridge.external_interfaces", "eth1, lab5/eth2/5"),
     ]);
     let name = NetworkKey::in_default(lab());
-    world.ok(Command::Network(NetworkCommand::Update { name, expect: None, description: String::new(), config }));
+    world.ok(Command::Network(NetworkCommand::Update {
+        name,
+        expected_generation: None,
+        description: String::new(),
+        config,
+    }));
     let other = |pairs: &[(&str, &str)]| {
         let network = Network::new(NetworkName::new("other").unwrap(), NetworkKind::Bridge);
         Command::Network(NetworkCommand::Add(Network { config: map(pairs), ..network }))
@@ -436,7 +464,12 @@ fn a_bridge_with_a_tunnel_keeps_a_short_name() {
     let name = NetworkKey::in_default(lab());
     let description = String::new();
     let config = map(&[("ipv4.address", "10.9.0.1/24"), ("tunnel.office.protocol", "vxlan")]);
-    world.ok(Command::Network(NetworkCommand::Update { name: name.clone(), expect: None, description, config }));
+    world.ok(Command::Network(NetworkCommand::Update {
+        name: name.clone(),
+        expected_generation: None,
+        description,
+        config,
+    }));
     let rename =
         |to: &str| Command::Network(NetworkCommand::Rename { name: name.clone(), to: NetworkName::new(to).unwrap() });
     let why = world.refused(rename("laboratory")).to_string();
@@ -451,7 +484,7 @@ fn a_bridge_that_cannot_be_built_is_refused() {
     let update = |config: &[(&str, &str)]| {
         let name = NetworkKey::in_default(lab());
         let description = String::new();
-        Command::Network(NetworkCommand::Update { name, expect: None, description, config: map(config) })
+        Command::Network(NetworkCommand::Update { name, expected_generation: None, description, config: map(config) })
     };
     let subnet = ("ipv4.address", "10.9.0.1/24");
     let subnet6 = ("ipv6.address", "fd42:9::1/64");

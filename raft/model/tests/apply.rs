@@ -220,7 +220,7 @@ fn projects_come_to_images_of_their_own() {
             let own = |image: &Image| !image.project.is_default();
             let what = match &command {
                 Command::Image(ImageCommand::Add(image)) if own(image) => {
-                    if before.image_with(&image.fingerprint).is_some() { "shared" } else { "alone" }
+                    if before.image_with_fingerprint(&image.fingerprint).is_some() { "shared" } else { "alone" }
                 }
                 Command::Image(ImageCommand::SetAlias { alias, .. }) if !alias.project.is_default() => "alias",
                 Command::Instance(InstanceCommand::Create(instance)) => match &instance.spec.origin {
@@ -359,7 +359,7 @@ fn an_instance_does_not_come_back_from_the_dead() {
         let id = InstanceId(Uuid::from_u128(id));
         let stop = StopMode::default();
         let intent = Intent::Deleted;
-        Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: Timestamp(1) })
+        Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at: Timestamp(1) })
     };
     for id in 0..1100 {
         let create = create(&state, id);
@@ -368,5 +368,5 @@ fn an_instance_does_not_come_back_from_the_dead() {
         state.apply(&delete(id)).unwrap();
         assert!(state.apply(&create).is_err());
     }
-    assert_eq!((state.instances.len(), state.tombstones.len()), (0, 1024));
+    assert_eq!((state.instances.len(), state.instance_tombstones.len()), (0, 1024));
 }

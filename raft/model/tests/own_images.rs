@@ -51,7 +51,7 @@ impl World {
         for id in 2..=3 {
             // As if it had joined.
             world.0.members.insert(NodeId(id), member(id));
-            world.0.next_node = id + 1;
+            world.0.next_node_id = id + 1;
         }
         world.ok(Command::Pool(PoolCommand::Add(testing::pool("local"))));
         for (name, feature) in [("own", "true"), ("other", "1"), ("plain", "false")] {
@@ -146,9 +146,9 @@ fn the_same_files_are_another_image_in_each_project() {
     world.ok(remove("a"));
     assert_eq!(world.0.find_image(&project("plain"), "debian/12"), None);
     assert_eq!(world.0.find_image(&project("own"), "bookworm"), Some(key("own/a")));
-    assert!(world.0.image_with(&print('a')).is_some());
+    assert!(world.0.image_with_fingerprint(&print('a')).is_some());
     world.ok(Command::Image(ImageCommand::Expire { image: key("own/a"), unused_since: Timestamp(1) }));
-    assert_eq!((world.0.aliases.len(), world.0.image_with(&print('a'))), (1, None));
+    assert_eq!((world.0.image_aliases.len(), world.0.image_with_fingerprint(&print('a'))), (1, None));
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn whoever_has_the_files_has_them_for_all() {
     assert!(why.starts_with("fingerprint: "), "{why}");
     // Both are reported, each to its own project.
     let set = [("cluster.images_minimal_replica".to_owned(), Some("2".to_owned()))].into();
-    world.ok(Command::Cluster(ClusterCommand::SetConfig { set, expect: None }));
+    world.ok(Command::Cluster(ClusterCommand::SetConfig { changes: set, expected_generation: None }));
     let causes = decision::warning::find_problems(&world.0, &[], Timestamp(1 << 60));
     let missing = causes.keys().filter(|cause| cause.kind == warning::Kind::ImageReplicas);
     let projects: Vec<_> = missing.map(|cause| cause.project.as_ref().map(ToString::to_string)).collect();
@@ -230,7 +230,7 @@ fn missing_copies_are_warned_of_without_a_number_too() {
     let late = 1 << 60;
     for number in [None, Some("-1".to_owned())] {
         let set = [("cluster.images_minimal_replica".to_owned(), number.clone())].into();
-        world.ok(Command::Cluster(ClusterCommand::SetConfig { set, expect: None }));
+        world.ok(Command::Cluster(ClusterCommand::SetConfig { changes: set, expected_generation: None }));
         let message = warned(&world, late).unwrap_or_else(|| panic!("no warning with {number:?}"));
         assert!(message.contains("on 2 reachable members; 3 are wanted"), "{message}");
     }
@@ -276,7 +276,7 @@ fn whose_images_a_project_has_is_fixed_once_it_holds_any() {
     // Images follow a project to its new name.
     world.ok(Command::Project(ProjectCommand::Rename { name: project("own"), to: project("new") }));
     assert_eq!(world.0.find_image(&project("new"), "x"), Some(key("new/a")));
-    assert_eq!((world.0.images.len(), world.0.aliases.len()), (1, 1));
+    assert_eq!((world.0.images.len(), world.0.image_aliases.len()), (1, 1));
     world.ok(remove("new/a"));
     world.ok(update_project("new", &[]));
     world.ok(create("new", "c1", Origin::Empty).1);
@@ -293,7 +293,7 @@ fn members_of_level_1_know_nothing_of_it() {
     assert_eq!((levels(&set_alias("x", 'a')), levels(&set_alias("x?project=own", 'a'))), (1, 2));
     assert_eq!(levels(&add_project("own", &[("features.images", "true")])), 2);
     let mut old = ClusterState { feature_level: 1, ..ClusterState::default() };
-    assert_eq!(old.apply(&remove("own/a")), Err(Rejected::FeatureLevel { needs: 2, at: 1 }));
+    assert_eq!(old.apply(&remove("own/a")), Err(Rejected::FeatureLevel { required_level: 2, current_level: 1 }));
 }
 
 /// What was written when all images were shared.
@@ -309,5 +309,5 @@ fn states_of_before_are_read() {
     let state: ClusterState = serde_json::from_str(&old).unwrap();
     assert_eq!(state.images.get(&key("a")), Some(&image("a", &[1])));
     let name = AliasName::new("debian/12").unwrap();
-    assert_eq!(state.aliases.get(&AliasKey::in_default(name)).unwrap().image(), key("a"));
+    assert_eq!(state.image_aliases.get(&AliasKey::in_default(name)).unwrap().image(), key("a"));
 }

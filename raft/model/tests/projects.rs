@@ -55,7 +55,7 @@ impl World {
         let mut world = World(ClusterState::default());
         world.ok(Command::Cluster(ClusterCommand::Init(Box::new(init))));
         let northbound = [(check::NORTHBOUND_KEY.to_owned(), Some("unix:/nb".to_owned()))].into();
-        world.ok(Command::Cluster(ClusterCommand::SetConfig { set: northbound, expect: None }));
+        world.ok(Command::Cluster(ClusterCommand::SetConfig { changes: northbound, expected_generation: None }));
         world.ok(Command::Pool(PoolCommand::Add(testing::pool("local"))));
         for (name, feature) in [("own", "true"), ("other", "1"), ("plain", "false")] {
             world.ok(add_project(name, &[("features.networks", feature)]));
@@ -105,7 +105,7 @@ pub(crate) fn add_project(name: &str, config: &[(&str, &str)]) -> Command {
 pub(crate) fn update_project(name: &str, config: &[(&str, &str)]) -> Command {
     let name = project(name);
     let config = map(config);
-    Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
+    Command::Project(ProjectCommand::Update { name, expected_generation: None, description: String::new(), config })
 }
 
 fn add(id: &str, kind: NetworkKind, config: &[(&str, &str)]) -> Command {
@@ -133,7 +133,7 @@ fn profile(of: &str, nic: &[(&str, &str)]) -> Command {
     Command::Profile(ProfileCommand::Update {
         project: project(of),
         name: ProfileName::default_profile(),
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: BTreeMap::new(),
         devices: [("eth0".to_owned(), map(&[&[("type", "nic")], nic].concat()))].into(),
@@ -191,7 +191,7 @@ fn one_name_means_another_network_in_each_project() {
     let found: Vec<(String, String, String)> = (world.0.instances.values())
         .flat_map(|i| port::logical_ports_of(&world.0, i))
         .map(|p| {
-            let ip = p.address.and_then(|held| held.ipv4).unwrap();
+            let ip = p.allocated_addresses.and_then(|held| held.ipv4).unwrap();
             (p.instance.project.to_string(), p.network.id().to_string(), ip.to_string())
         })
         .collect();
@@ -202,8 +202,8 @@ fn one_name_means_another_network_in_each_project() {
         ("plain", "lan0", "10.1.0.3"),
     ];
     assert_eq!(found, expected.map(|(a, b, c)| (a.to_owned(), b.to_owned(), c.to_owned())));
-    assert_eq!(world.0.network_users(&key("own/lan0")), ["/1.0/instances/c1?project=own"]);
-    assert_eq!(world.0.network_users(&key("lan0")), ["/1.0/instances/c1", "/1.0/instances/c1?project=plain"]);
+    assert_eq!(world.0.network_user_urls(&key("own/lan0")), ["/1.0/instances/c1?project=own"]);
+    assert_eq!(world.0.network_user_urls(&key("lan0")), ["/1.0/instances/c1", "/1.0/instances/c1?project=plain"]);
     assert!(world.refused(remove("own/lan0")).contains("/1.0/instances/c1?project=own"));
     world.logical("other/wan0", 4);
     world.ok(Command::Network(NetworkCommand::Rename {
@@ -238,11 +238,11 @@ fn uplinks_and_what_is_unique_are_the_clusters() {
         world.ok(add(id, NetworkKind::Ovn, &config.each_ref().map(|(k, v)| (*k, v.as_str()))));
     }
     world.settle();
-    let routers: BTreeSet<_> = world.0.networks.values().filter_map(|n| n.router.ipv4).collect();
-    let numbers: BTreeSet<_> = world.0.networks.values().map(|n| n.number).collect();
+    let routers: BTreeSet<_> = world.0.networks.values().filter_map(|n| n.router_address.ipv4).collect();
+    let numbers: BTreeSet<_> = world.0.networks.values().map(|n| n.ovn_number).collect();
     assert_eq!((routers.len(), numbers.len()), (3, 4));
     assert_eq!(
-        world.0.network_users(&key("up0")),
+        world.0.network_user_urls(&key("up0")),
         ["/1.0/networks/lan0", "/1.0/networks/lan0?project=other", "/1.0/networks/lan0?project=own"]
     );
     // Who has it is said to those who run the cluster, and to nobody else.
@@ -267,13 +267,16 @@ fn lists_and_sets_are_looked_for_beside_the_network() {
     world.ok(put_acl("own/db", "web"));
     assert!(world.refused(put_acl("web", "db")).contains("there is no network ACL db"));
     world.ok(put_acl("web", ""));
-    assert_ne!(world.0.acls.get(&acl("web")).unwrap().number, world.0.acls.get(&acl("own/web")).unwrap().number);
+    assert_ne!(
+        world.0.acls.get(&acl("web")).unwrap().ovn_number,
+        world.0.acls.get(&acl("own/web")).unwrap().ovn_number
+    );
     world.instance("own", "c1", &[("network", "lan0"), ("security.acls", "db")]);
-    let users = world.0.acl_users(&acl("own/db"));
+    let users = world.0.acl_user_urls(&acl("own/db"));
     assert_eq!(users, ["/1.0/instances/c1?project=own"]);
-    assert_eq!(world.0.acl_users(&acl("own/web")), ["/1.0/network-acls/db?project=own"]);
-    assert_eq!(world.0.acl_users(&acl("web")), [""; 0]);
-    assert_eq!(world.0.address_set_users(&set("own/office")), ["/1.0/network-acls/web?project=own"]);
+    assert_eq!(world.0.acl_user_urls(&acl("own/web")), ["/1.0/network-acls/db?project=own"]);
+    assert_eq!(world.0.acl_user_urls(&acl("web")), [""; 0]);
+    assert_eq!(world.0.address_set_user_urls(&set("own/office")), ["/1.0/network-acls/web?project=own"]);
     world.ok(Command::AddressSet(AddressSetCommand::Remove(set("office"))));
     world.ok(Command::Acl(AclCommand::Rename { name: acl("web"), to: AclName::new("www").unwrap() }));
     let rename = AddressSetCommand::Rename { name: set("own/office"), to: SetName::new("home").unwrap() };
@@ -358,7 +361,7 @@ fn limits_and_uplinks_of_restricted_projects() {
     let update = |config: &[(&str, &str)]| {
         let name = key("other/lan0");
         let config = map(config);
-        Command::Network(NetworkCommand::Update { name, expect: None, description: String::new(), config })
+        Command::Network(NetworkCommand::Update { name, expected_generation: None, description: String::new(), config })
     };
     assert!(world.refused(update(&out)).starts_with("restricted.networks.uplinks: "));
     let open = [&restricted[..], &[("restricted.networks.uplinks", "wan, up0")]].concat();
@@ -400,7 +403,7 @@ fn members_of_level_1_know_nothing_of_it() {
     assert_eq!(levels(&add_project("own", &[])), 1);
     let mut old = ClusterState { feature_level: 1, ..ClusterState::default() };
     let refused = old.apply(&remove("own/lan0"));
-    assert_eq!(refused, Err(Rejected::FeatureLevel { needs: 2, at: 1 }));
+    assert_eq!(refused, Err(Rejected::FeatureLevel { required_level: 2, current_level: 1 }));
 }
 
 /// A profile with a root disk and a limit.
@@ -411,7 +414,7 @@ fn sized(of: &str, name: &str, memory: &str) -> Profile {
 }
 
 fn update_profile(Profile { project, name, description, config, devices, .. }: Profile) -> Command {
-    Command::Profile(ProfileCommand::Update { project, name, expect: None, description, config, devices })
+    Command::Profile(ProfileCommand::Update { project, name, expected_generation: None, description, config, devices })
 }
 
 #[test]
@@ -516,10 +519,10 @@ fn what_a_project_holds_is_in_a_fixed_order_and_can_be_removed() {
 
     let stop = StopMode::default();
     let at = Timestamp(2);
-    let delete = InstanceCommand::SetRun { id, intent: Intent::Deleted, restart: false, stop, at };
+    let delete = InstanceCommand::SetRun { id, intent: Intent::Deleted, restart: false, stop_mode: stop, at };
     world.ok(Command::Instance(delete));
     for object in world.0.objects_in_project(&project("full")) {
-        object.removal.into_iter().for_each(|removal| world.ok(removal));
+        object.removal_command.into_iter().for_each(|removal| world.ok(removal));
     }
     world.ok(Command::Project(ProjectCommand::Remove(project("full"))));
 }

@@ -41,7 +41,7 @@ fn profile(config: &[(&str, &str)], root: &[(&str, &str)]) -> Command {
     Command::Profile(ProfileCommand::Update {
         project: p(),
         name: ProfileName::default_profile(),
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: map(config),
         devices: [("root".to_owned(), map(root))].into(),
@@ -60,13 +60,13 @@ fn create(id: u128, config: &[(&str, &str)]) -> Command {
 
 fn set(id: u128, config: &[(&str, &str)]) -> Command {
     let id = InstanceId(Uuid::from_u128(id));
-    Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec(config)) })
+    Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec(config)) })
 }
 
 fn bound(config: &[(&str, &str)]) -> Command {
     Command::Project(ProjectCommand::Update {
         name: p(),
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: map(config),
     })
@@ -191,7 +191,7 @@ fn restrictions_hold_for_instances_and_profiles_old_and_new() {
     let mut added = spec(&[]);
     added.devices.insert("eth0".into(), map(&nic));
     let id = InstanceId(Uuid::from_u128(1));
-    let update = InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(added) };
+    let update = InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(added) };
     refused(&mut state, &Command::Instance(update), "restricted.devices.nic", &["\"eth0\""]);
     state.apply(&bound(&[("restricted", "true"), ("restricted.containers.nesting", "allow")])).unwrap();
     state.apply(&set(1, &nested)).unwrap();
@@ -203,7 +203,7 @@ fn limits_wait_for_the_feature_level() {
     let mut state = begun(1);
     for keys in [[("limits.cpu", "1")], [("restricted", "true")]] {
         let verdict = state.apply(&bound(&keys));
-        assert_eq!(verdict, Err(Rejected::FeatureLevel { needs: 2, at: 1 }));
+        assert_eq!(verdict, Err(Rejected::FeatureLevel { required_level: 2, current_level: 1 }));
     }
     state.apply(&bound(&[("user.a", "b")])).unwrap();
 }

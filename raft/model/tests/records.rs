@@ -47,9 +47,9 @@ fn a_restore_and_what_must_wait_for_it() {
     world.ok(run(Intent::Running));
     world.report(id("a"), 1, 1);
     world.ok(restore(&world, 1));
-    let held = world.get("a").run;
+    let held = world.get("a").desired_run;
     assert_eq!(
-        (held.request, held.start, held.intent),
+        (held.request_number, held.start_number, held.intent),
         (3, 2, Intent::Running),
         "one request to restore, one to start"
     );
@@ -82,8 +82,9 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         wanted.config = testing::map(&[("user.when", "then"), ("volatile.base_image", "x")]);
         let spec = Box::new(wanted.clone());
         let stop = StopMode::default();
-        world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop }));
-        let edit = InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(wanted.clone()) };
+        world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop_mode: stop }));
+        let edit =
+            InstanceCommand::UpdateSpec { id: id("a"), expected_generation: None, spec: Box::new(wanted.clone()) };
         if level == LEVEL_9 {
             world.busy(Command::Instance(edit), "being restored");
         }
@@ -91,8 +92,8 @@ fn a_restore_that_fails_gives_the_configuration_back() {
             epoch: Epoch(1),
             generation: Generation(1),
             phase: Phase::Stopped,
-            made: true,
-            request: 2,
+            is_root_created: true,
+            request_number: 2,
             reason: why.map(Into::into),
             at: Timestamp(9),
         };
@@ -100,8 +101,8 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         let after = world.get("a");
         let is_undone = level == LEVEL_9 && why.is_some();
         assert_eq!(after.spec, if is_undone { before } else { wanted }, "level {level}: {why:?}");
-        assert_eq!(after.pending.restore_failed.as_deref(), why.filter(|_| is_undone));
-        assert!(after.pending.former_spec.is_none() && !after.is_settled(), "it has to start again");
+        assert_eq!(after.pending.restore_failure.as_deref(), why.filter(|_| is_undone));
+        assert!(after.pending.spec_before_restore.is_none() && !after.is_settled(), "it has to start again");
     }
 }
 
@@ -117,13 +118,13 @@ fn a_restore_that_fails_may_leave_the_new_configuration() {
     world.0.instances.get_mut(&id("a")).unwrap().spec.profiles.push(web.name.clone());
     let spec = Box::new(wanted.clone());
     let stop = StopMode::default();
-    world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop }));
+    world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop_mode: stop }));
     world.ok(Command::Profile(ProfileCommand::Remove { project: web.project, name: web.name }));
     let held = world.get("a").report.clone().unwrap();
-    let report = Report { request: 1, reason: Some("no space".into()), at: Timestamp(9), ..held };
+    let report = Report { request_number: 1, reason: Some("no space".into()), at: Timestamp(9), ..held };
     world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
     assert_eq!(world.get("a").spec, wanted);
-    let why = world.get("a").pending.restore_failed.clone().unwrap();
+    let why = world.get("a").pending.restore_failure.clone().unwrap();
     assert!(why.starts_with("no space; ") && why.contains("web"), "{why}");
 }
 
@@ -150,10 +151,10 @@ fn the_source_of_a_copy_stays_until_the_copy_is_made() {
             let stop = StopMode::default();
             let at = Timestamp(1);
             let intent = Intent::Deleted;
-            let undo = InstanceCommand::SetRun { id: id("b"), intent, restart: false, stop, at };
+            let undo = InstanceCommand::SetRun { id: id("b"), intent, restart: false, stop_mode: stop, at };
             world.ok(Command::Instance(undo));
             world.ok(Command::Instance(InstanceCommand::Forget { id: id("b"), epoch: Epoch(1) }));
-            assert_eq!(world.0.snapshots_of(id("b")).count(), 0);
+            assert_eq!(world.0.snapshots_of_instance(id("b")).count(), 0);
         }
         world.ok(run(Intent::Deleted));
     }
@@ -168,15 +169,15 @@ fn a_copy_that_failed_at_first_is_whole_when_it_is_made_after_all() {
         epoch: Epoch(1),
         generation: Generation(1),
         phase: Phase::Failed,
-        made: false,
-        request: 0,
+        is_root_created: false,
+        request_number: 0,
         reason: None,
         at: Timestamp(1),
     };
     world.ok(Command::Instance(InstanceCommand::Report { id: id("b"), report: failed }));
     let stop = StopMode::default();
     let at = Timestamp(1);
-    let again = InstanceCommand::SetRun { id: id("b"), intent: Intent::Running, restart: false, stop, at };
+    let again = InstanceCommand::SetRun { id: id("b"), intent: Intent::Running, restart: false, stop_mode: stop, at };
     world.ok(Command::Instance(again));
     world.report(id("b"), 1, 1);
     assert!(world.0.snapshots.get(&(id("b"), shot(11))).unwrap().is_ready());
@@ -199,12 +200,12 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
     let warnings = |phase, intent| {
         let mut world = World::new();
         world.ok(run(intent));
-        let request = world.get("a").run.request;
+        let request = world.get("a").desired_run.request_number;
         let reason = Some("out of memory".into());
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
-        let report = Report { epoch, generation, phase, made: true, request, reason, at };
+        let report = Report { epoch, generation, phase, is_root_created: true, request_number: request, reason, at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let causes = decision::warning::find_problems(&world.0, &[], Timestamp(10));
         causes.into_iter().filter(|(cause, _)| cause.kind == warning::Kind::InstanceFailure).count()
@@ -221,7 +222,10 @@ fn a_cause_is_refused_while_members_of_0_1_0_could_not_read_it() {
     world.0.feature_level = basalt_model::level::LEVEL_10;
     let reason = Problem::new(Cause::TargetRestarted, "restarted").into();
     let abort = InstanceCommand::AbortMove { id: id("a"), target_epoch: Epoch(2), reason };
-    assert_eq!(world.refused(Command::Instance(abort)), Rejected::FeatureLevel { needs: 11, at: 10 });
+    assert_eq!(
+        world.refused(Command::Instance(abort)),
+        Rejected::FeatureLevel { required_level: 11, current_level: 10 }
+    );
 }
 
 #[test]
@@ -246,7 +250,8 @@ fn a_change_that_waits_for_a_restart_is_no_failure() {
         let generation = Generation(1);
         let phase = Phase::Running;
         let at = Timestamp(9);
-        let report = Report { epoch, generation, phase, made: true, request: 1, reason: Some(reason), at };
+        let report =
+            Report { epoch, generation, phase, is_root_created: true, request_number: 1, reason: Some(reason), at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let causes = decision::warning::find_problems(&world.0, &[], Timestamp(10));
         assert_eq!(causes.keys().map(|cause| cause.kind).collect::<Vec<_>>(), [expected]);
@@ -269,19 +274,19 @@ fn the_memory_of_a_vm_belongs_to_one_request_or_snapshot() {
     world.phase(Phase::Running, 1);
     world.ok(with_memory(1));
     world.snapshot(2);
-    let memory_of = |number| world.0.snapshots.get(&(id("a"), shot(number))).unwrap().spec.saved_memory();
+    let memory_of = |number| world.0.snapshots.get(&(id("a"), shot(number))).unwrap().spec.saved_memory_id();
     assert_eq!((memory_of(1), memory_of(2)), (Some(shot(1).0), None));
-    assert_eq!(world.get("a").spec.saved_memory(), None, "the machine runs on");
+    assert_eq!(world.get("a").spec.saved_memory_id(), None, "the machine runs on");
 
     let id = id("a");
     let intent = Intent::Stopped;
     let memory = Memory::Save;
     let at = Timestamp(6);
-    world.ok(Command::Instance(InstanceCommand::SetRunAndMemory { id, intent, memory, at }));
-    let asked = world.get("a").run;
-    assert_eq!((asked.intent, asked.request, asked.memory), (Intent::Stopped, 2, Memory::Save));
+    world.ok(Command::Instance(InstanceCommand::SetRunAndMemory { id, intent, memory_action: memory, at }));
+    let asked = world.get("a").desired_run;
+    assert_eq!((asked.intent, asked.request_number, asked.memory_action), (Intent::Stopped, 2, Memory::Save));
     world.ok(run(Intent::Running));
-    assert_eq!(world.get("a").run.memory, Memory::Usual);
+    assert_eq!(world.get("a").desired_run.memory_action, Memory::Usual);
 }
 
 #[test]

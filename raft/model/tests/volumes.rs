@@ -45,8 +45,8 @@ fn a_volume_comes_and_goes() {
     assert_eq!(world.0.volumes_named(&pool("p"), &ProjectName::default_project(), &name("data")).count(), 2);
 
     world.ok(world.attach("a", Some(&mount("data"))));
-    assert_eq!(world.0.volume_users(id(1)), ["/1.0/instances/a"]);
-    assert_eq!(world.0.volume_users(id(2)), [""; 0], "the instance is on the other member");
+    assert_eq!(world.0.volume_user_urls(id(1)), ["/1.0/instances/a"]);
+    assert_eq!(world.0.volume_user_urls(id(2)), [""; 0], "the instance is on the other member");
     assert_eq!(world.refused(delete(1)).to_string(), "The storage volume is still in use");
     world.ok(world.attach("a", None));
     assert!(matches!(world.refused(report(1, Report::Gone)), Rejected::Busy(_)), "nobody wants that");
@@ -103,7 +103,7 @@ fn devices_follow_a_new_name() {
     assert_eq!(world.get("a").generation, before.next());
     let shared = world.0.profiles.values().next().unwrap();
     assert_eq!(shared.devices["shared"]["source"], "new");
-    assert_eq!(world.0.volume_users(id(1)), ["/1.0/instances/a", "/1.0/profiles/default"]);
+    assert_eq!(world.0.volume_user_urls(id(1)), ["/1.0/instances/a", "/1.0/profiles/default"]);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn instances_on_other_members_keep_their_volume_of_that_name() {
     }
     world.ok(rename(1, "new"));
     assert_eq!((world.source("a"), world.source("b")), ("new", "data"));
-    assert_eq!(world.0.volume_users(id(2)), ["/1.0/instances/b"]);
+    assert_eq!(world.0.volume_user_urls(id(2)), ["/1.0/instances/b"]);
     let elsewhere = world.attach("b", Some(&mount("new")));
     let elsewhere = world.refused(elsewhere).to_string();
     assert!(elsewhere.contains("devices.data.source: storage volume new is on node1"), "{elsewhere}");
@@ -130,7 +130,12 @@ fn instances_on_other_members_keep_their_volume_of_that_name() {
 
 fn moved(source: u128, to: CustomVolume) -> Command {
     let snapshots = [snapshot(to.id.0.as_u128(), 2)];
-    let copy = CopyOf { source: id(source), point: None, snapshots: vec![(shot(1), shot(2))], moves: true };
+    let copy = CopyOf {
+        source: id(source),
+        source_snapshot: None,
+        snapshot_id_pairs: vec![(shot(1), shot(2))],
+        replaces_source: true,
+    };
     create(CustomVolume { origin: Origin::Copy(Box::new(copy)), ..to }, &snapshots)
 }
 
@@ -170,7 +175,8 @@ fn a_move_leaves_nothing_behind() {
     let to = CustomVolume { pool: pool("q"), ..volume(2, "data") };
     let moved = |point, snapshots: Vec<_>| {
         let incoming: Vec<_> = snapshots.iter().map(|_| snapshot(2, 2)).collect();
-        let copy = CopyOf { source: id(1), point, snapshots, moves: true };
+        let copy =
+            CopyOf { source: id(1), source_snapshot: point, snapshot_id_pairs: snapshots, replaces_source: true };
         create(CustomVolume { origin: Origin::Copy(Box::new(copy)), ..to.clone() }, &incoming)
     };
     let all = || vec![(shot(1), shot(2))];
@@ -179,7 +185,7 @@ fn a_move_leaves_nothing_behind() {
     // It is not ready, so it cannot come along.
     world.ok(Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(1, 3)))));
     world.busy(moved(None, all()), "snapshot s3 would be lost");
-    world.ok(report(1, Report::NotTaken { snapshot: shot(3), reason: "no space".into() }));
+    world.ok(report(1, Report::SnapshotFailed { snapshot: shot(3), reason: "no space".into() }));
     world.ok(moved(None, all()));
 }
 
@@ -189,7 +195,12 @@ fn the_source_of_a_copy_stays_until_the_copy_is_made() {
         let mut world = World::new();
         world.made(volume(1, "data"));
         world.taken(1, 1);
-        let copy = CopyOf { source: id(1), point: Some(shot(1)), snapshots: Vec::new(), moves: false };
+        let copy = CopyOf {
+            source: id(1),
+            source_snapshot: Some(shot(1)),
+            snapshot_id_pairs: Vec::new(),
+            replaces_source: false,
+        };
         let copy = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..volume(2, "copy") };
         let disk = CustomVolume { content: Content::Block, ..copy.clone() };
         assert!(matches!(world.refused(create(disk, &[])), Rejected::Invalid { .. }));
@@ -218,14 +229,15 @@ fn a_restore_and_what_must_wait_for_it() {
     for command in [restore.clone(), run("a", Intent::Running), forget(1, 1)] {
         world.busy(command, "being restored");
     }
-    let ended = |job, failed: Option<&str>| report(1, Report::Ended { job, failed: failed.map(str::to_owned) });
+    let ended =
+        |job, failed: Option<&str>| report(1, Report::JobEnded { job_number: job, failure: failed.map(str::to_owned) });
     world.ok(ended(1, Some("no space")));
-    assert_eq!(world.volume(1).job, JobRecord { number: 1, work: None, failed: Some("no space".into()) });
+    assert_eq!(world.volume(1).job, JobRecord { number: 1, work: None, failure: Some("no space".into()) });
     world.ok(restore);
     world.ok(ended(1, None));
     assert!(world.volume(1).job.work.is_some(), "that was the first one");
     world.ok(ended(2, None));
-    assert_eq!(world.volume(1).job, JobRecord { number: 2, work: None, failed: None });
+    assert_eq!(world.volume(1).job, JobRecord { number: 2, work: None, failure: None });
     world.ok(run("a", Intent::Running));
 }
 
@@ -234,7 +246,8 @@ fn snapshots_arrive_with_the_content_or_never() {
     let mut world = World::new();
     world.made(volume(1, "data"));
     world.taken(1, 1);
-    let ended = |job, failed: Option<&str>| report(1, Report::Ended { job, failed: failed.map(str::to_owned) });
+    let ended =
+        |job, failed: Option<&str>| report(1, Report::JobEnded { job_number: job, failure: failed.map(str::to_owned) });
     let found = |world: &World| world.0.snapshots_of_volume(id(1)).map(|s| (s.id, s.stage.clone())).collect::<Vec<_>>();
     let ready = |number| (shot(number), Taken::Ready);
     world.ok(begin(1, Work::Receive, &[snapshot(1, 2)]));
@@ -245,7 +258,12 @@ fn snapshots_arrive_with_the_content_or_never() {
     assert!(matches!(again, Rejected::Stale(_)), "{again}");
     world.made(volume(5, "source"));
     world.taken(5, 6);
-    let copy = CopyOf { source: id(5), point: None, snapshots: vec![(shot(6), shot(7))], moves: false };
+    let copy = CopyOf {
+        source: id(5),
+        source_snapshot: None,
+        snapshot_id_pairs: vec![(shot(6), shot(7))],
+        replaces_source: false,
+    };
     let refresh = Work::Refresh(Box::new(copy));
     assert!(matches!(world.refused(begin(1, refresh.clone(), &[])), Rejected::Invalid { .. }), "one is missing");
     world.ok(begin(1, refresh, &[snapshot(1, 7)]));
@@ -260,7 +278,12 @@ fn a_failed_refresh_returns_the_names_of_obsolete_snapshots() {
     world.made(volume(1, "data"));
     world.taken(1, 1);
     world.taken(1, 2);
-    let refresh = VolumeCommand::Begin { id: id(1), work: Work::Receive, snapshots: vec![], obsolete: vec![shot(1)] };
+    let refresh = VolumeCommand::BeginJob {
+        id: id(1),
+        work: Work::Receive,
+        snapshots: vec![],
+        obsolete_snapshots: vec![shot(1)],
+    };
     world.ok(Command::Volume(refresh));
     let take_name = Command::Volume(VolumeCommand::UpdateSnapshot {
         volume: id(1),
@@ -270,7 +293,7 @@ fn a_failed_refresh_returns_the_names_of_obsolete_snapshots() {
         expires_at: Timestamp::NEVER,
     });
     world.busy(take_name.clone(), "being refreshed");
-    world.ok(report(1, Report::Ended { job: 1, failed: Some("cut off".into()) }));
+    world.ok(report(1, Report::JobEnded { job_number: 1, failure: Some("cut off".into()) }));
     assert!(matches!(world.refused(take_name), Rejected::AlreadyExists { .. }));
 }
 
@@ -282,8 +305,8 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
     world.ok(take.clone());
     world.ok(take.clone());
     world.busy(begin(1, Work::Restore(shot(1)), &[]), "being taken");
-    world.ok(report(1, Report::NotTaken { snapshot: shot(1), reason: "no space".into() }));
-    world.ok(report(1, Report::Taken { snapshot: shot(1), size: 1 }));
+    world.ok(report(1, Report::SnapshotFailed { snapshot: shot(1), reason: "no space".into() }));
+    world.ok(report(1, Report::SnapshotTaken { snapshot: shot(1), size: 1 }));
     let found = world.0.snapshots_of_volume(id(1)).next().unwrap();
     assert_eq!(found.stage, Taken::Failed { reason: "no space".into() });
     assert_eq!(found.spec.config["size"], "1GiB");
@@ -300,10 +323,10 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
     world.taken(1, 3);
     assert!(matches!(world.refused(edit(2, "s3")), Rejected::AlreadyExists { .. }));
     world.ok(edit(2, "new"));
-    world.ok(report(1, Report::Removed(shot(2))));
+    world.ok(report(1, Report::SnapshotRemoved(shot(2))));
     assert_eq!(world.0.snapshots_of_volume(id(1)).count(), 3, "nobody wants that");
     world.ok(forget(1, 1));
-    world.ok(report(1, Report::Removed(shot(1))));
+    world.ok(report(1, Report::SnapshotRemoved(shot(1))));
     world.ok(forget(1, 1));
     assert!(matches!(world.refused(take), Rejected::Stale(_)));
 }
@@ -346,7 +369,14 @@ fn a_disk_gets_no_content_that_is_larger() {
     world.taken(1, 1);
     world.ok(update(1, &[("size", "30GiB")]));
     world.made(disk(2, "25GiB"));
-    let copy = |point| Box::new(CopyOf { source: id(1), point, snapshots: Vec::new(), moves: false });
+    let copy = |point| {
+        Box::new(CopyOf {
+            source: id(1),
+            source_snapshot: point,
+            snapshot_id_pairs: Vec::new(),
+            replaces_source: false,
+        })
+    };
     for command in [
         begin(2, Work::Refresh(copy(None)), &[]),
         create(CustomVolume { origin: Origin::Copy(copy(None)), ..disk(3, "25GiB") }, &[]),
@@ -396,7 +426,7 @@ fn pools_and_members_with_volumes_stay() {
 fn set_project(name: &str, config: &[(&str, &str)]) -> Command {
     let name = ProjectName::new(name).unwrap();
     let config = map(config);
-    Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
+    Command::Project(ProjectCommand::Update { name, expected_generation: None, description: String::new(), config })
 }
 
 #[test]
@@ -421,12 +451,12 @@ fn projects_have_volumes_of_their_own_or_those_of_all() {
     assert!(matches!(world.refused(with("b", &own, "data")), Rejected::NotFound { .. }));
     world.ok(with("b", &own, "own data"));
     world.ok(with("c", &plain, "data"));
-    assert_eq!(world.0.volume_users(id(1)), ["/1.0/instances/c?project=plain"]);
+    assert_eq!(world.0.volume_user_urls(id(1)), ["/1.0/instances/c?project=plain"]);
     world.busy(set_project("plain", &[]), "the project uses one in instance c");
     world.busy(set_project("own", &shares), "the project has storage volume own data");
     let held = world.0.objects_in_project(&own).pop().unwrap();
     assert_eq!(held.path(), "/1.0/storage-pools/p/volumes/custom/own%20data");
-    assert_eq!(held.removal, Some(delete(2)));
+    assert_eq!(held.removal_command, Some(delete(2)));
 }
 
 #[test]
@@ -452,7 +482,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
     let shares = quota::limits_and_use(&world.0, world.0.projects.get(&own).unwrap());
     assert_eq!(shares[&quota::Resource::Disk].used, 3 << 30);
     // What moves counts once.
-    let copy = CopyOf { source: id(1), point: None, snapshots: Vec::new(), moves: true };
+    let copy = CopyOf { source: id(1), source_snapshot: None, snapshot_id_pairs: Vec::new(), replaces_source: true };
     let there =
         CustomVolume { project: own.clone(), owner: B, origin: Origin::Copy(Box::new(copy)), ..volume(3, "v1") };
     for (number, size, is_there) in [(3, "4GiB", false), (4, "4GiB", true)] {
@@ -491,14 +521,14 @@ fn an_instance_from_elsewhere_has_its_owner_from_the_start() {
     };
     let created = Command::Instance(InstanceCommand::Create(Box::new(new.clone())));
     assert!(matches!(world.refused(created), Rejected::Invalid { field, .. } if field == "source"));
-    let unplaced = Instance { placement: Placement::Unplaced { refused: None }, ..new.clone() };
+    let unplaced = Instance { placement: Placement::Unplaced { refusal: None }, ..new.clone() };
     assert!(matches!(world.refused(import(&unplaced)), Rejected::Stale(_)));
     world.ok(import(&new));
     world.ok(import(&new));
     assert_eq!(world.get("b").placement, new.placement);
-    assert_eq!(world.0.snapshots_of(new.id).next().unwrap().stage, Taken::Receiving);
+    assert_eq!(world.0.snapshots_of_instance(new.id).next().unwrap().stage, Taken::Receiving);
     world.settle("b");
-    assert!(world.0.snapshots_of(new.id).all(Snapshot::is_ready));
+    assert!(world.0.snapshots_of_instance(new.id).all(Snapshot::is_ready));
 }
 
 #[test]
@@ -551,7 +581,7 @@ fn members_of_earlier_releases_know_nothing_of_it() {
     ];
     world.0.feature_level = 2;
     for command in commands {
-        let needed = Rejected::FeatureLevel { needs: LEVEL_9, at: 2 };
+        let needed = Rejected::FeatureLevel { required_level: LEVEL_9, current_level: 2 };
         assert_eq!(world.refused(command.clone()), needed, "{command:?}");
     }
 }

@@ -63,8 +63,8 @@ pub struct Defaults {
     /// `None` if unset: the network's own default applies, or [`Action::Reject`].
     pub ingress: Option<Action>,
     pub egress: Option<Action>,
-    pub ingress_logged: Option<bool>,
-    pub egress_logged: Option<bool>,
+    pub logs_ingress: Option<bool>,
+    pub logs_egress: Option<bool>,
 }
 
 /// Keys that configure access control lists, the same for networks and interfaces.
@@ -99,8 +99,8 @@ pub fn parse_assignment(config: &BTreeMap<String, String>) -> Result<(Vec<AclNam
     let defaults = Defaults {
         ingress: parse_action(KEYS[1])?,
         egress: parse_action(KEYS[2])?,
-        ingress_logged: parse_logged(KEYS[3])?,
-        egress_logged: parse_logged(KEYS[4])?,
+        logs_ingress: parse_logged(KEYS[3])?,
+        logs_egress: parse_logged(KEYS[4])?,
     };
     Ok((names, defaults))
 }

@@ -24,7 +24,7 @@ pub fn kernel_name(text: &str) -> Result<&'static str, String> {
 }
 
 /// Returns LXD's number for an architecture, if it has one.
-pub fn number(name: &str) -> Option<i32> {
+pub fn lxd_number(name: &str) -> Option<i32> {
     let (_, aliases) = ARCHITECTURES.iter().find(|(known_name, _)| *known_name == name)?;
     aliases.first()?.parse().ok()
 }
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn every_name_becomes_the_one_of_the_kernel() {
         assert_eq!(["2", "amd64", "x86_64"].map(kernel_name), ["x86_64"; 3].map(Ok));
-        assert_eq!(["x86_64", "aarch64", "vax"].map(number), [Some(2), Some(4), None]);
+        assert_eq!(["x86_64", "aarch64", "vax"].map(lxd_number), [Some(2), Some(4), None]);
         assert!(kernel_name("vax").unwrap_err().contains("aarch64"));
     }
 }

@@ -37,9 +37,9 @@ const NON_PART_HEADERS: [&str; 2] = ["#cloud-config-archive", "#cloud-config-jso
 /// The user data, vendor data and network configuration for cloud-init. `None` leaves each to the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Data {
-    pub user: Option<String>,
-    pub vendor: Option<String>,
-    pub network: Option<String>,
+    pub user_data: Option<String>,
+    pub vendor_data: Option<String>,
+    pub network_config: Option<String>,
 }
 
 impl Data {
@@ -49,9 +49,9 @@ impl Data {
         let current_or_legacy_value =
             |key: &OptionalKey<String>| non_empty_value(key.name()).or_else(|| non_empty_value(&legacy_key_name(key)));
         let mut data = Data {
-            user: current_or_legacy_value(&CLOUD_INIT_USER_DATA),
-            vendor: current_or_legacy_value(&CLOUD_INIT_VENDOR_DATA),
-            network: current_or_legacy_value(&CLOUD_INIT_NETWORK_CONFIG),
+            user_data: current_or_legacy_value(&CLOUD_INIT_USER_DATA),
+            vendor_data: current_or_legacy_value(&CLOUD_INIT_VENDOR_DATA),
+            network_config: current_or_legacy_value(&CLOUD_INIT_NETWORK_CONFIG),
         };
         data.add_users(users_with_ssh_keys(config));
         data
@@ -63,21 +63,21 @@ impl Data {
         if users.is_empty() {
             return;
         }
-        let [user, vendor] = [&self.user, &self.vendor].map(|text| text.as_deref().unwrap_or_default());
+        let [user, vendor] = [&self.user_data, &self.vendor_data].map(|text| text.as_deref().unwrap_or_default());
         let only_vendor_lists_users = UserList::of(vendor).is_some() && UserList::of(user).is_none();
         let target_data = match (can_be_part(user), can_be_part(vendor)) {
             (false, false) => return,
-            (true, true) if !only_vendor_lists_users => &mut self.user,
-            (true, false) => &mut self.user,
-            (_, true) => &mut self.vendor,
+            (true, true) if !only_vendor_lists_users => &mut self.user_data,
+            (true, false) => &mut self.user_data,
+            (_, true) => &mut self.vendor_data,
         };
         *target_data = Some(with_users(target_data.as_deref().unwrap_or_default(), users));
     }
 }
 
 /// Returns the configuration for image templates, which may read the data under its current or its former key.
-pub fn for_templates(mut config: Config) -> Config {
-    let Data { user, vendor, network } = Data::of(&config);
+pub fn config_for_templates(mut config: Config) -> Config {
+    let Data { user_data: user, vendor_data: vendor, network_config: network } = Data::of(&config);
     let texts_by_key =
         [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor), (CLOUD_INIT_NETWORK_CONFIG, network)];
     for (key, text) in texts_by_key {
@@ -96,11 +96,11 @@ pub fn is_for_guest(name: &str) -> bool {
 }
 
 /// Returns the part of the configuration that the guest itself may read.
-pub fn for_guest(config: &Config) -> Config {
+pub fn config_for_guest(config: &Config) -> Config {
     let entries = config.iter().filter(|(name, text)| is_for_guest(name) && !text.is_empty());
     let mut guest_config: Config = entries.map(|(name, text)| (name.clone(), text.clone())).collect();
     if CLOUD_INIT_SSH_KEYS.of(config).next().is_some() {
-        let Data { user, vendor, .. } = Data::of(config);
+        let Data { user_data: user, vendor_data: vendor, .. } = Data::of(config);
         let texts_by_key = [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor)];
         guest_config.extend(texts_by_key.into_iter().filter_map(|(key, text)| Some((key.name().to_owned(), text?))));
     }
@@ -226,9 +226,9 @@ mod tests {
             ("user.network-config", "net"),
             ("cloud-init.vendor-data", ""),
         ]);
-        let data = Data { user: Some("new".into()), vendor: None, network: Some("net".into()) };
+        let data = Data { user_data: Some("new".into()), vendor_data: None, network_config: Some("net".into()) };
         assert_eq!(Data::of(&config), data);
-        let seen = for_templates(config);
+        let seen = config_for_templates(config);
         for (name, text) in [
             ("user.user-data", "new"),
             ("cloud-init.user-data", "new"),
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn keys_for_ssh_are_users_of_cloud_init() {
         let account = ("cloud-init.ssh-keys.b", "root:gh:me");
-        let user = Data::of(&map(&[KEY, account])).user.unwrap();
+        let user = Data::of(&map(&[KEY, account])).user_data.unwrap();
         let root = json!({"name": "root", "ssh_authorized_keys": ["ssh-ed25519 AAAA me"], "ssh_import_id": ["gh:me"]});
         assert_eq!(config_of(&user), json!({"users": ["default", root]}));
     }
@@ -251,22 +251,22 @@ mod tests {
     #[test]
     fn data_of_users_stays_as_it_is() {
         for text in ["#cloud-config\nwrite_files: [{path: /a, permissions: 0644}]\n", "#!/bin/sh\necho \"a\\b\"\n"] {
-            let parts = parts(&Data::of(&map(&[KEY, ("user.user-data", text)])).user.unwrap());
+            let parts = parts(&Data::of(&map(&[KEY, ("user.user-data", text)])).user_data.unwrap());
             assert_eq!((parts.len(), parts[0].as_str()), (2, text));
             assert_eq!(config_of(&parts[1])["users"][0], "default");
         }
         // It has parts itself.
         let whole = "Content-Type: multipart/mixed\nMIME-Version: 1.0\n";
         let data = Data::of(&map(&[KEY, ("cloud-init.user-data", whole)]));
-        assert_eq!(data.user.as_deref(), Some(whole));
-        assert_eq!(config_of(&data.vendor.unwrap())["users"][1]["name"], "root");
+        assert_eq!(data.user_data.as_deref(), Some(whole));
+        assert_eq!(config_of(&data.vendor_data.unwrap())["users"][1]["name"], "root");
     }
 
     #[test]
     fn keys_join_the_list_that_cloud_init_takes() {
         let list = "#cloud-config\nusers:\n- name: root\n  ssh_authorized_keys: [\"ssh-rsa B\"]\n";
         for (key, in_user) in [("cloud-init.user-data", true), ("cloud-init.vendor-data", false)] {
-            let Data { user, vendor, .. } = Data::of(&map(&[KEY, (key, list)]));
+            let Data { user_data: user, vendor_data: vendor, .. } = Data::of(&map(&[KEY, (key, list)]));
             assert_eq!((user.is_some(), vendor.is_some()), (in_user, !in_user), "{key}");
             let parts = parts(&user.or(vendor).unwrap());
             let users = &config_of(&parts[1])["users"];
@@ -311,7 +311,7 @@ mod tests {
                 json!(["a", {"name": "c", "uid": 7}, added]),
             ),
         ] {
-            let parts = parts(&Data::of(&map(&[KEY, ("cloud-init.user-data", text)])).user.unwrap());
+            let parts = parts(&Data::of(&map(&[KEY, ("cloud-init.user-data", text)])).user_data.unwrap());
             assert_eq!(parts[0], text);
             assert_eq!(config_of(&parts[1]), json!({"merge_how": how, "users": users}), "{text}");
         }
@@ -327,7 +327,7 @@ mod tests {
             ("volatile.uuid", "x"),
             KEY,
         ]);
-        let read = for_guest(&config);
+        let read = config_for_guest(&config);
         let names: Vec<&str> = read.keys().map(String::as_str).collect();
         assert_eq!(names, ["cloud-init.network-config", "cloud-init.user-data", "user.a"]);
         assert!(read["cloud-init.user-data"].contains("AAAA"));

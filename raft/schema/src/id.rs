@@ -13,12 +13,12 @@ use crate::level::LEVEL_9;
 
 /// Error for a text that is not a valid name or id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid {what} {given:?}: {why}")]
+#[error("invalid {name_kind} {rejected_text:?}: {why}")]
 pub struct InvalidName {
     /// The kind of name, such as `instance name`.
-    pub what: &'static str,
+    pub name_kind: &'static str,
     /// The rejected text.
-    pub given: String,
+    pub rejected_text: String,
     /// Rule that the text breaks.
     pub why: &'static str,
 }
@@ -130,7 +130,7 @@ macro_rules! text_name {
                 let text = text.into();
                 match $rule(&text) {
                     Ok(()) => Ok($name(text)),
-                    Err(why) => Err(InvalidName { what: $what, given: text, why }),
+                    Err(why) => Err(InvalidName { name_kind: $what, rejected_text: text, why }),
                 }
             }
 
@@ -484,7 +484,7 @@ impl fmt::Display for Mac {
 impl FromStr for Mac {
     type Err = InvalidName;
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let invalid = |why| InvalidName { what: "MAC address", given: text.to_owned(), why };
+        let invalid = |why| InvalidName { name_kind: "MAC address", rejected_text: text.to_owned(), why };
         let mut bytes = [0u8; 6];
         let mut parts = text.split(':');
         for byte in &mut bytes {

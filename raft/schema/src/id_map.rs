@@ -17,9 +17,9 @@ pub enum IdKind {
 pub struct HostIds {
     pub kind: IdKind,
     /// First ID on the host.
-    pub host: u32,
+    pub first_host_id: u32,
     /// First ID in the container.
-    pub guest: u32,
+    pub first_guest_id: u32,
     pub count: u32,
 }
 
@@ -29,7 +29,9 @@ impl HostIds {
         let overlaps = |own_start: u32, other_start: u32| {
             own_start < other_start + other.count && other_start < own_start + self.count
         };
-        self.kind == other.kind && (overlaps(self.host, other.host) || overlaps(self.guest, other.guest))
+        self.kind == other.kind
+            && (overlaps(self.first_host_id, other.first_host_id)
+                || overlaps(self.first_guest_id, other.first_guest_id))
     }
 }
 
@@ -65,7 +67,10 @@ fn parse_line(line: &str) -> Result<Vec<HostIds>, String> {
     if guest.end() - guest.start() + 1 != count {
         return Err(format!("{line:?}: the two ranges differ in length"));
     }
-    Ok(kinds.iter().map(|kind| HostIds { kind: *kind, host: *host.start(), guest: *guest.start(), count }).collect())
+    Ok(kinds
+        .iter()
+        .map(|kind| HostIds { kind: *kind, first_host_id: *host.start(), first_guest_id: *guest.start(), count })
+        .collect())
 }
 
 /// Parses a list of IDs and ranges: `1000,2000-2010`.
@@ -88,7 +93,7 @@ mod tests {
 
     #[test]
     fn lines_map_users_and_groups() {
-        let ids = |kind, host, guest, count| HostIds { kind, host, guest, count };
+        let ids = |kind, host, guest, count| HostIds { kind, first_host_id: host, first_guest_id: guest, count };
         let found = parse_host_ids("both 1000 1000\n\nuid 50-60 500-510\r\n  gid 7  0\n").unwrap();
         let wanted = [
             ids(IdKind::User, 1000, 1000, 1),

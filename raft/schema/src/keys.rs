@@ -55,7 +55,7 @@ use std::fmt;
 use check::ValueFormat;
 pub use entry::Entry;
 pub use kinds::check_kind;
-pub use nearest::hint;
+pub use nearest::suggestion_suffix;
 pub use units::check_units;
 
 type Config = BTreeMap<String, String>;
@@ -114,7 +114,7 @@ impl<T> Key<T> {
     }
 
     /// Returns the value in effect, or an error if the key is set to an invalid value.
-    pub fn checked(&self, config: &Config) -> Result<T, InvalidKey> {
+    pub fn checked_value(&self, config: &Config) -> Result<T, InvalidKey> {
         let configured_value = checked(&self.entry, &self.value_format, config)?;
         Ok(configured_value.unwrap_or_else(|| self.read(None)))
     }
@@ -150,7 +150,7 @@ impl<T> OptionalKey<T> {
     }
 
     /// Returns the value if the key is set, or an error if that value is invalid.
-    pub fn checked(&self, config: &Config) -> Result<Option<T>, InvalidKey> {
+    pub fn checked_value(&self, config: &Config) -> Result<Option<T>, InvalidKey> {
         checked(&self.entry, &self.value_format, config)
     }
 
@@ -281,7 +281,7 @@ pub fn find(table: &'static [Entry], name: &str) -> Option<&'static Entry> {
 /// Validates every key of `config` by the rules of this feature level. Returns all unknown and invalid keys together.
 pub fn validate(table: &'static [Entry], config: &Config, level: u32) -> Result<(), Vec<InvalidKey>> {
     let check_key = |name: &str, value: &str| match find(table, name) {
-        None => Err(format!("Unknown configuration key{}", hint(table, name, level))),
+        None => Err(format!("Unknown configuration key{}", suggestion_suffix(table, name, level))),
         Some(entry) => entry.accepts_name(name, level).and_then(|()| entry.accepts(value, level)),
     };
     let to_error = |(name, value): (&String, &String)| {

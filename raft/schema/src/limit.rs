@@ -155,7 +155,7 @@ pub enum Memory {
 
 impl Memory {
     /// Returns the size in bytes on a host with `host_bytes` of memory.
-    pub fn on_host(self, host_bytes: u64) -> u64 {
+    pub fn bytes_on_host(self, host_bytes: u64) -> u64 {
         match self {
             Memory::Bytes(bytes) => bytes,
             Memory::Percent(percent) => host_bytes / 100 * u64::from(percent),
@@ -229,7 +229,7 @@ mod tests {
         for bad in ["0%", "101%", "25/100", "0ms/100ms", "1ms/2000ms"] {
             assert!(parse_allowance(bad).is_err(), "{bad}");
         }
-        assert_eq!(parse_memory("50%").map(|m| m.on_host(1000)), Ok(500));
+        assert_eq!(parse_memory("50%").map(|m| m.bytes_on_host(1000)), Ok(500));
         assert!(parse_memory("1kB").is_err());
     }
 }

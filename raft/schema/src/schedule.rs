@@ -42,7 +42,7 @@ pub struct Minute {
 pub struct Schedule {
     parts: Vec<Fields>,
     /// Whether the schedule includes `@startup`.
-    pub at_start: bool,
+    pub includes_startup: bool,
 }
 
 /// The values that each of the five fields of a cron expression matches.
@@ -61,7 +61,7 @@ impl Schedule {
     /// Parses five cron fields or an alias, or several of these separated by a comma and a space. A comma alone is part
     /// of a field, except between aliases.
     pub fn parse(text: &str) -> Result<Schedule, String> {
-        let mut schedule = Schedule { parts: Vec::new(), at_start: false };
+        let mut schedule = Schedule { parts: Vec::new(), includes_startup: false };
         for expression in text.split(", ").map(str::trim) {
             if expression.starts_with('@') {
                 expression.split(',').try_for_each(|alias| schedule.add_alias(alias.trim()))?
@@ -74,7 +74,7 @@ impl Schedule {
 
     fn add_alias(&mut self, alias: &str) -> Result<(), String> {
         match alias.to_ascii_lowercase().as_str() {
-            STARTUP => self.at_start = true,
+            STARTUP => self.includes_startup = true,
             NEVER => {}
             word => match ALIASES.iter().find(|(name, _)| *name == word) {
                 Some((_, cron)) => self.parts.push(parse_fields(cron)?),
@@ -218,7 +218,11 @@ mod tests {
             ("@never", false, false),
         ] {
             let schedule = Schedule::parse(text).unwrap();
-            assert_eq!((schedule.at_start, schedule.matches(at(0, 0, 9, 9, 2))), (at_start, at_midnight), "{text}");
+            assert_eq!(
+                (schedule.includes_startup, schedule.matches(at(0, 0, 9, 9, 2))),
+                (at_start, at_midnight),
+                "{text}"
+            );
         }
     }
 

@@ -39,7 +39,7 @@ impl Core {
             }
             if self.leader_contact() == contact && self.campaign_rank().is_some() {
                 handled_contact = contact;
-                // If the engine has stopped, `Core::watch` reports it.
+                // If the engine has stopped, `Core::run_background_tasks` reports it.
                 let _ = self.raft.trigger().elect(true).await;
             }
         }
@@ -48,7 +48,7 @@ impl Core {
     /// How many voters campaign before this one. `None` if it does not campaign: it is the leader, is not a voter, or
     /// has already voted for a successor.
     fn campaign_rank(&self) -> Option<u32> {
-        if *self.published.removed.borrow() {
+        if *self.status_channels.removed.borrow() {
             return None;
         }
         let metrics = self.raft.metrics();

@@ -61,7 +61,7 @@ impl Core {
         let mut last_attempt = Instant::now();
         loop {
             sleep(self.election_max / 4).await;
-            let is_small_cluster = self.published.state.view.borrow().members.len() <= MAX_LEARNERS;
+            let is_small_cluster = self.status_channels.state.view.borrow().members.len() <= MAX_LEARNERS;
             if is_small_cluster
                 && !self.is_relayed()
                 && self
@@ -83,7 +83,7 @@ impl Core {
             self.leader_contact().is_none_or(|contact_at| contact_at.elapsed() >= self.election_max / 2);
         (is_leader_silent || self.is_relayed())
             && self.leader() != Some(self.identity.node_id.0)
-            && !*self.published.removed.borrow()
+            && !*self.status_channels.removed.borrow()
     }
 
     /// Follows one relay after the other, each until it fails.
@@ -110,7 +110,7 @@ impl Core {
     }
 
     fn relays(&self) -> Vec<u64> {
-        let view = self.published.state.view.borrow().clone();
+        let view = self.status_channels.state.view.borrow().clone();
         relays(self.identity.node_id.0, &self.engine_metrics(), &view)
     }
 
@@ -130,7 +130,7 @@ impl Core {
     /// On a spare member: fetches the entries up to `version` from the leader, for a caller that should not wait for
     /// the relay.
     pub(crate) async fn fetch_from_leader(&self, version: Version) {
-        let missing_count = version.0.saturating_sub(self.applied().0);
+        let missing_count = version.0.saturating_sub(self.applied_index().0);
         if self.is_relayed()
             && (1..=MAX_FETCHED_ENTRIES).contains(&missing_count)
             && let Some(leader) = self.leader()
@@ -144,7 +144,7 @@ impl Core {
     async fn follow(&self, relay: u64, purpose: Purpose, last_index: Option<u64>) -> Result<(), Status> {
         let follow_request = FollowRequest {
             from: self.identity.node_id.0,
-            after: self.applied().0,
+            after: self.applied_index().0,
             until: last_index,
             sender_level: FEATURE_LEVEL,
         };

@@ -119,6 +119,7 @@ impl Core {
     /// those changes, so contact alone does not show that it is up to date.
     pub(super) fn is_catching_up(&self) -> bool {
         let catch_up_index = *self.catch_up_index.borrow();
-        catch_up_index.is_none_or(|catch_up_index| *self.published.state.applied.borrow() < catch_up_index)
+        catch_up_index
+            .is_none_or(|catch_up_index| *self.status_channels.state.applied_version.borrow() < catch_up_index)
     }
 }

@@ -71,8 +71,8 @@ impl Core {
     fn snapshot_is_due(&self) -> bool {
         let unsaved_entries = self.snapshots.unsaved_entries();
         let unsaved_bytes = || self.log.bytes_after(self.snapshots.saved_index());
-        unsaved_entries >= self.limits.snapshot_entries
-            || unsaved_entries > 0 && unsaved_bytes() >= self.limits.snapshot_bytes
+        unsaved_entries >= self.log_limits.snapshot_entries
+            || unsaved_entries > 0 && unsaved_bytes() >= self.log_limits.snapshot_bytes
             // Without a new snapshot, a restart would replay entries under the rules of an earlier feature level.
             || self.snapshots.predates_feature_level()
     }
@@ -82,7 +82,7 @@ impl Core {
     async fn purge_to_byte_limit(&self) -> Result<(), BoxError> {
         let purged_index = self.log.last_purged().map_or(0, |id| id.index());
         let purge_index =
-            self.log.purge_index_for_limit(self.limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved_index());
+            self.log.purge_index_for_limit(self.log_limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved_index());
         if purge_index > purged_index {
             self.raft.trigger().purge_log(purge_index).await?;
         }
@@ -93,7 +93,7 @@ impl Core {
     /// they are needed to recover from a full disk.
     pub(crate) fn check_admission(&self, request: &Request) -> Result<(), Refusal> {
         let refusal = match self.log.check_space() {
-            Ok(()) if self.log.bytes() <= self.limits.max_bytes => return Ok(()),
+            Ok(()) if self.log.bytes() <= self.log_limits.max_bytes => return Ok(()),
             Ok(()) => Refusal::Backlog,
             Err(reason) => Refusal::NoSpace(reason),
         };

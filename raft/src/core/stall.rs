@@ -63,8 +63,8 @@ impl Core {
             self.followers.tick(&self.engine_metrics(), self.election_max);
             let blocked_time = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), true);
             let write_progress = self.log.write_progress();
-            let disk_hang_time = disk_timer.tick(write_progress.completed, write_progress.is_writing);
-            let view = self.published.state.view.borrow().clone();
+            let disk_hang_time = disk_timer.tick(write_progress.completed_count, write_progress.is_writing);
+            let view = self.status_channels.state.view.borrow().clone();
             // The lease lasts as long as the offline threshold.
             let lease = Duration::from_secs(OFFLINE_THRESHOLD.of(&view.config));
             if blocked_time.max(disk_hang_time) < stall_limit(lease, self.election_max) {
@@ -84,7 +84,7 @@ impl Core {
                 );
                 // The transfer may need a connection of a blocked thread. Without heartbeats, an election follows anyway.
                 self.raft.runtime_config().heartbeat(false);
-                // If the engine has stopped, `Core::watch` reports it.
+                // If the engine has stopped, `Core::run_background_tasks` reports it.
                 let _ = self.raft.trigger().transfer_leader(target).await;
             }
         }

@@ -17,7 +17,7 @@ use crate::types::StoredMembership;
 impl Core {
     /// Runs the background tasks of the core, such as publishing the leader, updating the metrics, and campaigning when
     /// the leader is silent. Returns why the engine stopped, or `None` after a requested stop.
-    pub(crate) async fn watch(self: &Arc<Self>) -> Option<String> {
+    pub(crate) async fn run_background_tasks(self: &Arc<Self>) -> Option<String> {
         let core = Arc::clone(self);
         let _catch_up_task = basalt_runtime::spawn("raft-missed", async move { core.track_catch_up_index().await });
         // Relays are members that pass the log on. This member follows one while the leader sends it nothing.
@@ -26,12 +26,12 @@ impl Core {
         let core = Arc::clone(self);
         let _tick_task = basalt_runtime::spawn("raft-pulse", async move { core.count_worker_ticks().await });
         let core = Arc::clone(self);
-        let _stall_task = self.thread.spawn("raft-stalls", async move { core.watch_stalls().await });
+        let _stall_task = self.engine_thread.spawn("raft-stalls", async move { core.watch_stalls().await });
         // These tasks run on the engine's thread, because its metrics change several times per commit.
         let core = Arc::clone(self);
-        let _campaign_task = self.thread.spawn("raft-campaign", async move { core.campaign().await });
+        let _campaign_task = self.engine_thread.spawn("raft-campaign", async move { core.campaign().await });
         let core = Arc::clone(self);
-        let status_task = self.thread.spawn("raft-status", async move { core.publish_engine_changes().await });
+        let status_task = self.engine_thread.spawn("raft-status", async move { core.publish_engine_changes().await });
         status_task.join().await.unwrap_or_else(|panic| Some(panic.to_string()))
     }
 
@@ -41,7 +41,7 @@ impl Core {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stop_requested = pin!(self.stopping.cancelled());
         let mut metrics_receiver = self.raft.metrics();
-        let mut settings_receiver = self.published.state.settings.subscribe();
+        let mut settings_receiver = self.status_channels.state.settings_version.subscribe();
         let mut membership = None;
         loop {
             {
@@ -60,7 +60,7 @@ impl Core {
                 }
             }
             settings_receiver.mark_unchanged();
-            let view = self.published.state.view.borrow().clone();
+            let view = self.status_channels.state.view.borrow().clone();
             self.check_removal(&view);
             // All arms are cancel-safe: they only signal a change.
             tokio::select! {
@@ -89,9 +89,9 @@ impl Core {
         let leadership = Leadership {
             leader: raft_metrics.current_leader.map(NodeId),
             term: raft_metrics.current_term,
-            is_mine: is_leader && has_applied_own_term && has_quorum,
+            is_local_leader: is_leader && has_applied_own_term && has_quorum,
         };
-        let has_changed = self.published.leadership.send_if_modified(|old_value| {
+        let has_changed = self.status_channels.leadership.send_if_modified(|old_value| {
             let has_changed = *old_value != leadership;
             if has_changed && old_value.leader != leadership.leader {
                 self.metrics.leader_changes.inc();
@@ -102,7 +102,7 @@ impl Core {
         });
         if has_changed {
             self.metrics.leader.set(gauge_value(raft_metrics.current_leader.unwrap_or(0)));
-            self.metrics.is_leader.set(i64::from(leadership.is_mine));
+            self.metrics.is_leader.set(i64::from(leadership.is_local_leader));
         }
         // The vote and the last applied entry, which this member uses when it relays the log to spare members.
         let relay_position = if raft_metrics.vote.is_committed() {
@@ -127,12 +127,13 @@ impl Core {
     /// Detects that this member was removed, and disables its elections, which would disturb the other members.
     fn check_removal(&self, view: &StateView) {
         let local_id = self.identity.node_id;
-        // `next_node` is the id of the next member to join, so a lower id has been given out already.
-        let is_removed = view.is_initialised() && local_id.0 < view.next_node && !view.members.contains_key(&local_id);
-        if is_removed && !self.published.removed.send_replace(true) {
+        // `next_node_id` is the id of the next member to join, so a lower id has been given out already.
+        let is_removed =
+            view.is_initialised() && local_id.0 < view.next_node_id && !view.members.contains_key(&local_id);
+        if is_removed && !self.status_channels.removed.send_replace(true) {
             warn!("this member was removed from the cluster");
         }
-        if *self.published.removed.borrow() {
+        if *self.status_channels.removed.borrow() {
             self.raft.runtime_config().elect(false);
         }
     }
@@ -154,17 +155,17 @@ impl Core {
         };
         let is_silent = last_contact.is_none_or(|age| age > options.election_max);
         RaftStatus {
-            me: self.identity.node_id,
+            local_id: self.identity.node_id,
             leader: raft_metrics.current_leader.map(NodeId),
             term: raft_metrics.current_term,
             voters: voters.into_iter().map(NodeId).collect(),
             learners: learners.into_iter().map(NodeId).collect(),
-            last_contact,
-            stale: raft_metrics.current_leader.is_none()
+            since_leader_contact: last_contact,
+            is_view_stale: raft_metrics.current_leader.is_none()
                 || is_silent
                 || !raft_metrics.state.is_leader() && self.is_catching_up(),
-            last_log: raft_metrics.last_log_index.unwrap_or(0),
-            applied,
+            last_log_index: raft_metrics.last_log_index.unwrap_or(0),
+            applied_index: applied,
         }
     }
 }

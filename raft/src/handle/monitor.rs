@@ -20,7 +20,7 @@ impl RaftCluster {
             if let Some(core) = core
                 // Runs the core's background tasks. Returns why the engine has stopped, or `None` after a requested
                 // stop.
-                && let Some(reason) = core.watch().await
+                && let Some(reason) = core.run_background_tasks().await
             {
                 self.handle_core_failure(&core, reason).await;
                 if core.log.is_out_of_space() {

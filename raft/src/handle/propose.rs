@@ -64,7 +64,7 @@ impl RaftCluster {
             return Err(too_large_error(request.as_bytes().len()).into());
         }
         let mut time_limit = ContactTimeout::new(self.options.leader_wait);
-        let mut leadership = self.leadership();
+        let mut leadership = self.subscribe_leadership();
         loop {
             leadership.mark_unchanged();
             let core = self.core()?;
@@ -88,7 +88,7 @@ impl RaftCluster {
 
     async fn attempt_proposal(&self, core: &Core, request: &Request, feature_level: u32) -> AttemptOutcome {
         let Some(leader) = core.leader_id() else { return AttemptOutcome::NotExecuted("no leader is known".into()) };
-        let search = request.id().map(|id| self.published.state.proposals.begin_search(id, leader));
+        let search = request.id().map(|id| self.status_channels.state.proposals.begin_search(id, leader));
         let attempt = if leader.node_id == core.identity.node_id.0 {
             self.write(core, request.clone(), leader).await
         } else {
@@ -173,7 +173,7 @@ impl RaftCluster {
 
     /// Waits until this member has applied `version`.
     async fn wait_until_applied(&self, core: &Core, version: Version) -> Result<StateView, String> {
-        let mut applied_version = self.published.state.applied.subscribe();
+        let mut applied_version = self.status_channels.state.applied_version.subscribe();
         let fetch = async {
             // The future is boxed, because it is large and only spare members use it.
             Box::pin(core.fetch_from_leader(version)).await;
@@ -230,7 +230,7 @@ impl RaftCluster {
 
     pub(super) async fn read_linearizable(&self) -> Result<StateView, ReadError> {
         let mut time_limit = ContactTimeout::new(self.options.leader_wait);
-        let mut leadership = self.leadership();
+        let mut leadership = self.subscribe_leadership();
         loop {
             leadership.mark_unchanged();
             let core = self.core().map_err(|refusal| ReadError(refusal.to_string()))?;
@@ -255,7 +255,7 @@ fn too_large_error(size: usize) -> Rejected {
 /// Refuses a command that some member would not understand, before it enters the log.
 fn check_feature_level(view: &StateView, level: u32) -> Result<(), Rejected> {
     if view.is_initialised() && level > view.feature_level {
-        Err(Rejected::FeatureLevel { needs: level, at: view.feature_level })
+        Err(Rejected::FeatureLevel { required_level: level, current_level: view.feature_level })
     } else {
         Ok(())
     }

@@ -39,7 +39,8 @@ impl RaftCluster {
             match answer {
                 // A member that removes itself may be cut off before its own state shows the removal.
                 Err(_)
-                    if *self.removed().borrow() && self.identity().is_some_and(|identity| identity.node_id == id) =>
+                    if *self.subscribe_removed().borrow()
+                        && self.identity().is_some_and(|identity| identity.node_id == id) =>
                 {
                     return success();
                 }
@@ -66,7 +67,7 @@ impl RaftCluster {
         };
         let deadline = Instant::now() + DEMOTE_TIMEOUT;
         loop {
-            if !self.leadership().borrow().is_mine {
+            if !self.subscribe_leadership().borrow().is_local_leader {
                 return Err(AttemptOutcome::NotExecuted("the leader is changing".into()));
             }
             let view = self.current_view();

@@ -79,12 +79,18 @@ async fn bootstrapped(dir: &Path) -> Arc<RaftCluster> {
     let request = pki::node_request(&name).unwrap();
     let certificate = pki::sign_node(&secrets, &request.csr, NodeId(1), &name).unwrap();
     let mut member = testing::member(NodeId(1), name.as_str());
-    member.certificate = pki::fingerprint(&certificate).unwrap();
+    member.certificate_fingerprint = pki::fingerprint(&certificate).unwrap();
     member.certificate_pem = certificate.clone();
     member.announced.feature_level = 1;
     let ca_certificate = secrets.ca_certificate.clone();
-    let identity =
-        NodeIdentity { node_id: NodeId(1), cluster_id, key: request.key, certificate, ca_certificate, next: None };
+    let identity = NodeIdentity {
+        node_id: NodeId(1),
+        cluster_id,
+        key: request.key,
+        certificate,
+        ca_certificate,
+        next_key_and_certificate: None,
+    };
     cluster.bootstrap(Init { cluster_id, secrets, member, at: Timestamp(1) }, identity).await.unwrap();
     cluster
 }
@@ -125,7 +131,7 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers() {
     let (acknowledged, refused) = write_until_refused(&cluster, 1).await;
     assert!(matches!(&refused, ProposeError::Storage(why) if why.contains("No space")), "{refused}");
     assert!(cluster.linearizable().await.is_ok(), "reads still work");
-    assert!(cluster.leadership().borrow().is_mine, "and it still leads");
+    assert!(cluster.subscribe_leadership().borrow().is_local_leader, "and it still leads");
     for i in 0..10 {
         let delete = Command::Project(ProjectCommand::Remove(name(i)));
         cluster.propose(delete).await.expect("what frees space is accepted");

@@ -23,7 +23,7 @@ fn state(members: &[(u64, &str, bool)]) -> ClusterState {
     for (id, domain, lost) in members {
         let health = if *lost { LOST } else { Health::Online };
         state.members.insert(NodeId(*id), member(*id, domain, health));
-        state.next_node = state.next_node.max(id + 1);
+        state.next_node_id = state.next_node_id.max(id + 1);
     }
     state
 }
@@ -108,7 +108,7 @@ fn voters_that_take_entries_keep_their_votes_while_they_are_offline() {
     let unheard = state(&[(1, "a", false), (2, "b", true), (3, "c", true)]);
     let all = group(&[1, 2, 3], &[]);
     assert_eq!(next_change(&unheard, &all, 1, |_| true), None);
-    let removal = Group { removing: [3].into(), ..all };
+    let removal = Group { pending_removals: [3].into(), ..all };
     assert_eq!(next_change(&unheard, &removal, 1, |_| true), set(&[1]), "two members have one voter");
 }
 
@@ -182,7 +182,7 @@ fn a_removed_leader_transfers_leadership() {
 #[test]
 fn a_change_in_progress_is_finished_first() {
     let state = state(&[(1, "a", false), (2, "b", false), (3, "c", false)]);
-    let half = Group { joint_target: Some([1, 2].into()), ..group(&[1, 2, 3], &[]) };
+    let half = Group { joint_target_voters: Some([1, 2].into()), ..group(&[1, 2, 3], &[]) };
     assert_eq!(next(&state, &half), set(&[1, 2]));
 }
 
@@ -293,9 +293,9 @@ impl Simulation {
 
     /// Returns whether the removal was accepted. A removed member stops at once.
     fn remove(&mut self, id: u64) -> bool {
-        self.group.removing = [id].into();
+        self.group.pending_removals = [id].into();
         while self.group.voters.contains(&id) && self.step() {}
-        self.group.removing.clear();
+        self.group.pending_removals.clear();
         let free = !self.group.voters.contains(&id) && self.state.members.len() > 1;
         if free {
             self.state.members.remove(&NodeId(id));
@@ -328,8 +328,8 @@ fn no_accepted_removal_breaks_the_quorum() {
             let id = ids[random.random_range(0..ids.len())];
             match random.random_range(0..12) {
                 0..3 if ids.len() < 7 => {
-                    let new = sim.state.next_node;
-                    sim.state.next_node += 1;
+                    let new = sim.state.next_node_id;
+                    sim.state.next_node_id += 1;
                     sim.state.members.insert(NodeId(new), member(new, "a", Health::Online));
                     sim.running.insert(new);
                 }

@@ -26,7 +26,7 @@ fn identity(secrets: &Secrets, id: u64, days: (i64, i64)) -> NodeIdentity {
         key: request.key,
         certificate,
         ca_certificate: secrets.ca_certificate.clone(),
-        next: None,
+        next_key_and_certificate: None,
     }
 }
 

@@ -41,7 +41,7 @@ impl RaftCluster {
                 return;
             }
         };
-        let serve_task = core.thread.spawn("raft-frames", serve(Service(self), Arc::clone(&core), stream));
+        let serve_task = core.engine_thread.spawn("raft-frames", serve(Service(self), Arc::clone(&core), stream));
         // Dropping the task closes the connection.
         if let Some(result) = core.stopping.run_until_cancelled(serve_task.join()).await
             && let Err(error) = result.map_err(io::Error::other).and_then(|result| result)

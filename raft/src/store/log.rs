@@ -249,7 +249,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
         }
         self.update_entry_count();
-        self.0.queue.push(Op::Entries { records, last: last_index, done: on_flushed })
+        self.0.queue.push(Op::Entries { records, last_index, on_flushed })
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

@@ -19,11 +19,11 @@ const COMMITTED_DELAY: Duration = Duration::from_millis(200);
 
 /// One change of the log.
 pub(crate) enum Op {
-    /// Encoded records. `last` is the greatest index among them, and `done` is called when they are on disk.
+    /// Encoded records. `last_index` is the greatest index among them, and `on_flushed` is called when they are on disk.
     Entries {
         records: Vec<u8>,
-        last: u64,
-        done: IoFlushed,
+        last_index: u64,
+        on_flushed: IoFlushed,
     },
     Vote(Vote, Reply),
     /// Removes the entries after this one, or all entries for `None`.
@@ -49,7 +49,7 @@ pub(crate) struct Queue {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteProgress {
     /// Number of writes that have ended.
-    pub(crate) completed: u64,
+    pub(crate) completed_count: u64,
     pub(crate) is_writing: bool,
 }
 
@@ -86,7 +86,7 @@ impl Queue {
 
     pub(crate) fn write_progress(&self) -> WriteProgress {
         let events = self.write_events.load(Ordering::Relaxed);
-        WriteProgress { completed: events / 2, is_writing: events % 2 == 1 }
+        WriteProgress { completed_count: events / 2, is_writing: events % 2 == 1 }
     }
 
     pub(crate) fn set_committed(&self, committed: LogId) {

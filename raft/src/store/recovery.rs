@@ -35,7 +35,7 @@ pub struct Recovered {
     /// Index of the last entry that was still readable after the damage.
     pub last_lost_index: Option<u64>,
     /// Directory with a copy of the damaged part.
-    pub backup: PathBuf,
+    pub backup_directory: PathBuf,
 }
 
 impl fmt::Display for Recovered {
@@ -45,7 +45,11 @@ impl fmt::Display for Recovered {
             Some(last_lost_index) => write!(f, "Entries {} to {last_lost_index} are lost", self.last_index + 1)?,
             None => write!(f, "All later entries are lost")?,
         }
-        write!(f, ": check the most recent changes. A copy of the damaged part is in {}.", self.backup.display())
+        write!(
+            f,
+            ": check the most recent changes. A copy of the damaged part is in {}.",
+            self.backup_directory.display()
+        )
     }
 }
 
@@ -90,7 +94,7 @@ pub(crate) fn recover(options: &Options, local_id: NodeId) -> Result<Recovered, 
     Ok(Recovered {
         last_index: last_good.index(),
         last_lost_index: damage.last_lost_index.filter(|lost_index| *lost_index > last_good.index()),
-        backup,
+        backup_directory: backup,
     })
 }
 
@@ -102,8 +106,10 @@ pub(crate) fn with_recovery_advice(error: Error, dir: &Path, local_id: NodeId) -
         Ok(Some(damage)) if damage.is_only_member(local_id) => {
             let Damage { path, description, last_good, .. } = damage;
             match last_good {
-                Some(last_good) => Error::DamagedOnlyMember { path, what: description, last: last_good.index() },
-                None => Error::DamagedFromStart { path, what: description },
+                Some(last_good) => {
+                    Error::DamagedOnlyMember { path, damage: description, last_good_index: last_good.index() }
+                }
+                None => Error::DamagedFromStart { path, damage: description },
             }
         }
         Ok(_) | Err(_) => error,
@@ -166,7 +172,7 @@ impl Scan {
         }
         let (scanned_segment, damage) = match segment::read(bytes, is_last) {
             Ok(result) => result,
-            Err(error @ HeadError::Newer) => return Err(Error::damaged(path, error.to_string())),
+            Err(error @ HeadError::NewerFormat) => return Err(Error::damaged(path, error.to_string())),
             Err(HeadError::Damaged(description)) => return Ok(Some((0, description.into()))),
         };
         if self.next_sequence.is_some_and(|next_sequence| next_sequence != scanned_segment.head.first_sequence) {
@@ -177,7 +183,7 @@ impl Scan {
             entries(payload).for_each(|entry| self.update_group(&entry));
         }
         self.next_sequence = Some(scanned_segment.next_sequence);
-        Ok(damage.map(|description| (scanned_segment.end, description)))
+        Ok(damage.map(|description| (scanned_segment.end_offset, description)))
     }
 
     fn update_group(&mut self, entry: &Entry) {
@@ -279,7 +285,7 @@ pub(super) fn append_vote(path: &Path, vote: Vote) -> Result<(File, usize), Erro
     segment::put_record(&mut payload, Kind::Vote, &vote).map_err(Error::io("write", path))?;
     segment::put_frame(&mut frame, &payload, intact_part.next_sequence, intact_part.head.salt);
     let file = open_segment(path).map_err(Error::io("open", path))?;
-    let result = file.write_all_at(&frame, intact_part.end as u64).and_then(|()| file.sync_all());
+    let result = file.write_all_at(&frame, intact_part.end_offset as u64).and_then(|()| file.sync_all());
     result.map_err(Error::io("write", path))?;
-    Ok((file, intact_part.end + frame.len()))
+    Ok((file, intact_part.end_offset + frame.len()))
 }

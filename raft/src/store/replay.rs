@@ -98,7 +98,7 @@ fn read(dir: &Path) -> Result<Segments, Error> {
         segments.push(ReplayedSegment {
             head: scanned_segment.head,
             next_sequence: scanned_segment.next_sequence,
-            end: scanned_segment.end.min(bytes.len()),
+            end_offset: scanned_segment.end_offset.min(bytes.len()),
             is_torn: scanned_segment.is_torn,
             length: bytes.len(),
             greatest_index,
@@ -120,8 +120,8 @@ struct ReplayedSegment {
     head: Head,
     next_sequence: u64,
     /// Offset after the last intact frame.
-    end: usize,
-    /// Whether a crash left an incomplete frame at `end`.
+    end_offset: usize,
+    /// Whether a crash left an incomplete frame at `end_offset`.
     is_torn: bool,
     length: usize,
     greatest_index: Option<u64>,
@@ -133,12 +133,12 @@ impl ReplayedSegment {
         if self.is_torn {
             warn!(
                 path = %self.path.display(),
-                offset = self.end,
+                offset = self.end_offset,
                 "dropping an incomplete record that a crash left at the end of the log; it was never acknowledged"
             );
-            erase(&file, self.end, self.length).map_err(Error::io("repair", &self.path))?;
+            erase(&file, self.end_offset, self.length).map_err(Error::io("repair", &self.path))?;
         }
-        let ReplayedSegment { path, head, end, length, greatest_index, .. } = self;
+        let ReplayedSegment { path, head, end_offset: end, length, greatest_index, .. } = self;
         Ok(ActiveSegment { file, path, head, offset: end as u64, length: length as u64, last_index: greatest_index })
     }
 }

@@ -35,7 +35,7 @@ pub(crate) enum HeadError {
     #[error("{0}")]
     Damaged(&'static str),
     #[error("it was written by a newer version")]
-    Newer,
+    NewerFormat,
 }
 
 /// Kind of a record.
@@ -110,7 +110,7 @@ impl Head {
             return Err(HeadError::Damaged("its header checksum does not match"));
         }
         if u32_at(head, 8) != VERSION {
-            return Err(HeadError::Newer);
+            return Err(HeadError::NewerFormat);
         }
         Ok(Head { number: u64_at(head, 12), salt: u64_at(head, 20), first_sequence: u64_at(head, 28) })
     }
@@ -143,8 +143,8 @@ pub(crate) struct ScannedSegment<'a> {
     pub(crate) payloads: Vec<&'a [u8]>,
     pub(crate) next_sequence: u64,
     /// Offset of the next frame.
-    pub(crate) end: usize,
-    /// Whether a crash left an incomplete frame at `end`. That frame was never acknowledged.
+    pub(crate) end_offset: usize,
+    /// Whether a crash left an incomplete frame at `end_offset`. That frame was never acknowledged.
     pub(crate) is_torn: bool,
 }
 
@@ -164,16 +164,16 @@ pub(crate) fn read(bytes: &[u8], is_last: bool) -> Result<(ScannedSegment<'_>, O
         head,
         payloads: Vec::new(),
         next_sequence: head.first_sequence,
-        end: HEAD_BYTES,
+        end_offset: HEAD_BYTES,
         is_torn: false,
     };
     loop {
-        let rest = &bytes[segment.end.min(bytes.len())..];
-        let problem = match next_frame(rest, segment.end, &head, segment.next_sequence) {
+        let rest = &bytes[segment.end_offset.min(bytes.len())..];
+        let problem = match next_frame(rest, segment.end_offset, &head, segment.next_sequence) {
             NextFrame::Frame { payload, size } => {
                 segment.payloads.push(payload);
                 segment.next_sequence += 1;
-                segment.end += size;
+                segment.end_offset += size;
                 continue;
             }
             NextFrame::End => break,
@@ -184,13 +184,14 @@ pub(crate) fn read(bytes: &[u8], is_last: bool) -> Result<(ScannedSegment<'_>, O
             }
             NextFrame::Torn => "a record is incomplete",
         };
-        let description = format!("{problem} at offset {}", segment.end);
+        let description = format!("{problem} at offset {}", segment.end_offset);
         return Ok((segment, Some(description)));
     }
     // No good frame may follow a clean end or a torn frame.
-    let later_offset = find_later_frame(bytes, segment.end, &head, segment.next_sequence);
-    let description = later_offset
-        .map(|offset| format!("a record is missing or corrupt at offset {}, before the one at {offset}", segment.end));
+    let later_offset = find_later_frame(bytes, segment.end_offset, &head, segment.next_sequence);
+    let description = later_offset.map(|offset| {
+        format!("a record is missing or corrupt at offset {}, before the one at {offset}", segment.end_offset)
+    });
     Ok((segment, description))
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct SnapshotFile {
     file: Arc<File>,
     pub(crate) length: u64,
     /// The temporary file of a snapshot that was received from another member, and is not installed yet.
-    received: Option<Arc<TemporaryFile>>,
+    received_file: Option<Arc<TemporaryFile>>,
 }
 
 /// A file that is removed on drop.
@@ -142,7 +142,7 @@ pub(crate) fn install(dir: &Path, file: &SnapshotFile, announced_meta: &Snapshot
     if meta != *announced_meta {
         return Err(invalid_data("the snapshot is not the one that was announced".into()));
     }
-    match &file.received {
+    match &file.received_file {
         Some(received_file) => fs::rename(&received_file.0, snapshot_path(dir))?,
         None => drop(write(dir, &meta, &state)?),
     }
@@ -153,7 +153,7 @@ pub(crate) fn install(dir: &Path, file: &SnapshotFile, announced_meta: &Snapshot
 impl SnapshotFile {
     fn new(file: File, received: Option<Arc<TemporaryFile>>) -> io::Result<Self> {
         let length = file.metadata()?.len();
-        Ok(SnapshotFile { file: Arc::new(file), length, received })
+        Ok(SnapshotFile { file: Arc::new(file), length, received_file: received })
     }
 
     /// Reads a chunk; empty at the end.

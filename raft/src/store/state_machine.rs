@@ -171,7 +171,7 @@ impl StateMachine {
         };
         let previous_state = std::mem::replace(&mut *self.shared.latest.lock(), latest);
         debug_assert!(
-            *self.watchers.channels.settings.borrow() != self.settings_version
+            *self.watchers.channels.settings_version.borrow() != self.settings_version
                 || has_same_settings(&previous_state.state, &state),
             "a command for an instance changed a setting at {index} without notifying watchers"
         );

@@ -22,10 +22,10 @@ pub(crate) struct Channels {
     /// Always holds the last applied state, even while its watchers have not been woken yet.
     pub(crate) view: watch::Sender<StateView>,
     /// Version of `view`, for callers that wait for one entry. These callers are always woken at once.
-    pub(crate) applied: watch::Sender<Version>,
+    pub(crate) applied_version: watch::Sender<Version>,
     /// Version of the last change that was not about a single instance. It is sent after the `view` that contains the
     /// change.
-    pub(crate) settings: watch::Sender<Version>,
+    pub(crate) settings_version: watch::Sender<Version>,
     /// The proposals of this member that are under way.
     pub(crate) proposals: Proposals,
 }
@@ -56,7 +56,7 @@ impl Watchers {
     /// the last call.
     pub(super) fn wake(&mut self, settings_version: Version, has_only_edits: bool) {
         let version = self.channels.view.borrow().version;
-        self.channels.applied.send_replace(version);
+        self.channels.applied_version.send_replace(version);
         let now = Instant::now();
         match self.quiet_until.filter(|quiet_end| has_only_edits && *quiet_end > now) {
             Some(_) if self.delayed_wake.as_ref().is_some_and(|delayed_wake| !delayed_wake.is_finished()) => {}
@@ -74,7 +74,7 @@ impl Watchers {
                 self.channels.view.send_modify(|_| {});
             }
         }
-        self.channels.settings.send_if_modified(|published_version| {
+        self.channels.settings_version.send_if_modified(|published_version| {
             std::mem::replace(published_version, settings_version) != settings_version
         });
     }
@@ -88,7 +88,7 @@ mod tests {
     async fn a_series_of_edits_is_reported_late_and_anything_else_at_once() {
         let mut watchers = Watchers::new(Channels::default());
         let mut view = watchers.channels.view.subscribe();
-        let applied = watchers.channels.applied.subscribe();
+        let applied = watchers.channels.applied_version.subscribe();
         let mut apply = |version, only_edits| {
             watchers.store(StateView::new(Version(version), Default::default()));
             watchers.wake(Version(0), only_edits);

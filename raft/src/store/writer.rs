@@ -116,7 +116,7 @@ impl Writer {
 
     fn add_to_batch(&mut self, op: Op, batch: &mut Batch) {
         match op {
-            Op::Entries { records, last: last_index, done: on_flushed } => {
+            Op::Entries { records, last_index, on_flushed } => {
                 batch.payload.extend_from_slice(&records);
                 batch.last_index = Some(batch.last_index.map_or(last_index, |l| l.max(last_index)));
                 batch.callers.push(Caller::Flushed(on_flushed));
@@ -277,7 +277,7 @@ pub(crate) fn clone_error(error: &io::Error) -> io::Error {
 fn refuse_all(queue: &Queue, error: &io::Error) {
     while let Some(op) = queue.pop() {
         match op {
-            Op::Entries { done: on_flushed, .. } => on_flushed.io_completed(Err(clone_error(error))),
+            Op::Entries { on_flushed, .. } => on_flushed.io_completed(Err(clone_error(error))),
             Op::Vote(_, reply) | Op::Truncate(_, reply) | Op::Purge(_, reply) => {
                 drop(reply.send(Err(clone_error(error))))
             }

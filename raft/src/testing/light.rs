@@ -63,7 +63,7 @@ impl LightMember {
     }
 
     /// The last entry that this member has received.
-    pub fn received(&self) -> Version {
+    pub fn last_received_index(&self) -> Version {
         Version(self.last_index.load(Ordering::Relaxed))
     }
 
@@ -78,7 +78,7 @@ impl LightMember {
 
     fn append(&self, request: &AppendRequest) -> Progress {
         *self.last_contact.lock() = Instant::now();
-        if let Some(missing_id) = request.prev_log_id.filter(|id| id.index() > self.received().0) {
+        if let Some(missing_id) = request.prev_log_id.filter(|id| id.index() > self.last_received_index().0) {
             return Err(StreamAppendError::Conflict(missing_id));
         }
         let last_id = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
@@ -115,7 +115,7 @@ impl LightMember {
         loop {
             tokio::time::sleep(LEADER_SILENCE_LIMIT).await;
             let Ok(core) = self.replica.core() else { continue };
-            if self.received().0 == 0 {
+            if self.last_received_index().0 == 0 {
                 continue;
             }
             let mut relays = relays(self.local_id.0, &core.engine_metrics(), &self.view()).into_iter();
@@ -136,7 +136,7 @@ impl LightMember {
     async fn follow(&self, relay: u64, purpose: Purpose, last_index: Option<u64>) -> Result<(), Status> {
         let request = FollowRequest {
             from: self.local_id.0,
-            after: self.received().0,
+            after: self.last_received_index().0,
             until: last_index,
             sender_level: FEATURE_LEVEL,
         };
@@ -161,7 +161,7 @@ impl LightMember {
             return Err(Status::aborted(format!("{:?}", reply.outcome)));
         }
         // Like a spare member, fetch the entries up to the new one from the leader, if they are few.
-        if (1..=MAX_FETCHED_ENTRIES).contains(&reply.index.saturating_sub(self.received().0)) {
+        if (1..=MAX_FETCHED_ENTRIES).contains(&reply.index.saturating_sub(self.last_received_index().0)) {
             // The leader refuses this while the member is a learner.
             let _ = self.follow(leader, Purpose::Proposal, Some(reply.index)).await;
         }
@@ -194,6 +194,6 @@ impl Cluster for LightMember {
     }
 
     fn raft_status(&self) -> RaftStatus {
-        RaftStatus { me: self.local_id, ..self.replica.raft_status() }
+        RaftStatus { local_id: self.local_id, ..self.replica.raft_status() }
     }
 }

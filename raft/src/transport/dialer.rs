@@ -47,8 +47,8 @@ pub(crate) struct Dialer {
     view: watch::Receiver<StateView>,
     /// TLS settings that offer only gRPC, and settings that offer only the protocol for entries and heartbeats
     /// (`frames`).
-    grpc: Arc<TlsSettings>,
-    frames: Arc<TlsSettings>,
+    grpc_tls: Arc<TlsSettings>,
+    frames_tls: Arc<TlsSettings>,
     /// The gRPC channels by member and purpose, each with the address that it connects to.
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     outages: Outages,
@@ -95,8 +95,8 @@ impl Dialer {
         Dialer {
             local_id,
             view,
-            grpc: TlsSettings::new(with_protocol(tls, GRPC_PROTOCOL)),
-            frames: TlsSettings::new(with_protocol(tls, tls::FRAMES_PROTOCOL)),
+            grpc_tls: TlsSettings::new(with_protocol(tls, GRPC_PROTOCOL)),
+            frames_tls: TlsSettings::new(with_protocol(tls, tls::FRAMES_PROTOCOL)),
             channels: Mutex::default(),
             outages: Outages::default(),
             urgent_until: Mutex::default(),
@@ -108,8 +108,8 @@ impl Dialer {
     /// Replaces the TLS settings, and returns once no handshake uses the old ones. Calls that are under way finish on their
     /// connections.
     pub(crate) async fn replace_tls_config(&self, tls: &ClientConfig) {
-        self.grpc.replace(with_protocol(tls, GRPC_PROTOCOL)).await;
-        self.frames.replace(with_protocol(tls, tls::FRAMES_PROTOCOL)).await;
+        self.grpc_tls.replace(with_protocol(tls, GRPC_PROTOCOL)).await;
+        self.frames_tls.replace(with_protocol(tls, tls::FRAMES_PROTOCOL)).await;
         self.channels.lock().clear();
     }
 
@@ -123,13 +123,13 @@ impl Dialer {
     /// Returns a counter that increases when the TLS settings for frames are replaced. Members will soon refuse
     /// connections of an earlier generation.
     pub(super) fn tls_generation(&self) -> u64 {
-        self.frames.generation.load(Ordering::SeqCst)
+        self.frames_tls.generation.load(Ordering::SeqCst)
     }
 
     /// Opens a connection for frames to member `id`.
     pub(super) fn connect_frames(&self, id: u64, fallback_address: &str) -> Connecting {
         let generation = self.tls_generation();
-        let dial_future = dial(Arc::clone(&self.frames), id, self.address(id, fallback_address));
+        let dial_future = dial(Arc::clone(&self.frames_tls), id, self.address(id, fallback_address));
         Box::pin(async move {
             let to_status = |error: io::Error| Status::unavailable(error.to_string());
             let stream = dial_future.await.map_err(to_status)?;
@@ -180,7 +180,7 @@ impl Dialer {
     /// A channel that connects on first use, and again after a failure.
     fn connect(&self, id: u64, address: String) -> Result<Channel, Status> {
         let host = pki::node_server_name(NodeId(id)).to_str().into_owned();
-        let settings = Arc::clone(&self.grpc);
+        let settings = Arc::clone(&self.grpc_tls);
         let connector = tower::service_fn(move |_: Uri| {
             let dial_future = dial(Arc::clone(&settings), id, address.clone());
             async move {

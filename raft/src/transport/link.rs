@@ -57,7 +57,7 @@ impl Link {
 pub(super) struct Connection {
     frames: Frames,
     /// Sizes of the unanswered messages, oldest first.
-    unanswered: VecDeque<usize>,
+    unanswered_sizes: VecDeque<usize>,
     /// When the oldest unanswered message times out.
     deadline: Instant,
     is_usable: bool,
@@ -67,24 +67,24 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(frames: Frames, generation: u64) -> Self {
-        Connection { frames, unanswered: VecDeque::new(), deadline: Instant::now(), is_usable: true, generation }
+        Connection { frames, unanswered_sizes: VecDeque::new(), deadline: Instant::now(), is_usable: true, generation }
     }
 
     /// Number of messages without an answer.
-    pub(super) fn unanswered(&self) -> usize {
-        self.unanswered.len()
+    pub(super) fn unanswered_count(&self) -> usize {
+        self.unanswered_sizes.len()
     }
 
     /// Total size of the unanswered messages, in bytes.
     pub(super) fn unanswered_bytes(&self) -> usize {
-        self.unanswered.iter().sum()
+        self.unanswered_sizes.iter().sum()
     }
 
     /// Queues a message; it is written while [`Connection::receive_reply`] waits.
     pub(super) fn send(&mut self, message: &Message) -> Result<(), Status> {
         self.frames.queue(message)?;
-        self.unanswered.push_back(message.content().len());
-        if self.unanswered.len() == 1 {
+        self.unanswered_sizes.push_back(message.content().len());
+        if self.unanswered_sizes.len() == 1 {
             self.deadline = Instant::now() + self.reply_timeout();
         }
         Ok(())
@@ -92,7 +92,7 @@ impl Connection {
 
     /// Time limit for the answer to the oldest message.
     fn reply_timeout(&self) -> Duration {
-        REPLY_TIMEOUT + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
+        REPLY_TIMEOUT + time_to_send(self.unanswered_sizes.front().map_or(0, |size| *size as u64))
     }
 
     /// Waits for the answer to the oldest message or, if no message is unanswered, until the connection breaks. The
@@ -100,12 +100,12 @@ impl Connection {
     pub(super) async fn receive_reply(&mut self) -> Result<Progress, Status> {
         let time_limit = self.reply_timeout();
         let timeout_error = |_| Err(Status::deadline_exceeded(format!("no reply within {time_limit:.0?}")));
-        let reply = if self.unanswered.is_empty() {
+        let reply = if self.unanswered_sizes.is_empty() {
             self.frames.receive().await
         } else {
             timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(timeout_error)
         };
-        self.unanswered.pop_front();
+        self.unanswered_sizes.pop_front();
         self.deadline = Instant::now() + self.reply_timeout();
         let progress = reply.and_then(decode_progress);
         self.is_usable &= matches!(progress, Ok(Ok(_)));

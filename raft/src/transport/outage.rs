@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::time::{Duration, Instant};
 
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 use tracing::{info, warn};
@@ -75,7 +75,7 @@ impl Outages {
             return None;
         }
         outage.logged_kind = Some(kind);
-        let reason = status.source().map_or_else(|| status.message().to_owned(), chain);
+        let reason = status.source().map_or_else(|| status.message().to_owned(), error_chain);
         Some(match kind {
             Kind::Silent => format!("does not answer: {reason}"),
             Kind::Refuses => format!("refuses calls: {reason}"),

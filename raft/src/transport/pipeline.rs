@@ -54,7 +54,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
         first_request: AppendRequest,
         requests: S,
     ) -> Result<Self, Status> {
-        let stale_replies = connection.unanswered();
+        let stale_replies = connection.unanswered_count();
         let generation = connection.generation;
         let urgent_until = dialer.subscribe_urgent_until(target);
         let outbox = Outbox::new(Instant::now());
@@ -79,9 +79,9 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
 
     /// The member's next answer; `None` when all requests have been answered.
     pub(super) async fn next(&mut self) -> Result<Option<Progress>, Status> {
-        while self.requests.is_some() || !self.outbox.is_empty() || self.connection.unanswered() > 0 {
+        while self.requests.is_some() || !self.outbox.is_empty() || self.connection.unanswered_count() > 0 {
             self.generation = self.dialer.tls_generation();
-            if self.has_outdated_certificate() && self.connection.unanswered() == 0 {
+            if self.has_outdated_certificate() && self.connection.unanswered_count() == 0 {
                 *self.connection = self.dialer.connect_frames(self.target, self.address).await?;
             }
             let send_at = self.send_if_due()?;
@@ -116,7 +116,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             false if self.dialer.learners.load().contains(&self.target) => Urgency::Learner,
             false => Urgency::Voter,
         };
-        let send_at = self.outbox.send_time(urgency, self.connection.unanswered());
+        let send_at = self.outbox.send_time(urgency, self.connection.unanswered_count());
         if send_at.is_some_and(|send_at| send_at <= now)
             && let Some(request) = self.outbox.take(now)
         {
@@ -133,7 +133,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
 
     fn has_space(&self) -> bool {
         !self.has_outdated_certificate()
-            && self.connection.unanswered() < MAX_UNANSWERED_MESSAGES
+            && self.connection.unanswered_count() < MAX_UNANSWERED_MESSAGES
             && self.connection.unanswered_bytes() < WINDOW_BYTES
     }
 

@@ -194,7 +194,7 @@ pub fn now() -> Timestamp {
 
 pub fn member(id: u64, certificate: &str, address: SocketAddr) -> Member {
     let mut member = testing::member(NodeId(id), name(id).as_str());
-    member.certificate = pki::fingerprint(certificate).unwrap();
+    member.certificate_fingerprint = pki::fingerprint(certificate).unwrap();
     member.certificate_pem = certificate.to_owned();
     member.failure_domain = format!("rack{id}");
     member.announced.cluster_address = address.to_string();
@@ -216,7 +216,7 @@ pub fn identity(secrets: &Secrets, cluster_id: uuid::Uuid, id: u64) -> NodeIdent
         key: request.key,
         certificate,
         ca_certificate: secrets.ca_certificate.clone(),
-        next: None,
+        next_key_and_certificate: None,
     }
 }
 
@@ -236,7 +236,7 @@ pub async fn bootstrapped() -> Node {
 pub async fn join(through: &RaftCluster) -> Node {
     let mut node = Node::fresh().await;
     let view = through.linearizable().await.unwrap();
-    let id = view.next_node;
+    let id = view.next_node_id;
     let identity = identity(&view.secrets, view.cluster_id, id);
     let token = TokenId(uuid::Uuid::new_v4());
     let secret_hash = Fingerprint::new("ab".repeat(32)).unwrap();
@@ -301,7 +301,7 @@ pub async fn until(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 pub async fn leader(nodes: &[Node]) -> usize {
-    let leads = || nodes.iter().position(|n| n.cluster.leadership().borrow().is_mine);
+    let leads = || nodes.iter().position(|n| n.cluster.subscribe_leadership().borrow().is_local_leader);
     until("one member leads", || leads().is_some()).await;
     leads().unwrap_or(0)
 }

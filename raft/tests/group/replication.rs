@@ -36,7 +36,8 @@ async fn a_voter_that_alone_misses_the_leader_does_not_depose_it() {
     let deaf = &mut nodes[(leading + 1) % 3];
     deaf.stop_listening().await;
     // By then its campaign slot has passed, and the engine's own timer has fired too.
-    let campaigned = || deaf.cluster.raft_status().last_contact.is_some_and(|age| age > Duration::from_millis(1500));
+    let campaigned =
+        || deaf.cluster.raft_status().since_leader_contact.is_some_and(|age| age > Duration::from_millis(1500));
     until("it has campaigned", campaigned).await;
     assert!(nodes.iter().all(|node| node.cluster.raft_status().term == term));
 }
@@ -103,7 +104,7 @@ async fn a_member_that_returns_is_stale_until_it_has_what_it_missed() {
         tokio::time::sleep(Duration::from_millis(away)).await;
         let member = member.restart().await;
         let current = async {
-            while member.cluster.raft_status().stale {
+            while member.cluster.raft_status().is_view_stale {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };

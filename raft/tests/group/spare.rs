@@ -32,11 +32,11 @@ async fn with_spare_members() -> Vec<Node> {
 
 fn in_group(node: &Node) -> bool {
     let standing = node.cluster.raft_status();
-    standing.voters.contains(&standing.me) || standing.learners.contains(&standing.me)
+    standing.voters.contains(&standing.local_id) || standing.learners.contains(&standing.local_id)
 }
 
 async fn receives(spare: &Node, name: &str) {
-    until(&format!("{name} arrives"), || has(&spare.cluster, name) && !spare.cluster.raft_status().stale).await;
+    until(&format!("{name} arrives"), || has(&spare.cluster, name) && !spare.cluster.raft_status().is_view_stale).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,7 +65,10 @@ async fn a_spare_member_reads_and_writes_through_the_loss_of_its_relays_and_the_
     // One voter is left, which must not pretend to have a leader.
     nodes.remove(0).stop().await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    until("they know that they are cut off", || [&reader, &writer].iter().all(|n| n.cluster.raft_status().stale)).await;
+    until("they know that they are cut off", || {
+        [&reader, &writer].iter().all(|n| n.cluster.raft_status().is_view_stale)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,12 +91,12 @@ async fn a_spare_member_gets_a_snapshot_if_it_needs_one_and_nothing_after_its_re
     receives(&spare, "relayed").await;
 
     let id = NodeId(spare.id());
-    let certificate = PeerCertificate(first.view().members.get(&id).unwrap().certificate.clone());
+    let certificate = PeerCertificate(first.view().members.get(&id).unwrap().certificate_fingerprint.clone());
     while first.view().members.contains_key(&id) {
         let _ = first.propose(Command::Member(MemberCommand::Remove { id, force: true })).await;
     }
     write_with_retry(first, "secret").await;
-    until("it is notified", || *spare.cluster.removed().borrow()).await;
+    until("it is notified", || *spare.cluster.subscribe_removed().borrow()).await;
     receives(nodes.last().unwrap(), "secret").await;
     assert!(!has(&spare.cluster, "secret"));
     for (claimed, status) in [(id.0 as u8, "7"), (1, "7"), (100, "9")] {

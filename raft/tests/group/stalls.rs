@@ -19,7 +19,7 @@ fn a_leader_whose_workers_are_blocked_gives_up_its_lead() {
     let first = blocked.block_on(bootstrapped());
     let others = healthy.block_on(async { [join(&first.cluster).await, join(&first.cluster).await] });
     healthy.block_on(until("all vote", || others.iter().all(|node| voters(node).len() == 3)));
-    assert!(first.cluster.leadership().borrow().is_mine);
+    assert!(first.cluster.subscribe_leadership().borrow().is_local_leader);
 
     // As a file call does while the disk hangs.
     let (release, released) = std::sync::mpsc::channel::<()>();
@@ -59,7 +59,7 @@ async fn a_member_of_the_previous_release_is_refused_once_the_level_has_risen() 
     let member = node.cluster.view().members.get(&NodeId(1)).unwrap().clone();
     // These calls name no level.
     let status = async |method: &str| {
-        call(node.cluster.service(), method, 1, Some(PeerCertificate(member.certificate.clone()))).await
+        call(node.cluster.service(), method, 1, Some(PeerCertificate(member.certificate_fingerprint.clone()))).await
     };
     assert_eq!(status("ReadIndex").await, "");
     let announcement = Box::new(Announcement { feature_level: FEATURE_LEVEL, ..member.announced.clone() });

@@ -3,7 +3,7 @@
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::target::Target;
-use basalt_model::vm_rules::paused_refusal;
+use basalt_model::vm_rules::paused_move_refusal;
 use basalt_model::{ClusterState, NodeId, keys};
 
 use crate::{Request, filter};
@@ -23,7 +23,7 @@ pub(super) enum Action<T> {
 }
 
 /// Returns what happens to the instance. `find_destination` looks for a member that can take it, and is called only if
-/// the instance is meant to move. With `Mode::Own`, the instance's own `cluster.evacuate` decides.
+/// the instance is meant to move. With `Mode::PerInstance`, the instance's own `cluster.evacuate` decides.
 pub(super) fn decide_action<T>(
     view: &ClusterState,
     instance: &Instance,
@@ -38,24 +38,27 @@ pub(super) fn decide_action<T>(
     let key = keys::instance::CLUSTER_EVACUATE;
     let is_staying = |group_instance: &&Instance| {
         let evacuate_setting = key.read(view.config_value(&group_instance.project, &group_instance.spec, key.name()));
-        !group_instance.has_root_volume() || mode == Mode::Own && matches!(evacuate_setting, "stop" | "force-stop")
+        !group_instance.has_root_volume()
+            || mode == Mode::PerInstance && matches!(evacuate_setting, "stop" | "force-stop")
     };
-    let find_destination = || match view.group_of(instance).instances.into_iter().find(is_staying) {
+    let find_destination = || match view.instance_group_of(instance).instances.into_iter().find(is_staying) {
         Some(group_instance) => {
             Err(format!("it shares a storage volume with instance {}, which stays", group_instance.name))
         }
         None => find_destination(),
     };
     match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
-        (Mode::Stop, _) | (Mode::Own, "stop") => stay_action(false, None),
-        (Mode::Force, _) | (Mode::Own, "force-stop") => stay_action(true, None),
+        (Mode::Stop, _) | (Mode::PerInstance, "stop") => stay_action(false, None),
+        (Mode::Force, _) | (Mode::PerInstance, "force-stop") => stay_action(true, None),
         _ if let Some(reason) = paused_blocker(view, instance) => Action::CannotMove(reason),
         // If no member can take a paused guest, it is not shut down instead.
         _ if view.can_move_paused(instance) => find_destination().map_or_else(Action::CannotMove, Action::Moves),
-        (Mode::Migrate, _) | (Mode::Own, "migrate") => {
+        (Mode::Migrate, _) | (Mode::PerInstance, "migrate") => {
             find_destination().map_or_else(Action::CannotMove, Action::Moves)
         }
-        (Mode::Own, _) => find_destination().map_or_else(|reason| stay_action(false, Some(reason)), Action::Moves),
+        (Mode::PerInstance, _) => {
+            find_destination().map_or_else(|reason| stay_action(false, Some(reason)), Action::Moves)
+        }
     }
 }
 
@@ -63,16 +66,16 @@ pub(super) fn decide_action<T>(
 pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option<String> {
     if view.can_move_paused(instance) && stays_running(view, instance) {
         let volume_blocker = view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
-        return view.paused_migration_blocker(instance).or_else(|| volume_blocker.as_deref().map(paused_refusal));
+        return view.paused_migration_blocker(instance).or_else(|| volume_blocker.as_deref().map(paused_move_refusal));
     }
     let is_paused = |candidate: &&Instance| {
         if candidate.is_settled() {
             candidate.phase() == Some(Phase::Frozen)
         } else {
-            candidate.run.intent == Intent::Frozen
+            candidate.desired_run.intent == Intent::Frozen
         }
     };
-    let paused_instance = view.group_of(instance).instances.into_iter().find(is_paused)?;
+    let paused_instance = view.instance_group_of(instance).instances.into_iter().find(is_paused)?;
     Some(if paused_instance.id == instance.id {
         "it is paused, and a move would discard its memory: resume or stop it first".to_owned()
     } else {
@@ -85,20 +88,20 @@ pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option
 
 /// Returns the placement request for moving the instance to another member, or the reason why it cannot leave its own.
 pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Result<Request, String> {
-    if let Some(name) = view.bound_device(&instance.project, &instance.spec) {
+    if let Some(name) = view.first_member_bound_device(&instance.project, &instance.spec) {
         return Err(format!("its device {name} exists only on this member"));
     }
     let moving_volumes = view.volumes_to_move(instance, &instance.project, &instance.spec);
     if let Some(reason) = view.volume_move_blocker(instance, &moving_volumes, None)
-        && !view.group_of(instance).has_several_instances()
+        && !view.instance_group_of(instance).has_several_instances()
     {
         return Err(reason);
     }
     let current_owner = instance.placement.owner().map(|(node, _)| node);
     // Prefer a member with a standby copy, as the move itself does: see `basalt_migration::source::vm`.
-    let standby_member = view.standbys_of(instance.id).next();
+    let standby_member = view.standby_members_of(instance.id).next();
     let request = Request {
-        target: target_elsewhere(&instance.target),
+        placement_target: target_elsewhere(&instance.placement_target),
         preferred_member: standby_member,
         excluded_member: current_owner,
         ..Request::of(view, instance)
@@ -119,7 +122,7 @@ pub(crate) fn target_elsewhere(target: &Target) -> Target {
 
 /// Whether the guest keeps running, or stays paused, while the instance is moved.
 pub(crate) fn stays_running(view: &ClusterState, instance: &Instance) -> bool {
-    view.can_move_unstopped(instance) && !view.group_of(instance).has_several_instances()
+    view.can_move_unstopped(instance) && !view.instance_group_of(instance).has_several_instances()
 }
 
 /// Says why an instance cannot return to `origin`.
@@ -132,20 +135,20 @@ pub(super) fn return_blocker(view: &ClusterState, instance: &Instance, origin: N
         && let Err(reason) =
             filter::check_vm_can_resume(member, &Request::of(view, instance).for_live_migration(view, instance, false))
     {
-        return Some(paused_refusal(&format!("{}: {reason}", member.name)));
+        return Some(paused_move_refusal(&format!("{}: {reason}", member.name)));
     }
-    let group = view.group_of(instance);
+    let group = view.instance_group_of(instance);
     if !group.has_several_instances() {
         return view.volume_move_blocker(instance, &view.volumes_of(instance), Some(origin));
     }
     let has_other_origin = |group_instance: &&&Instance| {
-        group_instance.pending.evacuation.as_ref().is_none_or(|evacuation| evacuation.origin != origin)
+        group_instance.pending.evacuation.as_ref().is_none_or(|evacuation| evacuation.origin_member != origin)
     };
     match group.instances.iter().find(has_other_origin) {
         Some(group_instance) => Some(format!(
             "it shares a storage volume with instance {}, which belongs to another member: detach it there",
             group_instance.name
         )),
-        None => group.volumes.iter().find_map(|volume| view.name_conflict(origin, volume)),
+        None => group.volumes.iter().find_map(|volume| view.volume_name_conflict(origin, volume)),
     }
 }

@@ -1,8 +1,8 @@
 //! Starts to move or stop the instances of an order (a request to evacuate or restore a member), in batches of
 //! `cluster.evacuation_parallelism`.
 //!
-//! In an instance's `Evacuation` record, `order` is the time of the order, and `starts` says whether the guest is
-//! started at the end. `run` is a request to start or stop the guest.
+//! In an instance's `Evacuation` record, `order` is the time of the order, and `starts_afterwards` says whether the guest is
+//! started at the end. `desired_run` is a request to start or stop the guest.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ impl Planner<'_> {
     pub(super) fn batch_commands(&self, member: &Member, order: Order) -> Vec<Command> {
         let mut busy_instances = Vec::new();
         let mut waiting_instances = Vec::new();
-        for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
+        for instance in self.view.instances.values().filter(|i| i.desired_run.intent != Intent::Deleted) {
             let next_action = match order.task {
                 Task::Evacuate(_) => next_for_evacuation(self.view, member, order, instance),
                 Task::Restore => next_for_restore(self.view, member, order, instance),
@@ -35,7 +35,7 @@ impl Planner<'_> {
             }
         }
         if busy_instances.is_empty() && waiting_instances.is_empty() {
-            return vec![Command::Member(MemberCommand::OrderDone { id: member.id, at: order.at })];
+            return vec![Command::Member(MemberCommand::OrderDone { id: member.id, ordered_at: order.ordered_at })];
         }
         let free_slots = EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(busy_instances.len());
         // The instances of a group wait for each other, so the limit must not separate them.
@@ -43,7 +43,7 @@ impl Planner<'_> {
             .iter()
             .take(free_slots)
             .chain(&busy_instances)
-            .flat_map(|i| self.view.group_of(i).instances);
+            .flat_map(|i| self.view.instance_group_of(i).instances);
         let batch_ids: BTreeSet<_> = batch_instances.map(|instance| instance.id).collect();
         waiting_instances.retain(|instance| batch_ids.contains(&instance.id));
         if waiting_instances.is_empty() || !self.view.is_online(member.id) {
@@ -51,7 +51,9 @@ impl Planner<'_> {
             return Vec::new();
         }
         match order.task {
-            Task::Evacuate(mode) => self.leave_commands(member, order.at, mode, &busy_instances, &waiting_instances),
+            Task::Evacuate(mode) => {
+                self.leave_commands(member, order.ordered_at, mode, &busy_instances, &waiting_instances)
+            }
             Task::Restore => {
                 waiting_instances.into_iter().filter_map(|i| self.begin_return(member, order, i)).collect()
             }
@@ -76,7 +78,7 @@ impl Planner<'_> {
         let instances = [&leaving_instances[..], waiting_instances].concat();
         let (mut chooser, requests) = TargetChooser::new(self.view, self.liveness, &instances);
         let instance_actions = instances.iter().zip(requests).map(|(instance, request)| {
-            let planned_target = self.destinations.of(member.id, instance.id);
+            let planned_target = self.destinations.target_for(member.id, instance.id);
             decide_action(self.view, instance, mode, || chooser.find(instance, &request?, planned_target))
         });
         let instance_actions: Vec<Action<NodeId>> = instance_actions.collect();
@@ -95,25 +97,25 @@ impl Planner<'_> {
     ) -> Command {
         let is_running = runs_or_will_run(instance);
         let previous_evacuation = instance.pending.evacuation.clone().unwrap_or_else(|| Evacuation {
-            origin: from,
-            target: instance.target.clone(),
-            starts: false,
+            origin_member: from,
+            original_placement_target: instance.placement_target.clone(),
+            starts_afterwards: false,
             stage: Stage::Idle,
-            order: ordered_at,
-            failed: None,
+            ordered_at,
+            failure: None,
         });
         // An instance that an earlier order stopped here must still run in the end.
-        let starts = is_running || previous_evacuation.starts && previous_evacuation.origin == from;
-        let evacuation = Evacuation { starts, order: ordered_at, failed: None, ..previous_evacuation };
+        let starts = is_running || previous_evacuation.starts_afterwards && previous_evacuation.origin_member == from;
+        let evacuation = Evacuation { starts_afterwards: starts, ordered_at, failure: None, ..previous_evacuation };
         let stop_request = |force| is_running.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
         let (evacuation, run) = match instance_action {
-            Action::CannotMove(reason) => (Evacuation { failed: Some(reason.clone()), ..evacuation }, None),
+            Action::CannotMove(reason) => (Evacuation { failure: Some(reason.clone()), ..evacuation }, None),
             Action::Moves(_) => {
                 let run = if stays_running(self.view, instance) { None } else { stop_request(false) };
-                (Evacuation { stage: Stage::Leaving { from, moves: true }, ..evacuation }, run)
+                (Evacuation { stage: Stage::Leaving { from, moves_away: true }, ..evacuation }, run)
             }
             Action::Stays { force, .. } if is_running => {
-                (Evacuation { stage: Stage::Leaving { from, moves: false }, ..evacuation }, stop_request(*force))
+                (Evacuation { stage: Stage::Leaving { from, moves_away: false }, ..evacuation }, stop_request(*force))
             }
             Action::Stays { .. } => (evacuation, None),
         };
@@ -124,7 +126,7 @@ impl Planner<'_> {
     fn begin_return(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
         let previous_evacuation = instance.pending.evacuation.as_ref()?;
         let (owner, _) = instance.placement.owner()?;
-        let evacuation = Evacuation { order: order.at, failed: None, ..previous_evacuation.clone() };
+        let evacuation = Evacuation { ordered_at: order.ordered_at, failure: None, ..previous_evacuation.clone() };
         if owner == member.id {
             return Some(self.arrival_command(instance, &evacuation, None));
         }
@@ -139,7 +141,7 @@ impl Planner<'_> {
         let run = must_stop.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
         Some(evacuate_command(
             instance,
-            Some(Evacuation { stage: Stage::Returning, starts: is_running, ..evacuation }),
+            Some(Evacuation { stage: Stage::Returning, starts_afterwards: is_running, ..evacuation }),
             run,
             self.now,
         ))

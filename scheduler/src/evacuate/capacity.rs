@@ -26,27 +26,28 @@ pub struct Destinations(BTreeMap<NodeId, PlannedTargets>);
 #[derive(Debug, Clone)]
 struct PlannedTargets {
     /// The time of the evacuation order for which the targets were chosen.
-    order: Timestamp,
+    ordered_at: Timestamp,
     targets: BTreeMap<InstanceId, NodeId>,
 }
 
 impl Destinations {
     /// Chooses the targets for evacuations that have begun, and forgets those of evacuations that have ended.
     pub(super) fn update(&mut self, view: &ClusterState, liveness: &dyn Liveness) {
-        let evacuation_order = |member: &Member| member.order.filter(|order| matches!(order.task, Task::Evacuate(_)));
+        let evacuation_order =
+            |member: &Member| member.evacuation_order.filter(|order| matches!(order.task, Task::Evacuate(_)));
         self.0.retain(|node, planned_targets| {
             let current_order = view.members.get(node).and_then(evacuation_order);
-            current_order.is_some_and(|order| order.at == planned_targets.order)
+            current_order.is_some_and(|order| order.ordered_at == planned_targets.ordered_at)
         });
         for member in view.members.values() {
-            let Some(Order { task: Task::Evacuate(mode), at: ordered_at }) = evacuation_order(member) else { continue };
+            let Some(Order { task: Task::Evacuate(mode), ordered_at }) = evacuation_order(member) else { continue };
             self.0.entry(member.id).or_insert_with(|| {
                 let move_target = |(instance, instance_action): (&Instance, Action<NodeId>)| match instance_action {
                     Action::Moves(to) => Some((instance.id, to)),
                     Action::Stays { .. } | Action::CannotMove(_) => None,
                 };
                 PlannedTargets {
-                    order: ordered_at,
+                    ordered_at,
                     targets: instance_actions(view, liveness, member.id, mode)
                         .into_iter()
                         .filter_map(move_target)
@@ -57,7 +58,7 @@ impl Destinations {
     }
 
     /// Returns the target for an instance on `node`.
-    pub(super) fn of(&self, node: NodeId, id: InstanceId) -> Option<NodeId> {
+    pub(super) fn target_for(&self, node: NodeId, id: InstanceId) -> Option<NodeId> {
         self.0.get(&node)?.targets.get(&id).copied()
     }
 }
@@ -70,7 +71,7 @@ pub(super) fn instance_actions<'a>(
     mode: Mode,
 ) -> Vec<(&'a Instance, Action<NodeId>)> {
     let instances: Vec<&Instance> =
-        view.undeleted_instances_on(node).filter(|i| i.placement.moving().is_none()).collect();
+        view.undeleted_instances_on(node).filter(|i| i.placement.current_move().is_none()).collect();
     let (mut chooser, requests) = TargetChooser::new(view, liveness, &instances);
     let instance_requests = instances.into_iter().zip(requests);
     instance_requests
@@ -110,7 +111,7 @@ impl<'a> TargetChooser<'a> {
         planned_target: Option<NodeId>,
     ) -> Result<NodeId, String> {
         let TargetChooser { capacity, groups } = self;
-        let group = capacity.view.group_of(instance);
+        let group = capacity.view.instance_group_of(instance);
         if group.has_several_instances() {
             let allocate = || allocate_group(capacity, &group.instances, planned_target.or(request.preferred_member));
             return groups.entry(group.first().id).or_insert_with(allocate).clone();

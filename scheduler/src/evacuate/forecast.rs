@@ -41,7 +41,7 @@ pub struct Forecast {
     pub id: InstanceId,
     /// Its target member; `None` if it stays.
     pub to: Option<NodeId>,
-    pub guest: GuestEffect,
+    pub guest_effect: GuestEffect,
     /// Why the instance stays although it should move, or why its guest is interrupted.
     pub why: Option<String>,
 }
@@ -63,12 +63,12 @@ pub fn forecast(view: &ClusterState, liveness: &dyn Liveness, node: NodeId, mode
 
 /// Returns what a restore of `node` would do to the instances that an evacuation has moved away or stopped.
 pub fn forecast_restore(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
-    let undeleted_instances = view.instances.values().filter(|instance| instance.run.intent != Intent::Deleted);
+    let undeleted_instances = view.instances.values().filter(|instance| instance.desired_run.intent != Intent::Deleted);
     undeleted_instances.filter_map(|instance| forecast_instance_return(view, instance, node)).collect()
 }
 
 fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Forecast> {
-    let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == node)?;
+    let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin_member == node)?;
     let (owner, _) = instance.placement.owner()?;
     if owner != node && view.is_online(owner) {
         let instance_action = return_blocker(view, instance, node).map_or(Action::Moves(node), Action::CannotMove);
@@ -76,12 +76,12 @@ fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: Node
     }
     let guest_effect = if runs_or_will_run(instance) { GuestEffect::KeepsRunning } else { GuestEffect::Down };
     let reason = if owner == node {
-        // `starts` says that the instance is to be started at the end.
-        (evacuation.starts && guest_effect == GuestEffect::Down).then(|| STARTS_AGAIN.to_owned())
+        // `starts_afterwards` says that the instance is to be started at the end.
+        (evacuation.starts_afterwards && guest_effect == GuestEffect::Down).then(|| STARTS_AGAIN.to_owned())
     } else {
         Some(offline_reason(view, owner))
     };
-    Some(Forecast { id: instance.id, to: None, guest: guest_effect, why: reason })
+    Some(Forecast { id: instance.id, to: None, guest_effect, why: reason })
 }
 
 /// Explains why a running VM cannot continue on the member that it moves to.
@@ -104,7 +104,8 @@ fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Ac
     } else {
         None
     };
-    let blocker = view.group_of(instance).has_several_instances().then(|| MOVES_WITH_GROUP.to_owned()).or(blocker);
+    let blocker =
+        view.instance_group_of(instance).has_several_instances().then(|| MOVES_WITH_GROUP.to_owned()).or(blocker);
     let blocker = blocker.or_else(|| target_obstacle(view, instance, &instance_action));
     let guest_effect = match &instance_action {
         _ if !runs_or_will_run(instance) => GuestEffect::Down,
@@ -127,5 +128,5 @@ fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Ac
     } else {
         reason
     };
-    Forecast { id: instance.id, to, guest: guest_effect, why: reason }
+    Forecast { id: instance.id, to, guest_effect, why: reason }
 }

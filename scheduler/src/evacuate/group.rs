@@ -19,7 +19,7 @@ impl Planner<'_> {
         evacuation: &Evacuation,
         ordered_member: NodeId,
     ) -> Option<Command> {
-        let group = self.view.group_of(instance);
+        let group = self.view.instance_group_of(instance);
         let is_returning = evacuation.stage == Stage::Returning;
         let mut are_others_stopped = true;
         for other_instance in group.instances.iter().filter(|other_instance| other_instance.id != instance.id) {
@@ -35,7 +35,7 @@ impl Planner<'_> {
             Some(ordered_member)
         } else if group.has_several_instances() {
             let (mut chooser, _) = TargetChooser::new(self.view, self.liveness, &group.instances);
-            let planned_target = self.destinations.of(ordered_member, instance.id);
+            let planned_target = self.destinations.target_for(ordered_member, instance.id);
             match request_elsewhere(self.view, instance)
                 .and_then(|request| chooser.find(instance, &request, planned_target))
             {
@@ -57,16 +57,16 @@ impl Planner<'_> {
         ordered_member: NodeId,
     ) -> Result<bool, String> {
         let evacuation = other_instance.pending.evacuation.as_ref();
-        let is_affected =
-            stage != Stage::Returning || evacuation.is_some_and(|evacuation| evacuation.origin == ordered_member);
-        let order = self.view.members.get(&ordered_member).and_then(|member| member.order);
+        let is_affected = stage != Stage::Returning
+            || evacuation.is_some_and(|evacuation| evacuation.origin_member == ordered_member);
+        let order = self.view.members.get(&ordered_member).and_then(|member| member.evacuation_order);
         // Whether the member has an order, to evacuate or restore, that has yet to be applied to the other instance.
         let will_begin = order.is_some_and(|order| {
             evacuation.is_none_or(|evacuation| {
-                evacuation.order != order.at && matches!(evacuation.stage, Stage::Idle | Stage::Arrived)
+                evacuation.ordered_at != order.ordered_at && matches!(evacuation.stage, Stage::Idle | Stage::Arrived)
             })
         });
-        if other_instance.run.intent == Intent::Deleted || is_affected && will_begin {
+        if other_instance.desired_run.intent == Intent::Deleted || is_affected && will_begin {
             Ok(false)
         } else if is_affected && evacuation.is_some_and(|evacuation| evacuation.stage == stage) {
             Ok(matches!(self.stop_progress(other_instance), StopProgress::Stopped))

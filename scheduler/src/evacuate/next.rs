@@ -6,7 +6,7 @@ use basalt_model::member::Member;
 use basalt_model::{ClusterState, Timestamp};
 
 /// Next action for one instance under an order, that is, a request to evacuate or restore a member. An order is
-/// identified by its time, `order.at`; an instance's `evacuation.order` is that of the last order that applied to it.
+/// identified by its time, `order.ordered_at`; an instance's `evacuation.order` is that of the last order that applied to it.
 pub(super) enum Next {
     Nothing,
     /// The instance is busy with this order or another operation.
@@ -21,21 +21,23 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
     }
     let is_on_member = instance.placement.owner().is_some_and(|(node, _)| node == member.id);
     match &instance.pending.evacuation {
-        Some(evacuation) if evacuation.is_in_progress() && (is_on_member || evacuation.order == order.at) => {
+        Some(evacuation)
+            if evacuation.is_in_progress() && (is_on_member || evacuation.ordered_at == order.ordered_at) =>
+        {
             return Next::Wait;
         }
-        Some(evacuation) if evacuation.order == order.at => return Next::Nothing,
+        Some(evacuation) if evacuation.ordered_at == order.ordered_at => return Next::Nothing,
         Some(_) | None if !is_on_member => return Next::Nothing,
         // A restore is still in progress for this instance. The clients that wait for the restore must first see that
         // the instance has returned.
-        Some(evacuation) if is_restoring(view, evacuation.order) => return Next::Wait,
+        Some(evacuation) if is_restoring(view, evacuation.ordered_at) => return Next::Wait,
         Some(_) | None => {}
     }
     match instance.current_report() {
-        _ if instance.placement.moving().is_some() => Next::Wait,
+        _ if instance.placement.current_move().is_some() => Next::Wait,
         None => Next::Wait,
-        // The root volume is still being created (`made` is not set yet).
-        Some(report) if !report.made && !instance.is_settled() => Next::Wait,
+        // The root volume is still being created (`is_root_created` is not set yet).
+        Some(report) if !report.is_root_created && !instance.is_settled() => Next::Wait,
         Some(_) => Next::Begin,
     }
 }
@@ -45,17 +47,19 @@ pub(super) fn next_for_restore(view: &ClusterState, member: &Member, order: Orde
     // The instance is on another member that is offline. Its evacuation there may never resume, so do not wait for it.
     let is_stuck =
         matches!(instance.placement, Placement::On { node, .. } if node != member.id && !view.is_online(node));
-    match instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == member.id) {
+    match instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin_member == member.id) {
         None => Next::Nothing,
-        Some(evacuation) if is_stuck && evacuation.order != order.at => Next::Begin,
-        Some(evacuation) if evacuation.is_in_progress() || instance.placement.moving().is_some() => Next::Wait,
-        Some(evacuation) if evacuation.order == order.at => Next::Nothing,
+        Some(evacuation) if is_stuck && evacuation.ordered_at != order.ordered_at => Next::Begin,
+        Some(evacuation) if evacuation.is_in_progress() || instance.placement.current_move().is_some() => Next::Wait,
+        Some(evacuation) if evacuation.ordered_at == order.ordered_at => Next::Nothing,
         Some(_) => Next::Begin,
     }
 }
 
 /// Whether the order that was given at `ordered_at` is a restore that is in progress on an online member.
 fn is_restoring(view: &ClusterState, ordered_at: Timestamp) -> bool {
-    let is_matching_restore = |order: Order| order.at == ordered_at && order.task == Task::Restore;
-    view.members.values().any(|member| view.is_online(member.id) && member.order.is_some_and(is_matching_restore))
+    let is_matching_restore = |order: Order| order.ordered_at == ordered_at && order.task == Task::Restore;
+    view.members
+        .values()
+        .any(|member| view.is_online(member.id) && member.evacuation_order.is_some_and(is_matching_restore))
 }

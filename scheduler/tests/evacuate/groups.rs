@@ -27,9 +27,9 @@ fn a_group_leaves_for_a_member_that_fits_all_of_it_and_returns() {
     let mut world = sharing([memory(), memory(), no()]);
     world.add("neighbour", 2, true, memory(), no());
     world.0.config.insert("cluster.evacuation_parallelism".into(), "1".into());
-    let planned: Vec<_> = forecast(&world.0, &Idle, NodeId(1), Mode::Own).iter().map(|plan| plan.to).collect();
+    let planned: Vec<_> = forecast(&world.0, &Idle, NodeId(1), Mode::PerInstance).iter().map(|plan| plan.to).collect();
     assert_eq!(planned, [Some(NodeId(3)); 3]);
-    for (task, node) in [(Task::Evacuate(Mode::Own), 3), (Task::Restore, 1)] {
+    for (task, node) in [(Task::Evacuate(Mode::PerInstance), 3), (Task::Restore, 1)] {
         world.order(1, task);
         world.work();
         assert_eq!(places(&world), [(node, true), (node, true), (node, false)]);
@@ -41,7 +41,7 @@ fn a_group_leaves_for_a_member_that_fits_all_of_it_and_returns() {
 #[test]
 fn a_group_stays_with_an_instance_that_does_not_move() {
     let mut world = sharing([json!({"cluster.evacuate": "migrate"}), no(), json!({"cluster.evacuate": "stop"})]);
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.work();
     assert_eq!(places(&world), [(1, true), (1, false), (1, false)]);
     assert!(world.failed("a").unwrap().contains("instance c"));
@@ -50,14 +50,14 @@ fn a_group_stays_with_an_instance_that_does_not_move() {
 #[test]
 fn a_group_is_not_stopped_for_a_return_that_is_impossible() {
     let mut world = sharing([no(), no(), no()]);
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.work();
-    let run = world.get("a").run;
+    let run = world.get("a").desired_run;
     let devices = json!(world.get("a").spec.devices);
     world.add("new", world.at("a").0, true, no(), devices);
     world.order(1, Task::Restore);
     world.work();
-    assert_eq!(world.get("a").run, run);
+    assert_eq!(world.get("a").desired_run, run);
     assert!(world.failed("a").unwrap().contains("instance new"));
 }
 

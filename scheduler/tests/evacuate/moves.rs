@@ -25,7 +25,7 @@ fn what_can_move_moves_and_comes_back() {
     let of_vms = json!({"data": {"type": "disk", "source": "/dev/sdb"}});
     world.add("free", 1, true, no(), of_vms);
     world.add("kept", 1, true, json!({"cluster.evacuate": "stop"}), no());
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.work();
     assert_eq!(world.0.members.get(&NodeId(1)).unwrap().duty, Duty::Evacuated);
     for (name, runs) in [("runs", true), ("rests", false), ("stubborn", true), ("free", true)] {
@@ -44,14 +44,14 @@ fn what_can_move_moves_and_comes_back() {
             (None, &None),
             "{name}"
         );
-        assert_eq!(world.get(name).target, Target::Member(MemberName::new("node1").unwrap()), "{name}");
+        assert_eq!(world.get(name).placement_target, Target::Member(MemberName::new("node1").unwrap()), "{name}");
     }
 }
 
 #[test]
 fn volumes_leave_and_come_back_with_their_instances() {
     let mut world = World::new();
-    let status = [(NodeId(1), PoolStatus::Ready { total: 1 << 40 })].into();
+    let status = [(NodeId(1), PoolStatus::Ready { total_bytes: 1 << 40 })].into();
     world.ok(Command::Pool(PoolCommand::Add(Pool { status, ..testing::pool("q") })));
     let [data, logs, apart] = [("p", "data"), ("p", "logs"), ("q", "apart")].map(|volume| world.volume(volume, 1));
     world.volume(("p", "data"), 2);
@@ -61,12 +61,12 @@ fn volumes_leave_and_come_back_with_their_instances() {
     let why = |all: &[basalt_scheduler::Forecast], id| {
         all.iter().find(|reported| reported.id == id).unwrap().why.clone().unwrap()
     };
-    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::PerInstance);
     assert!(
         why(&reported, alone).contains("cannot take storage volume apart: storage pool q is not ready"),
         "{reported:?}"
     );
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.work();
     assert_eq!((world.at("runs"), world.at("alone")), ((3, true), (1, false)));
     let owners = |world: &World| -> Vec<u64> { world.0.volumes.values().map(|volume| volume.owner.0).collect() };
@@ -91,7 +91,8 @@ fn guests_have_the_time_to_shut_down_that_is_configured() {
     for command in world.steps() {
         world.0.apply(&command).unwrap();
     }
-    let time_limit = |name: &str| (world.get(name).run.intent, world.get(name).run.stop.timeout_secs);
+    let time_limit =
+        |name: &str| (world.get(name).desired_run.intent, world.get(name).desired_run.stop_mode.timeout_secs);
     assert_eq!(time_limit("usual"), (Intent::Stopped, Some(30)));
     assert_eq!(time_limit("slow"), (Intent::Stopped, Some(120)));
 }
@@ -139,7 +140,7 @@ fn what_had_ended_by_itself_stays_so() {
         let id = world.add(name, 1, true, json!({"cluster.evacuate": way}), no());
         world.report(id, Phase::Stopped);
     }
-    for task in [Task::Evacuate(Mode::Own), Task::Restore] {
+    for task in [Task::Evacuate(Mode::PerInstance), Task::Restore] {
         world.order(1, task);
         world.work();
     }
@@ -156,7 +157,7 @@ fn what_ends_by_itself_before_it_is_stopped_stays_so() {
         if is_copied {
             world.copy(1, "a");
         } else {
-            world.order(1, Task::Evacuate(Mode::Own));
+            world.order(1, Task::Evacuate(Mode::PerInstance));
             world.plan();
             assert!(world.get("a").pending.evacuation.as_ref().unwrap().moves_away());
         }
@@ -179,7 +180,7 @@ fn a_managed_bridge_is_on_every_member_however_it_is_named() {
         let nic = json!({"eth0": {"type": "nic", "nictype": "bridged", "parent": bridge}});
         world.add(name, 1, true, no(), nic);
     }
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.work();
     let (owner, runs) = world.at("free");
     assert!(owner != 1 && runs, "it is on {owner}, running: {runs}");
@@ -192,7 +193,7 @@ fn what_does_not_start_and_what_has_nowhere_to_return_to() {
     world.add("unstartable", 1, true, no(), no());
     world.add("stiff", 1, true, no(), no());
     world.add("a", 1, true, no(), no());
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.work();
     assert_eq!((world.at("unstartable").1, world.failed("unstartable")), (false, Some("no such init")));
     assert_eq!((world.at("stiff").1, world.failed("stiff")), (false, Some("no such bridge")));

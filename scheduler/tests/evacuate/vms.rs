@@ -23,7 +23,7 @@ fn set_memory(world: &mut World, name: &str, size: &str) {
     let id = instance.id;
     let mut spec = instance.spec.clone();
     spec.config.insert("limits.memory".into(), size.into());
-    world.ok(Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) }));
+    world.ok(Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) }));
 }
 
 #[test]
@@ -31,19 +31,19 @@ fn a_paused_vm_leaves_and_returns_paused() {
     let mut world = World::new();
     let id = world.add_vm("vm", 1, no());
     world.pause(id);
-    let start = world.get("vm").run.start;
-    let planned = forecast(&world.0, &Idle, NodeId(1), Mode::Own).remove(0);
+    let start = world.get("vm").desired_run.start_number;
+    let planned = forecast(&world.0, &Idle, NodeId(1), Mode::PerInstance).remove(0);
     assert!(
-        planned.guest == GuestEffect::KeepsRunning && planned.why.as_ref().unwrap().contains("stays paused"),
+        planned.guest_effect == GuestEffect::KeepsRunning && planned.why.as_ref().unwrap().contains("stays paused"),
         "{planned:?}"
     );
     world.copy(1, "vm");
-    assert!(!world.get("vm").placement.moving().unwrap().live.unwrap().may_restart);
+    assert!(!world.get("vm").placement.current_move().unwrap().live.unwrap().may_restart);
     world.work();
     assert_eq!((Some(NodeId(paused_on(&world, "vm"))), world.failed("vm")), (planned.to, None));
     world.order(1, Task::Restore);
     world.work();
-    assert_eq!((paused_on(&world, "vm"), world.get("vm").run.start), (1, start));
+    assert_eq!((paused_on(&world, "vm"), world.get("vm").desired_run.start_number), (1, start));
     assert_eq!(world.get("vm").pending.evacuation, None);
 }
 
@@ -54,13 +54,13 @@ fn a_paused_vm_that_cannot_migrate_is_never_stopped() {
         let id = world.add_vm(name, 1, no());
         world.pause(id);
         change(&mut world);
-        world.order(1, Task::Evacuate(Mode::Own));
+        world.order(1, Task::Evacuate(Mode::PerInstance));
         world.work();
         assert_eq!(paused_on(&world, name), 1);
         assert!(world.failed(name).is_some_and(|failed| failed.contains(why)), "{:?}", world.failed(name));
     };
     stays("vm", |world| world.0.feature_level = LEVEL_10, "resume or stop it first");
-    stays("vm", |world| world.0.members.get_mut(&NodeId(1)).unwrap().announced.emulates = true, "has KVM");
+    stays("vm", |world| world.0.members.get_mut(&NodeId(1)).unwrap().announced.emulates_vms = true, "has KVM");
     stays("lost", |_| {}, "no space");
     let add_tpm = |world: &mut World| {
         let id = world.get("vm").id;
@@ -72,11 +72,11 @@ fn a_paused_vm_that_cannot_migrate_is_never_stopped() {
 #[test]
 fn a_paused_vm_that_its_member_cannot_send_is_skipped_as_planned() {
     for (migrates, reason) in [(Some(false), "vhost-device-vsock"), (None, "before the cluster was upgraded")] {
-        for task in [Task::Evacuate(Mode::Own), Task::Restore] {
+        for task in [Task::Evacuate(Mode::PerInstance), Task::Restore] {
             let mut world = World::new();
             let id = world.add_vm("vm", 1, no());
             if task == Task::Restore {
-                world.order(1, Task::Evacuate(Mode::Own));
+                world.order(1, Task::Evacuate(Mode::PerInstance));
                 world.work();
             }
             world.pause(id);
@@ -99,7 +99,7 @@ fn a_paused_vm_that_its_member_cannot_send_is_skipped_as_planned() {
 fn a_container_that_is_paused_during_an_evacuation_stays() {
     let mut world = World::new();
     let id = world.add("container", 1, true, no(), no());
-    world.order(1, Task::Evacuate(Mode::Own));
+    world.order(1, Task::Evacuate(Mode::PerInstance));
     world.plan();
     world.pause(id);
     world.work();

@@ -12,7 +12,7 @@ use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, InstanceName, MemberName, NodeId, Rejected, Timestamp,
     VolumeId, testing,
 };
-use basalt_scheduler::{Destinations, evacuations, give_up_move, next_owner};
+use basalt_scheduler::{Destinations, choose_move_target, give_up_move, next_evacuation_commands};
 use serde_json::{Value, json};
 
 pub(crate) struct Idle;
@@ -31,8 +31,8 @@ pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 fn member(id: u64) -> Member {
     let mut member = testing::member(NodeId(id), &format!("node{id}"));
     member.announced.cpus = 4;
-    member.announced.memory = 8 << 30;
-    member.announced.drivers = testing::map(&[("container", "1")]);
+    member.announced.memory_bytes = 8 << 30;
+    member.announced.engine_versions = testing::map(&[("container", "1")]);
     member
 }
 
@@ -44,7 +44,7 @@ impl World {
         for id in 2..=3 {
             world.0.members.insert(NodeId(id), member(id));
         }
-        let status = NODES.map(|id| (id, PoolStatus::Ready { total: 1 << 40 })).into();
+        let status = NODES.map(|id| (id, PoolStatus::Ready { total_bytes: 1 << 40 })).into();
         world.ok(Command::Pool(PoolCommand::Add(Pool { status, ..testing::pool("p") })));
         world.ok(testing::set_default_profile(testing::root_disk("p")));
         world
@@ -58,8 +58,8 @@ impl World {
     pub(crate) fn add(&mut self, name: &str, node: u64, runs: bool, config: Value, devices: Value) -> InstanceId {
         let id = InstanceId(uuid::Uuid::from_u128(self.0.instances.len() as u128 + 1));
         let mut instance = Instance { id, ..testing::instance(name) };
-        instance.target = Target::Member(MemberName::new(format!("node{node}")).unwrap());
-        instance.run.intent = if runs { Intent::Running } else { Intent::Stopped };
+        instance.placement_target = Target::Member(MemberName::new(format!("node{node}")).unwrap());
+        instance.desired_run.intent = if runs { Intent::Running } else { Intent::Stopped };
         instance.spec.config = serde_json::from_value(config).unwrap();
         instance.spec.devices = serde_json::from_value(devices).unwrap();
         self.ok(Command::Instance(InstanceCommand::Create(Box::new(instance))));
@@ -73,7 +73,7 @@ impl World {
     pub(crate) fn add_vm(&mut self, name: &str, node: u64, config: Value) -> InstanceId {
         for node in NODES {
             let drivers = testing::map(&[("container", "1"), ("virtual-machine", "1")]);
-            self.0.members.get_mut(&node).unwrap().announced.drivers = drivers;
+            self.0.members.get_mut(&node).unwrap().announced.engine_versions = drivers;
         }
         let id = self.add(name, node, true, config, no());
         self.0.instances.get_mut(&id).unwrap().spec.kind = Kind::VirtualMachine;
@@ -92,10 +92,11 @@ impl World {
     pub(crate) fn report(&mut self, id: InstanceId, phase: Phase) {
         let instance = self.0.instances.get(&id).unwrap();
         let epoch = instance.placement.owner().unwrap().1;
-        let request = instance.run.request;
+        let request = instance.desired_run.request_number;
         let generation = Generation(1);
         let at = Timestamp(self.1);
-        let report = Report { epoch, generation, phase, made: true, request, reason: None, at };
+        let report =
+            Report { epoch, generation, phase, is_root_created: true, request_number: request, reason: None, at };
         self.ok(Command::Instance(InstanceCommand::Report { id, report }));
     }
 
@@ -103,7 +104,7 @@ impl World {
         let intent = Intent::Frozen;
         let stop = StopMode::default();
         let at = Timestamp(self.1);
-        self.ok(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }));
+        self.ok(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at }));
         self.report_paused_migration(id, Some(true));
         self.report(id, Phase::Frozen);
     }
@@ -112,7 +113,7 @@ impl World {
     pub(crate) fn report_paused_migration(&mut self, id: InstanceId, migrates: Option<bool>) {
         let (_, epoch) = self.0.instances.get(&id).unwrap().placement.owner().unwrap();
         let set = [("volatile.vm.migrates_paused".to_owned(), migrates.map(|value| value.to_string()))].into();
-        self.ok(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set }));
+        self.ok(Command::Instance(InstanceCommand::SetVolatile { id, epoch, changes: set }));
     }
 
     pub(crate) fn get(&self, name: &str) -> &Instance {
@@ -121,8 +122,12 @@ impl World {
 
     pub(crate) fn order(&mut self, node: u64, task: Task) {
         self.1 += 1;
-        let order = Order { task, at: Timestamp(self.1) };
-        self.ok(Command::Member(MemberCommand::Order { id: NodeId(node), order, planned: Default::default() }));
+        let order = Order { task, ordered_at: Timestamp(self.1) };
+        self.ok(Command::Member(MemberCommand::OrderEvacuationOrRestore {
+            id: NodeId(node),
+            order,
+            planned_members: Default::default(),
+        }));
     }
 
     /// Each owner executes its requests; instances named `stubborn` stop only by force, `lost…` cannot be moved,
@@ -150,7 +155,7 @@ impl World {
                 Placement::Moving(m) => match m.to {
                     Some(_) => match m.stage().filter(|stage| !stage.can_commit()) {
                         Some(now) => {
-                            let stage = match (now, instance.run.intent) {
+                            let stage = match (now, instance.desired_run.intent) {
                                 (LiveStage::Copying, Intent::Frozen) => LiveStage::Paused,
                                 (LiveStage::Copying, _) => LiveStage::Stopping,
                                 (LiveStage::Paused, _) => LiveStage::Sent,
@@ -160,7 +165,7 @@ impl World {
                         }
                         None => InstanceCommand::CommitMove { id, target_epoch: m.target_epoch, at: Timestamp(self.1) },
                     },
-                    None => match next_owner(&self.0, &Idle, &instance).unwrap() {
+                    None => match choose_move_target(&self.0, &Idle, &instance).unwrap() {
                         Ok(node) => InstanceCommand::AssignMove { id, target_epoch: m.target_epoch, node },
                         Err(why) => InstanceCommand::AbortMove {
                             id,
@@ -170,7 +175,7 @@ impl World {
                     },
                 },
                 Placement::On { node, epoch } if !instance.is_settled() => {
-                    let (phase, reason) = match instance.run.intent {
+                    let (phase, reason) = match instance.desired_run.intent {
                         Intent::Running if name.starts_with("unstartable") && *node != NodeId(1) => {
                             (Phase::Stopped, Some("no such init".into()))
                         }
@@ -179,15 +184,26 @@ impl World {
                         }
                         Intent::Running => (Phase::Running, None),
                         Intent::Frozen => (Phase::Frozen, None),
-                        _ if name.starts_with("stubborn") && !instance.run.stop.force && instance.has_root_volume() => {
+                        _ if name.starts_with("stubborn")
+                            && !instance.desired_run.stop_mode.force
+                            && instance.has_root_volume() =>
+                        {
                             (Phase::Running, Some("it does not listen".into()))
                         }
                         _ => (Phase::Stopped, None),
                     };
-                    let request = instance.run.request;
+                    let request = instance.desired_run.request_number;
                     let at = Timestamp(self.1);
                     let generation = Generation(1);
-                    let report = Report { epoch: *epoch, generation, phase, made: true, request, reason, at };
+                    let report = Report {
+                        epoch: *epoch,
+                        generation,
+                        phase,
+                        is_root_created: true,
+                        request_number: request,
+                        reason,
+                        at,
+                    };
                     InstanceCommand::Report { id, report }
                 }
                 Placement::On { .. } | Placement::Unplaced { .. } => continue,
@@ -199,7 +215,7 @@ impl World {
     /// The steps that are planned now.
     pub(crate) fn steps(&mut self) -> Vec<Command> {
         self.1 += 1;
-        evacuations(&self.0, &Idle, &mut self.2, Timestamp(self.1))
+        next_evacuation_commands(&self.0, &Idle, &mut self.2, Timestamp(self.1))
     }
 
     /// Takes these steps. What has changed since the plan may refuse one.
@@ -215,11 +231,11 @@ impl World {
 
     /// Evacuates a member until an instance is copied while it runs.
     pub(crate) fn copy(&mut self, node: u64, name: &str) {
-        self.order(node, Task::Evacuate(Mode::Own));
-        while self.get(name).placement.moving().is_none() {
+        self.order(node, Task::Evacuate(Mode::PerInstance));
+        while self.get(name).placement.current_move().is_none() {
             self.plan();
         }
-        assert_eq!(self.get(name).placement.moving().unwrap().stage(), Some(LiveStage::Copying));
+        assert_eq!(self.get(name).placement.current_move().unwrap().stage(), Some(LiveStage::Copying));
     }
 
     /// Works until no member is being emptied or filled. Every second step is planned twice, as two leaders would.
@@ -244,7 +260,7 @@ impl World {
                 }
             }
             self.owners();
-            if self.0.members.values().all(|m| m.order.is_none()) {
+            if self.0.members.values().all(|m| m.evacuation_order.is_none()) {
                 return;
             }
         }
@@ -257,7 +273,7 @@ impl World {
     }
 
     pub(crate) fn failed(&self, name: &str) -> Option<&str> {
-        self.get(name).pending.evacuation.as_ref()?.failed.as_deref()
+        self.get(name).pending.evacuation.as_ref()?.failure.as_deref()
     }
 }
 

@@ -33,9 +33,9 @@ prop_compose! {
         if !duty { m.duty = Duty::Evacuated; }
         m.config.insert("scheduler.instance".into(), mode.into());
         if !arch { m.announced.architecture = "aarch64".into(); }
-        if !runs { m.announced.drivers.clear(); }
+        if !runs { m.announced.engine_versions.clear(); }
         m.announced.cpus = cpus;
-        m.announced.memory = memory * GIB;
+        m.announced.memory_bytes = memory * GIB;
         m.failure_domain = format!("d{domain}");
         if grouped { m.groups.insert(GroupName::new("fast").unwrap()); }
         m
@@ -91,11 +91,11 @@ fn any_cluster() -> impl Strategy<Value = (ClusterState, Heard)> {
             if let Some(size) = demand.size {
                 root_of(&mut each, size);
             }
-            each.target = demand.target.clone();
+            each.placement_target = demand.target.clone();
             if let Some(owner) = demand.owner {
                 each.placement = Placement::On { node: NodeId(owner), epoch: Epoch(1) };
                 if demand.deleted {
-                    each.run.intent = Intent::Deleted;
+                    each.desired_run.intent = Intent::Deleted;
                 }
             }
             add(&mut state, each);
@@ -103,7 +103,7 @@ fn any_cluster() -> impl Strategy<Value = (ClusterState, Heard)> {
         let load = |(memory, disk, load1): (u64, u64, f64)| Load {
             load1,
             memory_available: memory * GIB,
-            pool_free: [("default".to_owned(), disk * GIB)].into(),
+            pool_free_bytes: [("default".to_owned(), disk * GIB)].into(),
             ..Load::default()
         };
         let heard = heard.into_iter().enumerate();
@@ -116,26 +116,26 @@ fn fits(state: &ClusterState, heard: &Heard, node: NodeId, wanted: &Instance, fr
     let member = state.members.get(&node).unwrap();
     let config = |i: &Instance, key: &str| state.expanded_config(&i.project, &i.spec).get(key).cloned();
     let memory_of = |i: &Instance| {
-        config(i, "limits.memory").map_or(0, |t| parse_memory(&t).unwrap().on_host(member.announced.memory))
+        config(i, "limits.memory").map_or(0, |t| parse_memory(&t).unwrap().bytes_on_host(member.announced.memory_bytes))
     };
     let size_of = |i: &Instance| {
         let devices = state.expanded_devices(&i.project, &i.spec);
         devices["root"].get("size").map_or(0, |t| parse_bytes(t).unwrap())
     };
-    let targeted = match (&wanted.target, member.config["scheduler.instance"].as_str()) {
+    let targeted = match (&wanted.placement_target, member.config["scheduler.instance"].as_str()) {
         (Target::Member(name), _) => *name == member.name,
         (Target::Group(group), mode) => member.groups.contains(group) && mode != "manual",
         (Target::Any, mode) => matches!(mode, "" | "all"),
     };
-    let here: Vec<&Instance> = state.assigned_to(node).collect();
-    let living: u64 = here.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| memory_of(i)).sum();
+    let here: Vec<&Instance> = state.instances_owned_by(node).collect();
+    let living: u64 = here.iter().filter(|i| i.desired_run.intent != Intent::Deleted).map(|i| memory_of(i)).sum();
     let promised: u64 = fresh.iter().map(|i| memory_of(i)).sum();
     let disk: u64 = here.iter().map(|i| size_of(i)).sum();
     let fresh_disk: u64 = fresh.iter().map(|i| size_of(i)).sum();
     let load = heard.load(node);
     let ready = matches!(
         state.pools.values().next().unwrap().status.get(&node),
-        Some(PoolStatus::Ready { total }) if disk + fresh_disk + size_of(wanted) <= *total || size_of(wanted) == 0
+        Some(PoolStatus::Ready { total_bytes: total }) if disk + fresh_disk + size_of(wanted) <= *total || size_of(wanted) == 0
     );
     let cpus = config(wanted, "limits.cpu").is_none_or(|t| match parse_cpu(&t).unwrap() {
         Cpu::Count(n) => n <= member.announced.cpus,
@@ -146,12 +146,12 @@ fn fits(state: &ClusterState, heard: &Heard, node: NodeId, wanted: &Instance, fr
         && member.health == Health::Online
         && member.duty == Duty::Active
         && member.announced.architecture == "x86_64"
-        && member.announced.drivers.contains_key("container")
+        && member.announced.engine_versions.contains_key("container")
         && ready
         && cpus
-        && (need == 0 || living + promised + need <= member.announced.memory)
+        && (need == 0 || living + promised + need <= member.announced.memory_bytes)
         && load.is_none_or(|l| {
-            let free = l.pool_free["default"].saturating_sub(fresh_disk);
+            let free = l.pool_free_bytes["default"].saturating_sub(fresh_disk);
             (need == 0 || promised + need <= l.memory_available) && free > 0 && size_of(wanted) <= free
         })
 }
@@ -197,9 +197,9 @@ proptest! {
             let node = *state.members.keys().nth(which % state.members.len()).unwrap();
             match step {
                 0 => drop(state.instances.remove(&id)),
-                1 => state.instances.get_mut(&id).unwrap().run.intent = Intent::Deleted,
+                1 => state.instances.get_mut(&id).unwrap().desired_run.intent = Intent::Deleted,
                 2 => set(&mut state.instances.get_mut(&id).unwrap(), "limits.memory", "1GiB"),
-                3 => state.members.get_mut(&node).unwrap().announced.memory += GIB,
+                3 => state.members.get_mut(&node).unwrap().announced.memory_bytes += GIB,
                 4 => {
                     let key = state.profiles.keys().next().unwrap().clone();
                     state.profiles.get_mut(&key).unwrap().config = map(&[("limits.memory", "2GiB")]);

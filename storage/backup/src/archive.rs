@@ -43,7 +43,8 @@ use basalt_storage::image::pack::Fidelity;
 use basalt_storage::transfer::is_sent_xattr;
 
 /// Preserves all properties of a guest's files: device nodes, extended attributes, `chattr` flags and Btrfs subvolumes.
-const FULL_FIDELITY: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr, properties: true };
+const FULL_FIDELITY: Fidelity =
+    Fidelity { includes_devices: true, includes_xattr: is_sent_xattr, includes_flags_and_subvolumes: true };
 /// How error messages name a backup file.
 const ERROR_SUBJECT: &str = "backup";
 /// The only storage driver whose native streams can be imported, into any pool.

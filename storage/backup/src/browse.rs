@@ -10,7 +10,7 @@ use std::sync::Arc;
 use basalt_model::VolumeId;
 use basalt_port::backup_targets::{StoredContent, StoredFile};
 use basalt_port::files::{FileAttributes, FileError, FileKind, MAX_LINKS};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::Guid;
 use basalt_storage::catalog::{Content, Entry};
 use basalt_types::backup_file::Index;
@@ -85,7 +85,10 @@ impl Browser {
             Content::Special => return Err(FileError::Invalid("is a device, pipe or socket".into())),
         };
         let Entry { mode, uid, gid, modified, .. } = *entry;
-        Ok(StoredFile { attributes: FileAttributes { kind, mode, uid, gid, size, links: 1, modified }, content })
+        Ok(StoredFile {
+            attributes: FileAttributes { kind, mode, uid, gid, size, link_count: 1, modified_at_secs: modified },
+            content,
+        })
     }
 
     /// Returns the path of each mount, for a lookup of `path`. A device's path may lead through links, such as `/var/run`.
@@ -173,7 +176,8 @@ impl Browser {
         let missing_disk_error =
             || FileError::Invalid(format!("the disk at {} is not in this backup", mount.path.display()));
         let (series, guid) = mount.backup.ok_or_else(missing_disk_error)?;
-        let files = self.repository.list_files(series, guid).await.map_err(|error| FileError::Other(chain(&error)))?;
+        let files =
+            self.repository.list_files(series, guid).await.map_err(|error| FileError::Other(error_chain(&error)))?;
         let disk_message =
             "files cannot be read from a VM's disk or a block volume: restore the backup under a new name";
         files.map(Arc::new).ok_or_else(|| FileError::Invalid(disk_message.into()))

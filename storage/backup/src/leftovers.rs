@@ -19,13 +19,13 @@ pub fn trial_cleanup_commands(
         // `volatile.verifies` holds the id of the member that runs the trial restore.
         let member = instance::VOLATILE_VERIFIES.of(&candidate.spec.config);
         member.is_some_and(|member| is_abandoned(NodeId(member), candidate.created_at))
-            && candidate.run.intent != Intent::Deleted
+            && candidate.desired_run.intent != Intent::Deleted
     });
     let instances = instances.map(|candidate| delete_instance_command(candidate.id, now));
     let volumes = view.volumes.values().filter(|custom_volume| {
         let member = volume::VOLATILE_VERIFIES.of(&custom_volume.config);
         member.is_some_and(|member| is_abandoned(NodeId(member), custom_volume.created_at))
-            && custom_volume.holds_name()
+            && custom_volume.is_not_being_deleted()
     });
     instances
         .chain(volumes.map(|custom_volume| Command::Volume(VolumeCommand::Delete { id: custom_volume.id })))
@@ -42,7 +42,7 @@ pub(crate) fn restore_cleanup_commands(
 ) -> Vec<Command> {
     let mut commands = Vec::new();
     for custom_volume in view.volumes.values().filter(|custom_volume| {
-        custom_volume.holds_name() && is_abandoned(custom_volume.owner, custom_volume.created_at)
+        custom_volume.is_not_being_deleted() && is_abandoned(custom_volume.owner, custom_volume.created_at)
     }) {
         // `volatile.restores` holds the id of the instance that is being restored with the volume.
         let Some(id) = volume::VOLATILE_RESTORES.of(&custom_volume.config).map(InstanceId) else { continue };
@@ -75,7 +75,7 @@ pub(crate) fn empty_import_cleanup(
         let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&imported_instance.spec.config);
         if !is_abandoned(owner, imported_instance.created_at)
             || is_protected
-            || imported_instance.run.intent == Intent::Deleted
+            || imported_instance.desired_run.intent == Intent::Deleted
         {
             continue;
         }
@@ -101,7 +101,7 @@ fn delete_instance_command(id: InstanceId, now: Timestamp) -> Command {
     let intent = Intent::Deleted;
     let restart = false;
     let stop_mode = StopMode::default();
-    Command::Instance(InstanceCommand::SetRun { id, intent, restart, stop: stop_mode, at: now })
+    Command::Instance(InstanceCommand::SetRun { id, intent, restart, stop_mode, at: now })
 }
 
 #[cfg(test)]
@@ -127,8 +127,8 @@ mod tests {
                 epoch,
                 generation,
                 phase,
-                made: false,
-                request: 0,
+                is_root_created: false,
+                request_number: 0,
                 reason: Some(why.into()),
                 at,
             });

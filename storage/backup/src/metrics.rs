@@ -21,7 +21,7 @@ pub struct BackupMetrics {
     pub failures: IntCounter,
     pub bytes: IntCounter,
     /// 1 if the last trial restores from a target succeeded.
-    verified: IntGaugeVec,
+    is_verified: IntGaugeVec,
     verified_at: IntGaugeVec,
     succeeded_at: IntGaugeVec,
     /// What was last read from the targets about the good and the damaged backups of each volume.
@@ -47,7 +47,7 @@ impl BackupMetrics {
                 "basalt_backup_stored_bytes_total",
                 "Bytes that these backups occupy on the targets.",
             )?,
-            verified: register_gauge(
+            is_verified: register_gauge(
                 "basalt_backup_verified",
                 "1 when the last trial restore of each instance and volume from the target succeeded.",
                 &["target"],
@@ -71,12 +71,12 @@ impl BackupMetrics {
         // The lock is held throughout, because two tasks call this.
         let last_good = self.last_good.lock();
         self.succeeded_at.reset();
-        self.verified.reset();
+        self.is_verified.reset();
         self.verified_at.reset();
         for backup_target in view.backup_targets.values() {
-            if let Some(last_trial) = &backup_target.verified {
-                let trial_secs = i64::try_from(last_trial.at.secs()).unwrap_or(i64::MAX);
-                self.verified
+            if let Some(last_trial) = &backup_target.last_trial_restore {
+                let trial_secs = i64::try_from(last_trial.ended_at.secs()).unwrap_or(i64::MAX);
+                self.is_verified
                     .with_label_values(&[backup_target.name.as_str()])
                     .set(view.failed_trials(backup_target).is_empty().into());
                 self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(trial_secs);
@@ -98,10 +98,10 @@ impl BackupMetrics {
             Record::Custom(volume) => format!("{}/{}", volume.pool, volume.name),
         };
         let newest_backup_at =
-            view.series.get(key).map(|series| series.newest).filter(|time| *time != Timestamp::NEVER);
-        let contents = contents.filter(|contents| Some(contents.newest) == newest_backup_at);
+            view.backup_series.get(key).map(|series| series.last_success_at).filter(|time| *time != Timestamp::NEVER);
+        let contents = contents.filter(|contents| Some(contents.as_of_backup_at) == newest_backup_at);
         let succeeded_at =
-            contents.map_or(newest_backup_at, |contents| contents.last_good).unwrap_or(volume.created_at());
+            contents.map_or(newest_backup_at, |contents| contents.last_good_at).unwrap_or(volume.created_at());
         let gauge = self.succeeded_at.with_label_values(&[key.1.as_str(), volume.project().as_str(), name.as_str()]);
         gauge.set(i64::try_from(succeeded_at.secs()).unwrap_or(i64::MAX));
     }
@@ -125,8 +125,9 @@ mod tests {
         state.instances.insert(web.id, web);
         let key = (source, nas);
         let second = |number: u64| Timestamp(number * 1_000_000);
-        let read =
-            |newest, at: Option<u64>| Some(Contents { newest: second(newest), last_good: at.map(second), damaged: 0 });
+        let read = |newest, at: Option<u64>| {
+            Some(Contents { as_of_backup_at: second(newest), last_good_at: at.map(second), damaged_count: 0 })
+        };
         for (newest, good, seconds) in [
             (Timestamp::NEVER, None, 5),
             (second(9), None, 9),
@@ -134,7 +135,7 @@ mod tests {
             (second(9), read(9, None), 5),
             (second(11), read(9, None), 11),
         ] {
-            state.series.insert(key.clone(), Series { newest, ..Series::new(source) });
+            state.backup_series.insert(key.clone(), Series { last_success_at: newest, ..Series::new(source) });
             metrics.set_last_success(&state, &key, good.as_ref());
             assert_eq!(metrics.succeeded_at.with_label_values(&["nas", "default", "web"]).get(), seconds);
         }

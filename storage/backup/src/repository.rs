@@ -107,7 +107,7 @@ impl Repository {
             (Some(true), _) => {
                 // The store may be read-only, as after a disaster.
                 if let Err(error) = self.write_marker().await {
-                    tracing::warn!(error = basalt_runtime::chain(&error), "cannot repair a backup target");
+                    tracing::warn!(error = basalt_runtime::error_chain(&error), "cannot repair a backup target");
                 }
                 Ok(true)
             }
@@ -148,7 +148,7 @@ impl Repository {
     pub async fn list_backups(&self, series: VolumeId) -> Result<Vec<BackupEntry>, Error> {
         let names = self.store.list(&manifest::manifests_directory(series)).await?;
         let mut backups: Vec<BackupEntry> = names.iter().filter_map(|name| BackupEntry::parse(name)).collect();
-        backups.sort_by_key(|backup| (backup.at, backup.guid));
+        backups.sort_by_key(|backup| (backup.taken_at, backup.guid));
         Ok(backups)
     }
 
@@ -156,8 +156,8 @@ impl Repository {
     pub async fn read_manifest(&self, series: VolumeId, backup: &BackupEntry) -> Result<Manifest, Error> {
         let name = backup.manifest_name(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
-        // `saved` repeats the information in the manifest's name.
-        if manifest.saved == *backup {
+        // `entry` repeats the information in the manifest's name.
+        if manifest.entry == *backup {
             Ok(manifest)
         } else {
             Err(Error::invalid(ERROR_SUBJECT, format!("{name} is the manifest of another backup")))
@@ -171,7 +171,7 @@ impl Repository {
         let dependent_backup = backups.iter().find(|backup| backup.base == Some(guid));
         if let Some(dependent_backup) = dependent_backup {
             let reason = format!("backup {} builds on it: remove that one first", dependent_backup.guid);
-            return Err(Error::Busy { what: format!("backup {guid}"), why: reason });
+            return Err(Error::Busy { object: format!("backup {guid}"), why: reason });
         }
         match backups.iter().find(|backup| backup.guid == guid) {
             Some(backup) => self.discard(series, backup).await,
@@ -224,7 +224,7 @@ impl Repository {
         let reason = match error.kind() {
             ErrorKind::NotFound => format!("{name} is missing"),
             ErrorKind::Host if self.is_reachable().await => {
-                format!("{name} cannot be read: {}", basalt_runtime::chain(&error))
+                format!("{name} cannot be read: {}", basalt_runtime::error_chain(&error))
             }
             ErrorKind::NoSpace | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
                 return Err(error);

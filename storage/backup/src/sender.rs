@@ -27,7 +27,7 @@ use basalt_model::{
 };
 use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
-use basalt_runtime::{Backoff, Shutdown, chain};
+use basalt_runtime::{Backoff, Shutdown, error_chain};
 use basalt_storage::delta::State;
 use basalt_storage::{Error, ErrorKind, Guid, Point, Progress};
 use basalt_types::backup_file::Index;
@@ -74,13 +74,16 @@ struct PendingBackup<'a> {
 impl<'a> PendingBackup<'a> {
     /// Returns the backup, unless the run is over, or its snapshot has left this member.
     fn find(view: &'a StateView, key: &SeriesKey, id: SnapshotId, local_member: NodeId) -> Option<Self> {
-        let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
+        let series = view.backup_series.get(key).filter(|series| series.running_backup_id == Some(id))?.id;
         let ready_backup = |key: (VolumeId, SnapshotId)| {
             view.backups.get(&key).filter(|backup| backup.is_ready() && view.volume_owner(key.0) == Some(local_member))
         };
         // The backups of the storage volumes that were taken together with that of the root volume.
-        let volumes =
-            view.group_volumes(key.0, id).iter().map(|part| ready_backup(part.key())).collect::<Option<_>>()?;
+        let volumes = view
+            .snapshot_group_volumes(key.0, id)
+            .iter()
+            .map(|part| ready_backup(part.key()))
+            .collect::<Option<_>>()?;
         Some(PendingBackup { series, backup: ready_backup((key.0, id))?, volumes })
     }
 }
@@ -103,7 +106,7 @@ impl Sender {
         let mut busy_series = BTreeSet::new();
         loop {
             let view = self.cluster.view();
-            for (key, id, snapshot_result) in due_runs(&view, self.cluster.raft_status().me) {
+            for (key, id, snapshot_result) in due_runs(&view, self.cluster.raft_status().local_id) {
                 if busy_series.len() < MAX_CONCURRENT_BACKUPS && busy_series.insert(key.clone()) {
                     runs.push(self.send_and_report(key, id, snapshot_result).boxed());
                 }
@@ -120,9 +123,9 @@ impl Sender {
 
     /// Waits for a change that may make a run due. Tables that have not changed are compared in constant time.
     async fn wait_for_run_change(&self, old_view: &StateView) {
-        let has_runs = old_view.series.values().any(|series| series.current.is_some());
+        let has_runs = old_view.backup_series.values().any(|series| series.running_backup_id.is_some());
         let mut view = self.cluster.changed_since(old_view.version).await;
-        while !has_runs && view.series == old_view.series {
+        while !has_runs && view.backup_series == old_view.backup_series {
             view = self.cluster.changed_since(view.version).await;
         }
     }
@@ -131,7 +134,7 @@ impl Sender {
         loop {
             let view = self.cluster.view();
             let started_at = tokio::time::Instant::now();
-            self.metrics.update_gauges(&view, self.cluster.raft_status().me);
+            self.metrics.update_gauges(&view, self.cluster.raft_status().local_id);
             // An update visits all instances, so it is limited to 1 % of the time.
             tokio::time::sleep((100 * started_at.elapsed()).clamp(BASE_DELAY / 20, BASE_DELAY)).await;
             self.cluster.changed_since(view.version).await;
@@ -144,7 +147,7 @@ impl Sender {
         let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
         loop {
             if let Ok(view) = self.cluster.linearizable().await {
-                let local_member = self.cluster.raft_status().me;
+                let local_member = self.cluster.raft_status().local_id;
                 let is_abandoned = |member: NodeId, created_at: Timestamp| {
                     member == local_member && created_at < self.backup_targets.started_at
                 };
@@ -175,12 +178,12 @@ impl Sender {
     /// Sends a backup if its snapshot was taken, and reports the result to the cluster.
     async fn send_and_report(&self, key: SeriesKey, id: SnapshotId, snapshot_result: Result<(), String>) -> SeriesKey {
         let outcome = match snapshot_result {
-            Ok(()) => self.send_with_retries(&key, id).await.map_err(|error| chain(&error)),
+            Ok(()) => self.send_with_retries(&key, id).await.map_err(|error| error_chain(&error)),
             Err(reason) => Err(reason),
         };
         self.metrics.runs.inc();
         let mut volumes = vec![key.0];
-        volumes.extend(self.cluster.view().group_volumes(key.0, id).iter().map(|part| part.volume));
+        volumes.extend(self.cluster.view().snapshot_group_volumes(key.0, id).iter().map(|part| part.volume));
         let failure = outcome.err();
         if failure.is_none() {
             // This must precede the report, after which the snapshots are removed.
@@ -195,8 +198,7 @@ impl Sender {
             let backup_target = key.1.clone();
             let ended_at = self.clock.now();
             let failure = failure.clone();
-            let end_command =
-                BackupTargetCommand::End { backup_target, volume: key.0, id, at: ended_at, failed: failure };
+            let end_command = BackupTargetCommand::End { backup_target, volume: key.0, id, at: ended_at, failure };
             match self.cluster.propose(Command::BackupTarget(end_command)).await {
                 Ok(_) => break,
                 Err(error) => tracing::debug!(%error, "cannot report the end of a backup yet"),
@@ -217,7 +219,7 @@ impl Sender {
         loop {
             match self.send(key, id).await {
                 Err(error) if error.kind() == ErrorKind::Host && attempt < MAX_ATTEMPTS => {
-                    tracing::info!(volume = %key.0, backup_target = %key.1, error = chain(&error), "retrying the backup");
+                    tracing::info!(volume = %key.0, backup_target = %key.1, error = error_chain(&error), "retrying the backup");
                 }
                 result => return result,
             }
@@ -232,7 +234,7 @@ impl Sender {
         let (source, volumes) = self.open_sources(&view, key, id).await?;
         // Prune before the backup, too, because it may need the space.
         if let Err(error) = self.prune(&view, &backup_target, key, source.guid).await {
-            tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
+            tracing::warn!(backup_target = %key.1, error = error_chain(&error), "cannot remove old backups");
         }
         let result = self.store_and_commit(&backup_target, key, id, &source, &volumes).await;
         // If the target did not answer, the manifest may still arrive, and the next attempt needs the volumes.
@@ -240,7 +242,7 @@ impl Sender {
             let removal =
                 backup_target.remove_orphans(|series| belongs_to(series, source.series), |guid| guid == source.guid);
             if let Err(error) = removal.await {
-                tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove the volumes of a failed backup");
+                tracing::warn!(backup_target = %key.1, error = error_chain(&error), "cannot remove the volumes of a failed backup");
             }
         }
         result
@@ -265,18 +267,18 @@ impl Sender {
         // There is no draft (an uncommitted backup) if this member was killed right after it had completed the backup.
         let Some(draft) = draft else { return Ok(()) };
         let confirmed_view = self.cluster.linearizable().await.map_err(|error| Error::Host {
-            place: "the cluster".into(),
+            location: "the cluster".into(),
             step: "confirm that the backup is still needed".into(),
             source: error.into(),
         })?;
-        if PendingBackup::find(&confirmed_view, key, id, self.cluster.raft_status().me).is_none() {
+        if PendingBackup::find(&confirmed_view, key, id, self.cluster.raft_status().local_id).is_none() {
             backup_target.abandon(draft).await?;
             return Err(cancelled_error(key));
         }
         let stored_backup = backup_target.complete_group(draft, volumes).await?;
         self.metrics.bytes.inc_by(stored_backup.bytes);
         if let Err(error) = self.prune_and_remove_stale(&confirmed_view, backup_target, key, &stored_backup).await {
-            tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
+            tracing::warn!(backup_target = %key.1, error = error_chain(&error), "cannot remove old backups; the next run tries again");
         }
         Ok(())
     }
@@ -288,8 +290,8 @@ impl Sender {
         key: &SeriesKey,
         id: SnapshotId,
     ) -> Result<(Source, Vec<Source>), Error> {
-        let pending_backup =
-            PendingBackup::find(view, key, id, self.cluster.raft_status().me).ok_or_else(|| cancelled_error(key))?;
+        let pending_backup = PendingBackup::find(view, key, id, self.cluster.raft_status().local_id)
+            .ok_or_else(|| cancelled_error(key))?;
         let guid = Guid::from(id);
         let mut volumes = Vec::new();
         let mut index = (self.describe)(view, pending_backup.backup).ok_or_else(|| cancelled_error(key))?;
@@ -314,13 +316,13 @@ impl Sender {
     ) -> Result<Source, Error> {
         let volume = backup.volume;
         let host_error =
-            |step: &str, source| Error::Host { place: format!("volume {volume}"), step: step.into(), source };
+            |step: &str, source| Error::Host { location: format!("volume {volume}"), step: step.into(), source };
         let pool = view.pool_of(volume).ok_or_else(|| Error::not_found(format!("the pool of volume {volume}")))?;
         let store = self.pools.get(&pool).map_err(|reason| host_error("open its pool", reason.into()))?;
         let index = serde_json::to_value(index).map_err(|error| host_error("describe it", error.into()))?;
         // The lock is held only while the snapshot is opened. A backup may take hours, and is abandoned if the volume
         // is replaced or deleted meanwhile.
-        let guard = self.pools.lock(volume).read().await;
+        let guard = self.pools.volume_lock(volume).read().await;
         let tree = store.snapshots.view(volume, Point::Snapshot(backup.id)).await?;
         drop(guard);
         let changed_blocks = self.changed_blocks(&store, volume, backup.id, &tree, series).await;
@@ -328,16 +330,16 @@ impl Sender {
         Ok(Source {
             series,
             guid,
-            at: backup.created_at,
+            taken_at: backup.created_at,
             state: State { view: Arc::new(tree), is_live: false },
-            subject: index,
+            subject_description: index,
         })
     }
 
     /// Waits until a backup is not wanted any more, or has to be sent by another member.
     async fn until_cancelled(&self, key: &SeriesKey, id: SnapshotId) {
         let mut view = self.cluster.view();
-        while PendingBackup::find(&view, key, id, self.cluster.raft_status().me).is_some() {
+        while PendingBackup::find(&view, key, id, self.cluster.raft_status().local_id).is_some() {
             view = self.cluster.changed_since(view.version).await;
         }
     }
@@ -351,7 +353,7 @@ impl Sender {
         key: &SeriesKey,
         current_guid: Guid,
     ) -> Result<(), Error> {
-        let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) else {
+        let (Some(series), Some(target)) = (view.backup_series.get(key), view.backup_targets.get(&key.1)) else {
             return Ok(());
         };
         backup_target.prune(series.id, target.retention(), self.clock.now()).await?;
@@ -375,7 +377,7 @@ impl Sender {
             None => {
                 let is_retired = |series: VolumeId| {
                     !view
-                        .series
+                        .backup_series
                         .values()
                         .any(|known_series| known_series.id == series || belongs_to(series, known_series.id))
                 };
@@ -387,7 +389,7 @@ impl Sender {
 
 /// Returns the runs that this member must finish, oldest first, each with the result of its snapshot.
 fn due_runs(view: &StateView, local_member: NodeId) -> Vec<(SeriesKey, SnapshotId, Result<(), String>)> {
-    let current_runs = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
+    let current_runs = view.backup_series.iter().filter_map(|(key, series)| Some((key, series.running_backup_id?)));
     let local_runs = current_runs.filter(|(key, _)| view.volume_owner(key.0) == Some(local_member));
     let mut runs: Vec<_> = local_runs
         .filter_map(|(key, id)| {
@@ -396,7 +398,7 @@ fn due_runs(view: &StateView, local_member: NodeId) -> Vec<(SeriesKey, SnapshotI
                 Some(Stage::Pending) => return None,
                 Some(Stage::Ready) => Ok(()),
                 Some(Stage::Failed { reason }) => Err(format!("cannot take a snapshot: {reason}")),
-                Some(Stage::Deleting | Stage::Receiving | Stage::Former) | None => {
+                Some(Stage::Deleting | Stage::Receiving | Stage::Obsolete) | None => {
                     Err(cancelled_error(key).to_string())
                 }
             };
@@ -411,5 +413,5 @@ fn due_runs(view: &StateView, local_member: NodeId) -> Vec<(SeriesKey, SnapshotI
 fn cancelled_error(key: &SeriesKey) -> Error {
     let reason =
         "was moved, replaced or deleted, or an attached volume or its backup target was, before the backup completed";
-    Error::Invalid { what: format!("volume {}", key.0), why: reason.into() }
+    Error::Invalid { object: format!("volume {}", key.0), why: reason.into() }
 }

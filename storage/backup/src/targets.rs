@@ -54,7 +54,7 @@ impl BackupTargets {
     pub async fn open(&self, name: &BackupTargetName) -> Result<Repository, Error> {
         let view = self.cluster.view();
         let target =
-            view.backup_targets.get(name).ok_or_else(|| Error::NotFound { what: format!("backup target {name}") })?;
+            view.backup_targets.get(name).ok_or_else(|| Error::NotFound { object: format!("backup target {name}") })?;
         Repository::open(self.open_store(target).await?, secret::read_key(&self.key_directory, name).await?).await
     }
 
@@ -64,7 +64,7 @@ impl BackupTargets {
         if self.cluster.view().feature_level < LEVEL_11 {
             return false;
         }
-        let command = BackupTargetCommand::Checked { backup_target: key.1.clone(), volume: key.0, contents };
+        let command = BackupTargetCommand::RecordContents { backup_target: key.1.clone(), volume: key.0, contents };
         let result = self.cluster.propose(Command::BackupTarget(command)).await;
         result.inspect_err(|error| tracing::debug!(%error, "cannot record the check of a backup series")).is_ok()
     }
@@ -75,7 +75,7 @@ impl BackupTargets {
         let view = self.cluster.view();
         let is_affected = |known_series: &Series| known_series.id == series || belongs_to(series, known_series.id);
         let key = view
-            .series
+            .backup_series
             .iter()
             .find(|(key, known_series)| key.1 == *name && is_affected(known_series))
             .map(|(key, _)| key.clone());
@@ -112,12 +112,12 @@ impl BackupTargets {
                 self.s3.open_store(target, secret::read_login(&self.key_directory, name).await?)
             }
             (BackupTargetKind::Dir, _) if target.has_lost_owner(&self.cluster.view()) => Err(Error::Invalid {
-                what: format!("backup target {name}"),
+                object: format!("backup target {name}"),
                 why: format!(
                     "its member was removed: run `basalt backup target create {name} dir path=... --target MEMBER`"
                 ),
             }),
-            (BackupTargetKind::Dir, Some(owner)) if owner != self.cluster.raft_status().me => {
+            (BackupTargetKind::Dir, Some(owner)) if owner != self.cluster.raft_status().local_id => {
                 Ok(self.peers.clone().directory(owner, name))
             }
             (BackupTargetKind::Dir, _) => {

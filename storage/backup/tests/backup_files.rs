@@ -47,7 +47,7 @@ async fn store(directory: &Path, test: &str) -> Option<Store> {
 
 fn host(directory: &Path) -> StorageHost {
     let member = MemberName::new("here").unwrap();
-    StorageHost { state_dir: directory.to_owned(), runner: Arc::new(HostRunner), member, engine: None }
+    StorageHost { state_dir: directory.to_owned(), runner: Arc::new(HostRunner), member_name: member, engine: None }
 }
 
 fn plain() -> PoolName {
@@ -63,20 +63,20 @@ fn contents(subject: Subject, snapshots: &[&str]) -> Contents {
     let snapshots = snapshots.iter().map(|name| Snapshot {
         name: (*name).to_owned(),
         id: snapshot(),
-        ids: ForeignIdMap::default(),
+        id_map: ForeignIdMap::default(),
     });
     Contents {
         subject,
         snapshots: snapshots.collect(),
-        ids: ForeignIdMap::default(),
-        backend: "dir".into(),
+        id_map: ForeignIdMap::default(),
+        source_driver: "dir".into(),
         max_disk_bytes: None,
     }
 }
 
 /// The map that LXD has written into the index.
 fn shifted() -> ForeignIdMap {
-    let range = IdRange { disk: 100_000, guest: 0, count: 10_000_001 };
+    let range = IdRange { first_disk_id: 100_000, first_guest_id: 0, count: 10_000_001 };
     ForeignIdMap { users: vec![range], groups: vec![range] }
 }
 
@@ -98,8 +98,8 @@ async fn exports_of_lxd_and_incus_become_volumes() {
     ] {
         let to = NewVolume::root(basalt_model::InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Files, None);
         let mut contents = contents(Subject::Container, &["snap0"]);
-        contents.snapshots[0].ids = ids.clone();
-        (contents.ids, contents.backend) = (ids, backend.into());
+        contents.snapshots[0].id_map = ids.clone();
+        (contents.id_map, contents.source_driver) = (ids, backend.into());
         restore(&store, read(name), &to, &contents).await.unwrap_or_else(|error| panic!("{name}: {error}"));
         let now = view(&store, to.id, Point::Now).await;
         let busybox = now.root().join("bin/busybox").metadata().unwrap();
@@ -107,8 +107,12 @@ async fn exports_of_lxd_and_incus_become_volumes() {
         let [sample, link] = ["sample.txt", "hardlink"].map(|file| now.root().join("root").join(file));
         assert_eq!(std::fs::read_to_string(&sample).unwrap(), AFTER, "{name}");
         assert_eq!(sample.metadata().unwrap().ino(), link.metadata().unwrap().ino(), "{name}");
-        assert!(now.volume().join("metadata.yaml").exists() && !now.volume().join("backup.yaml").exists(), "{name}");
-        let left = std::fs::read_dir(now.volume()).unwrap().map(|entry| entry.unwrap().file_name());
+        assert!(
+            now.volume_directory().join("metadata.yaml").exists()
+                && !now.volume_directory().join("backup.yaml").exists(),
+            "{name}"
+        );
+        let left = std::fs::read_dir(now.volume_directory()).unwrap().map(|entry| entry.unwrap().file_name());
         assert!(left.into_iter().all(|entry| !entry.to_str().unwrap().starts_with("stream.")), "{name}");
         let then = view(&store, to.id, Point::Snapshot(contents.snapshots[0].id)).await;
         assert_eq!(then.root().join("bin/busybox").metadata().unwrap().uid(), 0, "{name}");
@@ -187,7 +191,7 @@ async fn what_was_exported_comes_back() {
     let from = NewVolume::root(basalt_model::InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Files, None);
     let made = store.volumes.ensure(&from, basalt_storage::Origin::Empty).await.unwrap().root().unwrap();
     furnish(&made.path);
-    std::fs::write(made.volume().join("metadata.yaml"), "architecture: x86_64\n").unwrap();
+    std::fs::write(made.volume_directory().join("metadata.yaml"), "architecture: x86_64\n").unwrap();
     let taken = snapshot();
     store.snapshots.take(from.id, taken).await.unwrap();
     std::fs::write(made.path.join("new"), "later").unwrap();
@@ -226,7 +230,7 @@ async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
     let from = root();
     let to = root();
     let made = store.volumes.ensure(&from, basalt_storage::Origin::Empty).await.unwrap();
-    let Attached::Device { disk, state, .. } = made else { panic!("no disk") };
+    let Attached::Device { disk, state_directory: state, .. } = made else { panic!("no disk") };
     let disk = std::fs::File::options().write(true).open(disk).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&disk, b"end", 6 << 20).unwrap();
     std::fs::write(state.join("hardware.json"), "{}").unwrap();
@@ -245,7 +249,9 @@ async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
     };
     let file = exported(&store, export).await;
     restore(&store, file, &to, &contents(Subject::Vm, &[])).await.unwrap();
-    let Some(Attached::Device { state, .. }) = store.volumes.open(to.id).await.unwrap() else { panic!("no disk") };
+    let Some(Attached::Device { state_directory: state, .. }) = store.volumes.open(to.id).await.unwrap() else {
+        panic!("no disk")
+    };
     assert_eq!(std::fs::read_to_string(state.join("hardware.json")).unwrap(), "{}");
     assert_eq!(std::fs::read_to_string(state.join("tpm/tpm2-00.permall")).unwrap(), "sealed");
     assert_eq!(std::fs::read_to_string(state.join("OVMF_VARS_4M.ms.fd")).unwrap(), "boot order");
@@ -275,7 +281,7 @@ impl Native for Recorded {
     }
 
     async fn build(&self, _: &NewVolume, _: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
-        Err(Error::NotFound { what: "a pool on Btrfs".into() })
+        Err(Error::NotFound { object: "a pool on Btrfs".into() })
     }
 }
 
@@ -289,7 +295,7 @@ async fn a_pool_on_btrfs_exports_its_own_streams() {
     let part = |name: &str, config| Part { point: Point::Snapshot(snapshot()), name: name.into(), config };
     // More than fits into one command.
     let parts = vec![part("s0", None), part("", Some(vec![b'#'; 100_000]))];
-    let on_btrfs = |streams| Store { native: Some(Arc::new(Recorded(streams))), ..store.clone() };
+    let on_btrfs = |streams| Store { native_streams: Some(Arc::new(Recorded(streams))), ..store.clone() };
     let nested = on_btrfs([first.clone(), [second.clone(), first.clone()].concat()]);
     assert!(Streams::measure(&nested, id(), &parts).await.unwrap().is_none(), "a guest has a subvolume of its own");
     assert!(Streams::measure(&store, id(), &parts).await.unwrap().is_none());
@@ -314,7 +320,7 @@ async fn a_pool_on_btrfs_exports_its_own_streams() {
     }
     received_by_btrfs(dir.path(), &file).await;
     let to = NewVolume::root(basalt_model::InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Files, None);
-    let contents = Contents { backend: "btrfs".into(), ..contents(Subject::Container, &["s0"]) };
+    let contents = Contents { source_driver: "btrfs".into(), ..contents(Subject::Container, &["s0"]) };
     restore(&store, file, &to, &contents).await.unwrap();
     for (point, names) in [(Point::Snapshot(contents.snapshots[0].id), &["a"][..]), (Point::Now, &["a", "b"][..])] {
         let found = std::fs::read_dir(view(&store, to.id, point).await.root()).unwrap();
@@ -329,7 +335,7 @@ async fn received_by_btrfs(directory: &Path, file: &[u8]) {
     std::fs::write(directory.join("file"), file).unwrap();
     let run = async |program: &str, args: &[&str]| {
         let command = Invocation::new(program).args(args.iter().copied()).directory(directory);
-        HostRunner.run(command).await.unwrap().text()
+        HostRunner.run(command).await.unwrap().stdout_text()
     };
     run("tar", &["-xzf", "file"]).await;
     for (stream, name) in [("backup/snapshots/s0.bin", "rootfs/a"), ("backup/container.bin", "backup.yaml")] {
@@ -382,7 +388,7 @@ async fn hostile_files_reach_nothing_else() {
     for hostile::Case { name, file, subject, backend, is_harmless } in cases {
         let content = if subject == Subject::Vm { Content::Block } else { Content::Files };
         let to = NewVolume::custom(id(), Epoch(1), content, None);
-        let contents = Contents { backend: backend.into(), ..contents(subject, &["snap0"]) };
+        let contents = Contents { source_driver: backend.into(), ..contents(subject, &["snap0"]) };
         let restored = restore(&store, file, &to, &contents).await;
         assert_eq!(census(&canary), before, "{name} has changed something outside");
         match (restored, is_harmless) {

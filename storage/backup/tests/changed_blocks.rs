@@ -56,7 +56,7 @@ async fn back_up(store: &Store, other: &Store, repository: &Repository, series: 
     let before = bytes_read();
     let changed = store.snapshots.changed_blocks(series, id, &view, series).await.unwrap();
     let state = State { view: view.with_changed_blocks(changed).into(), is_live: false };
-    let source = Source { series, guid: id.into(), at: Timestamp(at), state, subject: ().into() };
+    let source = Source { series, guid: id.into(), taken_at: Timestamp(at), state, subject_description: ().into() };
     repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
     let read = bytes_read() - before;
     drop(source);
@@ -151,7 +151,8 @@ async fn only_changed_blocks_are_read_on_zfs() {
     let config = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);
     let store = open_pool(&host, &name, PoolKind::Zfs, &config).await.unwrap();
     let plain = open_pool(&host, &PoolName::new("plain").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
-    let compress = Invocation::new("zfs").args(["set", "compression=on", &format!("basalt-{}-{name}", host.member)]);
+    let compress =
+        Invocation::new("zfs").args(["set", "compression=on", &format!("basalt-{}-{name}", host.member_name)]);
     HostRunner.run(compress).await.unwrap();
     let key = Key::parse(&"a".repeat(64)).unwrap();
     let repository = Repository::open_or_initialise(Arc::new(Directory::new(target.path())), key).await.unwrap();

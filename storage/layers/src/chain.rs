@@ -50,13 +50,14 @@ pub struct Layer {
     pub id: Uuid,
     pub format: Format,
     /// Virtual size in bytes. No layer is smaller than the one below it.
-    pub size: u64,
+    #[serde(rename = "size")]
+    pub virtual_size: u64,
 }
 
 impl Layer {
     /// Creates a layer with a random id.
     pub fn new(format: Format, size: u64) -> Self {
-        Layer { id: Uuid::new_v4(), format, size }
+        Layer { id: Uuid::new_v4(), format, virtual_size: size }
     }
 
     /// Returns the name of the layer's file.
@@ -71,7 +72,7 @@ pub struct Chain {
     /// The directory that contains the layer files and the list.
     pub directory: PathBuf,
     /// The layers below the top one, lowest first.
-    pub lower: Vec<Layer>,
+    pub lower_layers: Vec<Layer>,
     pub top: Layer,
 }
 
@@ -79,7 +80,7 @@ impl Chain {
     /// Builds a chain from `layers`, lowest first. Returns `None` if `layers` is empty.
     pub fn from_layers(directory: &Path, layers: &[Layer]) -> Option<Self> {
         let (top, lower) = layers.split_last()?;
-        Some(Chain { directory: directory.to_owned(), lower: lower.to_vec(), top: *top })
+        Some(Chain { directory: directory.to_owned(), lower_layers: lower.to_vec(), top: *top })
     }
 
     /// Reads the list in a directory.
@@ -98,7 +99,7 @@ impl Chain {
 
     /// All layers, lowest first.
     pub fn layers(&self) -> Vec<Layer> {
-        self.lower.iter().copied().chain([self.top]).collect()
+        self.lower_layers.iter().copied().chain([self.top]).collect()
     }
 
     /// The file of a layer.
@@ -150,7 +151,7 @@ impl Chain {
 
     /// Whether the chain has the same content without its top layer. Unflushed writes of a guest are not seen.
     pub fn has_empty_top(&self) -> io::Result<bool> {
-        if self.lower.last().is_none_or(|layer_below| layer_below.size != self.top.size) {
+        if self.lower_layers.last().is_none_or(|layer_below| layer_below.virtual_size != self.top.virtual_size) {
             return Ok(false);
         }
         let file = File::open(self.path(&self.top))?;

@@ -48,7 +48,7 @@ impl Daemon {
             .args(nodes.iter().flat_map(|node| ["--blockdev".to_owned(), node.to_string()]))
             .args(extra_args)
             .args(["--chardev", "stdio,id=monitor", "--monitor", "chardev=monitor"])
-            .deadline(DEADLINE);
+            .time_limit(DEADLINE);
         let mut process = runner.stream(command).await.map_err(io::Error::other)?;
         let output = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
         let mut daemon = Daemon { process, output };
@@ -141,12 +141,12 @@ impl Export {
 pub async fn merge_into_top(runner: &dyn CommandRunner, chain: &Chain, kept_count: usize) -> io::Result<()> {
     // QEMU always writes a backing file name into the header. The name given is that of the list of layers, so that a
     // program that follows it finds no disk.
-    // `frozen_name` is the name of the read-only block node for the lowest `kept_count` layers.
+    // `frozen_node_name` is the name of the read-only block node for the lowest `kept_count` layers.
     let job = json!({
-        "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(kept_count), "backing-file": LIST_FILE,
+        "job-id": "merge", "device": chain.top.top_node_name(), "base-node": chain.frozen_node_name(kept_count), "backing-file": LIST_FILE,
     });
     // Reopening flushes the layer and reports errors, which closing it would only log.
-    let mut node = chain.top.top_node(chain.frozen_name(kept_count), Cache::default());
+    let mut node = chain.top.top_node(chain.frozen_node_name(kept_count), Cache::default());
     node["read-only"] = true.into();
     let mut daemon = Daemon::start(runner, chain, true, &[]).await?;
     let run_job = async {

@@ -20,7 +20,7 @@ pub const MAX_LAYERS: usize = 32;
 #[derive(Debug, Clone, Copy)]
 struct Usage {
     bytes: u64,
-    links: u64,
+    link_count: u64,
 }
 
 /// The chains of one volume: the current chain first, then the chains of its snapshots.
@@ -37,7 +37,7 @@ impl VolumeChains {
         for chain in chains {
             for layer in chain.layers() {
                 let metadata = std::fs::metadata(chain.path(&layer))?;
-                usage.insert(layer.id, Usage { bytes: metadata.blocks() * 512, links: metadata.nlink() });
+                usage.insert(layer.id, Usage { bytes: metadata.blocks() * 512, link_count: metadata.nlink() });
             }
         }
         Ok(VolumeChains { chains: chains.iter().map(Chain::layers).collect(), usage })
@@ -55,7 +55,7 @@ impl VolumeChains {
         let pair_count =
             self.chains.iter().filter(|chain| chain.windows(2).any(|pair| pair == [*lower, *upper])).count();
         let is_private =
-            |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.links == count_chains_with(layer));
+            |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.link_count == count_chains_with(layer));
         [lower, upper].into_iter().all(|layer| count_chains_with(layer) == pair_count as u64 && is_private(layer))
     }
 

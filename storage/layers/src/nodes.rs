@@ -13,7 +13,7 @@ const FILE_PREFIX: &str = "file-";
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cache {
     /// Whether to bypass the host's page cache.
-    pub direct: bool,
+    pub is_direct: bool,
     /// Whether to ignore flush requests.
     pub no_flush: bool,
 }
@@ -21,12 +21,12 @@ pub struct Cache {
 impl Cache {
     /// Returns the value of a node's `cache` option.
     pub fn options(self) -> Value {
-        json!({ "direct": self.direct, "no-flush": self.no_flush })
+        json!({ "direct": self.is_direct, "no-flush": self.no_flush })
     }
 
     /// The node of a regular file.
     pub fn file_node(self, filename: &str) -> Value {
-        let aio = if self.direct { "native" } else { "threads" };
+        let aio = if self.is_direct { "native" } else { "threads" };
         json!({ "driver": "file", "filename": filename, "aio": aio, "cache": self.options() })
     }
 }
@@ -43,7 +43,7 @@ fn node_name(prefix: &str, id: u128) -> String {
 
 impl Layer {
     /// Returns the name of the layer's format node while the layer is writable.
-    pub fn top_name(&self) -> String {
+    pub fn top_node_name(&self) -> String {
         node_name(TOP_PREFIX, self.id.as_u128())
     }
 
@@ -69,7 +69,7 @@ impl Layer {
     /// Returns the writable format node, which refers to the layer's file node and to the node named `backing`.
     pub fn top_node(&self, backing: Option<String>, cache: Cache) -> Value {
         let node = json!({
-            "node-name": self.top_name(), "read-only": false, "discard": "unmap", "file": self.file_node_name(),
+            "node-name": self.top_node_name(), "read-only": false, "discard": "unmap", "file": self.file_node_name(),
         });
         self.with_format(node, backing, cache)
     }
@@ -88,7 +88,7 @@ impl Layer {
 impl Chain {
     /// Returns the name of the read-only node for the lowest `count` layers, or `None` if `count` is 0. The name
     /// depends on all these layers, because a merge changes the backing chain of a layer.
-    pub fn frozen_name(&self, count: usize) -> Option<String> {
+    pub fn frozen_node_name(&self, count: usize) -> Option<String> {
         let ids = self.layers().into_iter().take(count).map(|layer| layer.id.as_u128());
         ids.reduce(|combined_id, id| combined_id ^ id).map(|ids| node_name(FROZEN_PREFIX, ids))
     }
@@ -98,23 +98,26 @@ impl Chain {
     pub fn frozen_node(&self, index: usize, filename: &str, cache: Cache) -> Value {
         let mut file = cache.file_node(filename);
         file["locking"] = "off".into();
-        let node = json!({ "node-name": self.frozen_name(index + 1), "read-only": true, "file": file });
-        self.lower.get(index).unwrap_or(&self.top).with_format(node, self.frozen_name(index), cache)
+        let node = json!({ "node-name": self.frozen_node_name(index + 1), "read-only": true, "file": file });
+        self.lower_layers.get(index).unwrap_or(&self.top).with_format(node, self.frozen_node_name(index), cache)
     }
 
     /// Returns all nodes for a command line in dependency order, and the name of the topmost node.
     pub fn nodes(&self, writable: bool, cache: Cache) -> (Vec<Value>, String) {
         let filename_of = |layer: &Layer| self.path(layer).to_string_lossy().into_owned();
         let frozen_node_at = |(index, layer)| self.frozen_node(index, &filename_of(layer), cache);
-        let mut nodes: Vec<Value> = self.lower.iter().enumerate().map(frozen_node_at).collect();
-        let lower_count = self.lower.len();
+        let mut nodes: Vec<Value> = self.lower_layers.iter().enumerate().map(frozen_node_at).collect();
+        let lower_count = self.lower_layers.len();
         let top = &self.top;
         if writable {
-            nodes.extend([top.file_node(&filename_of(top), cache), top.top_node(self.frozen_name(lower_count), cache)]);
-            (nodes, top.top_name())
+            nodes.extend([
+                top.file_node(&filename_of(top), cache),
+                top.top_node(self.frozen_node_name(lower_count), cache),
+            ]);
+            (nodes, top.top_node_name())
         } else {
             nodes.push(frozen_node_at((lower_count, top)));
-            (nodes, self.frozen_name(lower_count + 1).unwrap_or_default())
+            (nodes, self.frozen_node_name(lower_count + 1).unwrap_or_default())
         }
     }
 }

@@ -23,7 +23,7 @@ impl Pools {
         // The lock excludes the removal of the pool and concurrent size changes.
         let _guard = self.lock_pool(name).await?;
         let Some(PoolState::Open(_, pool)) = self.states.lock().get(name).cloned() else {
-            return Err(Error::NotFound { what: format!("pool {name}") });
+            return Err(Error::NotFound { object: format!("pool {name}") });
         };
         let mut config = config_of(&pool, local_member);
         config.insert(keys::pool::SIZE.name().to_owned(), size.to_string());
@@ -43,14 +43,15 @@ impl Pools {
     }
 
     async fn lock_pool(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
-        timeout(LOCK_TIMEOUT, self.pool_locks.lock(name.clone()))
-            .await
-            .map_err(|_| Error::Busy { what: format!("pool {name}"), why: "it is being opened or checked".to_owned() })
+        timeout(LOCK_TIMEOUT, self.pool_locks.lock(name.clone())).await.map_err(|_| Error::Busy {
+            object: format!("pool {name}"),
+            why: "it is being opened or checked".to_owned(),
+        })
     }
 }
 
 /// Returns the CLI command that enlarges a pool on a member, if the pool is on a loop file that Basalt manages there.
-pub fn cli_command(view: &ClusterState, pool: &Pool, member_id: NodeId) -> Option<String> {
+pub fn grow_command_hint(view: &ClusterState, pool: &Pool, member_id: NodeId) -> Option<String> {
     let member = view.members.get(&member_id)?;
     let version = member.announced.storage_drivers.get(pool.kind.as_str()).map(String::as_str);
     if !pool.kind.can_grow(version) || keys::pool::SOURCE.text(&config_of(pool, member_id)).is_some() {
@@ -87,7 +88,7 @@ mod tests {
         state.members.insert(NodeId(1), first);
         let pool =
             |kind, source: &str| Pool { kind, config: testing::map(&[("source", source)]), ..testing::pool("fast") };
-        let reported = |state: &ClusterState, pool: &Pool| cli_command(state, pool, NodeId(1));
+        let reported = |state: &ClusterState, pool: &Pool| grow_command_hint(state, pool, NodeId(1));
         let plain = Some("basalt storage set fast size=SIZE".to_owned());
         for (kind, source, expected) in [
             (PoolKind::Dir, "", &None),
@@ -103,6 +104,6 @@ mod tests {
         state.members.insert(NodeId(2), second);
         let btrfs = pool(PoolKind::Btrfs, "");
         assert!(reported(&state, &btrfs).unwrap().ends_with(" --target node1"));
-        assert_eq!(cli_command(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
+        assert_eq!(grow_command_hint(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
     }
 }

@@ -68,7 +68,7 @@ impl Growth {
     }
 
     /// Returns the warning about low space, if any. The text has no exact figures, so it rarely changes.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(super) fn space_warning(&self) -> Option<String> {
         let full_soon_text = "it will be full within a day at the current rate";
         match (self.crossed_threshold, self.is_full_soon) {
             (Some(threshold), true) => Some(format!("Less than {threshold}% is free, and {full_soon_text}")),
@@ -110,7 +110,11 @@ mod tests {
             (19, Some(2)),
         ] {
             growth.record_sample(now, free * GIB, 1000 * GIB);
-            assert_eq!(growth.warning(), reported.map(|percent| format!("Less than {percent}% is free")), "{free}");
+            assert_eq!(
+                growth.space_warning(),
+                reported.map(|percent| format!("Less than {percent}% is free")),
+                "{free}"
+            );
         }
     }
 
@@ -120,12 +124,12 @@ mod tests {
         let start = Instant::now();
         // 24 GiB an hour: it is full in 25 hours at first.
         let at = fill(&mut growth, start, (0..=12).map(|step| 600 - 2 * step));
-        assert_eq!((growth.fill_rate(), growth.warning()), (24 * GIB / 3600, None));
+        assert_eq!((growth.fill_rate(), growth.space_warning()), (24 * GIB / 3600, None));
         let at = fill(&mut growth, at, (13..=72).map(|step| 600 - 2 * step));
-        assert!(growth.warning().unwrap().contains("within a day"));
+        assert!(growth.space_warning().unwrap().contains("within a day"));
         // Space has been freed.
         fill(&mut growth, at, [700; 13]);
-        assert_eq!((growth.fill_rate(), growth.warning()), (0, None));
+        assert_eq!((growth.fill_rate(), growth.space_warning()), (0, None));
     }
 
     #[test]
@@ -134,6 +138,6 @@ mod tests {
         let start = Instant::now();
         let at = fill(&mut growth, start, [450; 60]);
         fill(&mut growth, at, [350; 14]);
-        assert_eq!((growth.fill_rate(), growth.warning()), (0, None));
+        assert_eq!((growth.fill_rate(), growth.space_warning()), (0, None));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_model::{Cluster, ClusterState, PoolName};
-use basalt_runtime::{Shutdown, chain, spawn_blocking};
+use basalt_runtime::{Shutdown, error_chain, spawn_blocking};
 use basalt_storage::{FoundVolume, Store, overcommitted_pools};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -37,12 +37,14 @@ pub struct Health {
     /// Whether the loop files of this and other pools can grow by more than their file system has available.
     pub is_overcommitted: bool,
     /// How many volumes the cluster does not know.
-    pub unknown_volumes: usize,
+    pub unknown_volume_count: usize,
 }
 
 /// Returns the complete volumes that this cluster has neither created nor deleted.
 pub fn unknown_volumes(state: &ClusterState, found_volumes: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
-    found_volumes.into_iter().filter(|volume| volume.complete && !state.may_remove_volume_data(volume.id, volume.epoch))
+    found_volumes
+        .into_iter()
+        .filter(|volume| volume.is_complete && !state.may_remove_volume_data(volume.id, volume.epoch))
 }
 
 /// Watches the pools of this member.
@@ -64,13 +66,13 @@ struct PoolMonitor {
     /// Earliest start time of the next health check.
     next_check: Option<Instant>,
     /// Result of the last health check.
-    last_result: Option<CheckResult>,
+    last_check_result: Option<CheckResult>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct CheckResult {
     fault: Option<String>,
-    unknown_volumes: usize,
+    unknown_volume_count: usize,
     is_overcommitted: bool,
 }
 
@@ -119,7 +121,7 @@ impl PoolWatch {
             }
             match monitor.check_started {
                 Some(started_at) if now.duration_since(started_at) > CHECK_TIMEOUT => {
-                    monitor.last_result.get_or_insert_default().fault = Some("it is not responding".into());
+                    monitor.last_check_result.get_or_insert_default().fault = Some("it is not responding".into());
                 }
                 Some(_) => {}
                 None if monitor.next_check.is_none_or(|next_check_at| next_check_at <= now) => {
@@ -135,15 +137,21 @@ impl PoolWatch {
     /// Publishes the health of all pools that have been checked.
     fn publish(&self, monitors: &BTreeMap<PoolName, PoolMonitor>) {
         let health = monitors.iter().filter_map(|(name, monitor)| {
-            let CheckResult { fault, unknown_volumes, is_overcommitted } = monitor.last_result.clone()?;
+            let CheckResult { fault, unknown_volume_count: unknown_volumes, is_overcommitted } =
+                monitor.last_check_result.clone()?;
             Some((
                 name.clone(),
-                Health { fault, unknown_volumes, is_overcommitted, space_warning: monitor.growth.warning() },
+                Health {
+                    fault,
+                    unknown_volume_count: unknown_volumes,
+                    is_overcommitted,
+                    space_warning: monitor.growth.space_warning(),
+                },
             ))
         });
         let health: BTreeMap<PoolName, Health> = health.collect();
         for (name, health) in &health {
-            self.metrics.set_health(name, health.fault.is_none(), health.unknown_volumes);
+            self.metrics.set_health(name, health.fault.is_none(), health.unknown_volume_count);
         }
         self.pools.health.send_if_modified(|published_health| {
             let is_new = *published_health != health;
@@ -164,11 +172,11 @@ async fn check_pool(cluster: &dyn Cluster, name: &PoolName, store: &Store, state
     let view = cluster.view();
     let (unknown_count, list_error) = match volumes {
         Ok(volumes) => (unknown_volumes(&view, volumes).count(), None),
-        Err(error) => (0, Some(chain(&error))),
+        Err(error) => (0, Some(error_chain(&error))),
     };
     CheckResult {
-        fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(list_error),
-        unknown_volumes: unknown_count,
+        fault: fault.unwrap_or_else(|error| Some(error_chain(&error))).or(list_error),
+        unknown_volume_count: unknown_count,
         is_overcommitted,
     }
 }
@@ -177,5 +185,5 @@ fn finish_check(monitors: &mut BTreeMap<PoolName, PoolMonitor>, name: &PoolName,
     let Some(monitor) = monitors.get_mut(name) else { return };
     let check_duration = monitor.check_started.take().map(|started_at| started_at.elapsed()).unwrap_or_default();
     monitor.next_check = Some(Instant::now() + (check_duration * PAUSE_FACTOR).clamp(MIN_CHECK_PAUSE, MAX_CHECK_PAUSE));
-    monitor.last_result = Some(result);
+    monitor.last_check_result = Some(result);
 }

@@ -169,14 +169,14 @@ impl ImageCache {
         store: &Store,
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
-        // Lock even if the pool has the image: `evict_uncharged` may have decided to remove it before the instance
+        // Lock even if the pool has the image: `evict_unused_tenant_images` may have decided to remove it before the instance
         // existed.
         let _guard = self.lock(fingerprint, Some(pool)).lock_owned().await;
         if !store.images.has(fingerprint).await? {
-            let image = view.image_with(fingerprint);
+            let image = view.image_with_fingerprint(fingerprint);
             let deleted_error = || StepError::Refused(format!("image {fingerprint} no longer exists"));
             let image = image.ok_or_else(deleted_error)?;
-            let local_member = cluster.raft_status().me;
+            let local_member = cluster.raft_status().local_id;
             let files = self.ensure_files(local_member, image, |node| view.is_online(node)).await?;
             tracing::info!(image = %fingerprint, %pool, "unpacking");
             store.images.ensure(fingerprint, &files, &Progress::new()).await?;
@@ -192,7 +192,7 @@ impl ImageCache {
     }
 
     /// Removes the unpacked copy of an image from a pool. It is unpacked again when the next volume needs it.
-    pub async fn discard(
+    pub async fn discard_unpacked(
         &self,
         pool: &PoolName,
         store: &Store,
@@ -203,7 +203,7 @@ impl ImageCache {
     }
 
     /// Removes the unpacked images of tenants with a quota from the pools in which no instance uses them.
-    pub async fn evict_uncharged(&self, cluster: &dyn Cluster, pools: &Pools) {
+    pub async fn evict_unused_tenant_images(&self, cluster: &dyn Cluster, pools: &Pools) {
         for (pool, store) in pools.ready_pools() {
             let fingerprints = match store.images.list().await {
                 Ok(fingerprints) => fingerprints,
@@ -214,7 +214,7 @@ impl ImageCache {
             };
             for fingerprint in fingerprints {
                 let Ok(_guard) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
-                if is_uncharged(&cluster.view(), cluster.raft_status().me, &pool, &fingerprint)
+                if is_uncharged(&cluster.view(), cluster.raft_status().local_id, &pool, &fingerprint)
                     && let Err(error) = store.images.destroy(&fingerprint).await
                 {
                     tracing::warn!(image = %fingerprint, %pool, %error, "cannot remove an unpacked image");
@@ -230,7 +230,7 @@ impl ImageCache {
         // protection ends.
         unknown_images.retain(|fingerprint| !self.pending.lock().contains_key(fingerprint));
         let confirmed_view = cluster.linearizable().await.map_err(|error| error.to_string())?;
-        let registered_images = confirmed_view.fingerprints();
+        let registered_images = confirmed_view.image_fingerprints();
         unknown_images.retain(|fingerprint| !registered_images.contains(fingerprint));
         forgotten_images::preserve(self.store.directory(), &unknown_images, confirmed_view.version)
             .await
@@ -257,7 +257,7 @@ impl ImageCache {
             pending_images.retain(|fingerprint, entry| {
                 !entry.is_registered(fingerprint, view) && entry.protected_at.elapsed() < PENDING_TIMEOUT
             });
-            let registered_images = view.fingerprints();
+            let registered_images = view.image_fingerprints();
             stored_images.retain(|fingerprint| {
                 !registered_images.contains(fingerprint) && !pending_images.contains_key(fingerprint)
             });
@@ -266,13 +266,15 @@ impl ImageCache {
             return;
         }
         let Ok(confirmed_view) = cluster.linearizable().await else { return };
-        let registered_images = confirmed_view.fingerprints();
+        let registered_images = confirmed_view.image_fingerprints();
         for fingerprint in stored_images.into_iter().filter(|fingerprint| !registered_images.contains(fingerprint)) {
             let pools = pools.ready_pools();
             let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
             let Some(_guards) = self.try_lock_all(&fingerprint, &names) else { continue };
             // Check again, in this order: an image enters the replicated state before its protection ends.
-            if self.pending.lock().contains_key(&fingerprint) || cluster.view().fingerprints().contains(&fingerprint) {
+            if self.pending.lock().contains_key(&fingerprint)
+                || cluster.view().image_fingerprints().contains(&fingerprint)
+            {
                 continue;
             }
             for (pool, store) in pools {

@@ -28,7 +28,7 @@ pub fn root_disk_for_spec(view: &ClusterState, project: &ProjectName, spec: &Spe
 }
 
 /// Returns the parameters for creating an instance's volume on this root disk.
-pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
+pub fn new_root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
     let volume = NewVolume::root(instance.id, epoch, instance.spec.kind.into(), root.size);
     let has_layers = |pool: &Pool| match pool.kind {
         PoolKind::Dir => VOLUME_BLOCK_TYPE.of(&pool.config) == "qcow2",
@@ -38,11 +38,11 @@ pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root:
     let is_layered = view.pools.get(&root.pool).is_some_and(has_layers)
         && instance.spec.kind == Kind::VirtualMachine
         && !microvm::is_microvm(&view.expanded_config(&instance.project, &instance.spec));
-    NewVolume { accounting: root_accounting(view, &root.pool), layered: is_layered, ..volume }
+    NewVolume { size_accounting: root_size_accounting(view, &root.pool), is_layered, ..volume }
 }
 
 /// Returns how a pool accounts for the size of root volumes, which follows its defaults for storage volumes.
-pub fn root_accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
+pub fn root_size_accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
     let Some(pool) = view.pools.get(pool) else { return Accounting::default() };
     Accounting {
         counts_snapshots: VOLUME_ZFS_USE_REFQUOTA.of(&pool.config) == Some(false),
@@ -69,18 +69,18 @@ pub fn attached_volumes<'a>(
 }
 
 /// Returns the parameters for creating a storage volume in its pool.
-pub fn custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
+pub fn new_custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
     let config = &volume.config;
     let initial_permissions =
         InitialPermissions { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
     let size = supported_size(store, volume, volume.size());
     let block_size = ZFS_BLOCKSIZE.of(config);
     let new_volume = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
-    NewVolume { accounting: volume_accounting(volume), initial: initial_permissions, block_size, ..new_volume }
+    NewVolume { size_accounting: volume_size_accounting(volume), initial_permissions, block_size, ..new_volume }
 }
 
 /// Returns how the pool accounts for the size of a storage volume.
-pub fn volume_accounting(volume: &CustomVolume) -> Accounting {
+pub fn volume_size_accounting(volume: &CustomVolume) -> Accounting {
     let config = &volume.config;
     Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves_space: ZFS_RESERVE_SPACE.of(config) }
 }

@@ -83,7 +83,7 @@ pub struct Pools {
     pub transfers: Transfers,
     pub snapshot_views: SnapshotViews,
     /// Standby copies that are on this host.
-    pub copies: StandbyCopies,
+    pub standby_copies: StandbyCopies,
     /// Health of the pools that have been checked, kept current by [`health::PoolWatch`].
     health: watch::Sender<BTreeMap<PoolName, Health>>,
 }
@@ -100,7 +100,7 @@ impl Pools {
             reported_pools: Mutex::default(),
             transfers: Transfers::default(),
             snapshot_views: SnapshotViews::default(),
-            copies: StandbyCopies::read(host.state_dir.join("standby-copies")),
+            standby_copies: StandbyCopies::read(host.state_dir.join("standby-copies")),
             health: watch::channel(BTreeMap::new()).0,
             host,
         }
@@ -127,7 +127,11 @@ impl Pools {
     }
 
     /// Flushes this host's cached changes of an instance's volumes to their shared pools.
-    pub async fn flush(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
+    pub async fn flush_shared_volumes(
+        &self,
+        state: &ClusterState,
+        instance: &Instance,
+    ) -> Result<(), basalt_storage::Error> {
         for (pool, id) in self.shared.instance_volumes(state, instance) {
             pool.flush(id).await?;
         }
@@ -135,7 +139,11 @@ impl Pools {
     }
 
     /// Reopens an instance's shared volumes that have failed, for example after a lost lock or in a full pool.
-    pub async fn repair(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
+    pub async fn repair_shared_volumes(
+        &self,
+        state: &ClusterState,
+        instance: &Instance,
+    ) -> Result<(), basalt_storage::Error> {
         for (pool, id) in self.shared.instance_volumes(state, instance) {
             pool.repair(id).await?;
         }
@@ -153,8 +161,8 @@ impl Pools {
     }
 
     /// Returns the lock of a volume; the root volume of an instance has the instance's id.
-    pub fn lock(&self, id: impl Into<VolumeId>) -> VolumeLock {
-        self.volume_locks.of(id.into())
+    pub fn volume_lock(&self, id: impl Into<VolumeId>) -> VolumeLock {
+        self.volume_locks.for_volume(id.into())
     }
 
     /// Returns the store of a pool that is ready here; the error says why it is not.
@@ -181,7 +189,7 @@ impl Pools {
 
     /// Returns free bytes and size of each pool when it was last checked, which is before the cluster learns that the
     /// pool is ready.
-    pub fn space(&self) -> BTreeMap<String, (u64, u64)> {
+    pub fn free_and_total_bytes(&self) -> BTreeMap<String, (u64, u64)> {
         self.space.lock().clone()
     }
 
@@ -262,7 +270,10 @@ impl Pools {
                     ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported => false,
                     ErrorKind::NoSpace | ErrorKind::Busy | ErrorKind::Host => true,
                 };
-                PoolState::Failed(Failure { message: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
+                PoolState::Failed(
+                    Failure { message: basalt_runtime::error_chain(&error), needs_clean_up },
+                    pool.clone(),
+                )
             }
         };
         self.states.lock().insert(pool.name.clone(), state);
@@ -276,9 +287,9 @@ impl Pools {
                 Ok(space) => {
                     let free_and_total = (space.total.saturating_sub(space.used), space.total);
                     self.space.lock().insert(pool.name.to_string(), free_and_total);
-                    PoolStatus::Ready { total: space.total }
+                    PoolStatus::Ready { total_bytes: space.total }
                 }
-                Err(error) => PoolStatus::Failed { reason: basalt_runtime::chain(&error) },
+                Err(error) => PoolStatus::Failed { reason: basalt_runtime::error_chain(&error) },
             },
             Some(PoolState::Failed(failure, _)) => PoolStatus::Failed { reason: failure.message },
             None => return,
@@ -364,9 +375,9 @@ impl PoolState {
 fn has_other_storage(previous_pool: &Pool, pool: &Pool, local_member: NodeId) -> bool {
     let storage_location = |pool: &Pool| {
         let mut config = config_of(pool, local_member);
-        // The location is set by the keys that may differ between members (`local`), and by those of Ceph.
+        // The location is set by the keys that may differ between members (`is_member_specific`), and by those of Ceph.
         config.retain(|key, _| {
-            keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local)
+            keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.is_member_specific)
                 || keys::pool::CEPH.contains(&key.as_str())
         });
         (pool.kind, config)
@@ -384,8 +395,8 @@ fn config_of(pool: &Pool, member_id: NodeId) -> BTreeMap<String, String> {
 /// Whether two definitions differ only in keys that can be applied to an open pool. Reopening a pool would interrupt
 /// all work on its volumes.
 fn is_same_definition(previous_pool: &Pool, pool: &Pool) -> bool {
-    // A change of a `live` key takes effect without reopening the pool.
-    let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.live);
+    // A change of a `is_live_updatable` key takes effect without reopening the pool.
+    let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.is_live_updatable);
     let fixed_keys = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
         config.clone().into_iter().filter(|(key, _)| is_fixed(key)).collect()
     };
@@ -402,7 +413,7 @@ fn is_same_definition(previous_pool: &Pool, pool: &Pool) -> bool {
 /// its disk.
 fn is_same_status(previous: &PoolStatus, current: &PoolStatus) -> bool {
     match (previous, current) {
-        (PoolStatus::Ready { total: old_value }, PoolStatus::Ready { total: new_value }) => {
+        (PoolStatus::Ready { total_bytes: old_value }, PoolStatus::Ready { total_bytes: new_value }) => {
             old_value.abs_diff(*new_value) <= old_value / 20
         }
         (PoolStatus::Failed { reason: old_value }, PoolStatus::Failed { reason: new_value }) => old_value == new_value,

@@ -34,7 +34,7 @@ struct LockState {
 }
 
 impl Locks {
-    pub(super) fn of(&self, id: VolumeId) -> VolumeLock {
+    pub(super) fn for_volume(&self, id: VolumeId) -> VolumeLock {
         VolumeLock(self.0.lock_for(id))
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     async fn snapshots_come_and_go_while_a_volume_is_lent() {
         const KINDS: [&str; 5] = ["read", "lend", "estimate", "snapshot", "write"];
         let locks = Locks::default();
-        let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
+        let lock = || locks.for_volume(VolumeId(uuid::Uuid::nil()));
         let take = |kind: &str| match kind {
             "read" => lock().read().now_or_never(),
             "lend" => lock().lock_for_export().now_or_never(),
@@ -180,7 +180,7 @@ mod tests {
     #[tokio::test]
     async fn a_loan_is_recalled_for_the_whole_volume_only() {
         let locks = Locks::default();
-        let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
+        let lock = || locks.for_volume(VolumeId(uuid::Uuid::nil()));
         let _exported = lock().lock_for_export().await;
         let taking = lock().lock_for_snapshot().await;
         let mut recalled = pin!(lock().wait_for_recall());
@@ -196,7 +196,7 @@ mod tests {
     #[tokio::test]
     async fn waiting_for_an_idle_volume_blocks_no_reader() {
         let locks = Locks::default();
-        let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
+        let lock = || locks.for_volume(VolumeId(uuid::Uuid::nil()));
         let first = lock().read().await;
         let mut idle = pin!(lock().lock_for_snapshot_when_idle());
         assert!(idle.as_mut().now_or_never().is_none());

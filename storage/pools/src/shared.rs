@@ -30,7 +30,7 @@ impl SharedPools {
         pool: &Pool,
     ) -> Result<Store, Error> {
         let member = local_member(cluster, pool);
-        let settings = Settings::of(&pool.name, pool.kind, &pool.config, &member)?;
+        let settings = Settings::from_config(&pool.name, pool.kind, &pool.config, &member)?;
         let open_pool = self.all().get(&pool.name).cloned();
         match open_pool {
             // The open pool is reused: a second object for the same pool would have other locks, while calls to the
@@ -53,8 +53,11 @@ impl SharedPools {
         cluster: &Arc<dyn Cluster>,
         pool: &Pool,
     ) -> Result<(), Error> {
-        basalt_shared::remove(host, &Settings::of(&pool.name, pool.kind, &pool.config, &local_member(cluster, pool))?)
-            .await?;
+        basalt_shared::remove(
+            host,
+            &Settings::from_config(&pool.name, pool.kind, &pool.config, &local_member(cluster, pool))?,
+        )
+        .await?;
         self.all().remove(&pool.name);
         Ok(())
     }
@@ -84,16 +87,16 @@ impl SharedPools {
 #[async_trait]
 impl DiskClients for SharedPools {
     async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError> {
-        Ok(self.pool_of_guest_volume(volume)?.before_open(volume).await?)
+        Ok(self.pool_of_guest_volume(volume)?.prepare_qemu_open(volume).await?)
     }
 
     async fn after_open(&self, volume: VolumeId, earlier_clients: &[String]) -> Result<(), BoxError> {
-        Ok(self.pool_of_guest_volume(volume)?.after_open(volume, earlier_clients).await?)
+        Ok(self.pool_of_guest_volume(volume)?.record_qemu_client(volume, earlier_clients).await?)
     }
 }
 
 fn local_member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
-    let node = cluster.raft_status().me;
+    let node = cluster.raft_status().local_id;
     let custodian = Arc::new(ClusterCustodian { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
     let may_use_kernel_client = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
     Member {
@@ -121,7 +124,7 @@ impl Custodian for ClusterCustodian {
     }
 
     async fn confirm_custody(&self, id: VolumeId) -> Result<Custody, Error> {
-        let busy_error = |error: String| Error::Busy { what: format!("volume {id}"), why: error };
+        let busy_error = |error: String| Error::Busy { object: format!("volume {id}"), why: error };
         let confirmed_view = self.cluster.linearizable().await.map_err(|error| busy_error(error.to_string()))?;
         Ok(confirmed_view.custody(self.node, &self.pool, id))
     }
@@ -138,6 +141,9 @@ impl Custodian for ClusterCustodian {
     }
 
     fn is_idle(&self, id: VolumeId) -> bool {
-        self.cluster.view().volume(id).is_none_or(|volume| volume.users().iter().all(|user| !user.may_run()))
+        self.cluster
+            .view()
+            .volume(id)
+            .is_none_or(|volume| volume.users().iter().all(|user| !user.is_running_or_starting()))
     }
 }

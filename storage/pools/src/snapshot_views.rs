@@ -33,7 +33,7 @@ impl SnapshotViews {
     ) -> Result<Arc<TreeView>, Error> {
         // The lock is recalled while another task needs the whole volume and waits for all exports to end.
         if lock.is_recalled() {
-            return Err(Error::Busy { what: "the volume".into(), why: "it is being changed: try again".into() });
+            return Err(Error::Busy { object: "the volume".into(), why: "it is being changed: try again".into() });
         }
         let open_view = async {
             let guard = Arc::new(lock.lock_for_export().await);

@@ -66,7 +66,7 @@ impl PoolSpace {
     }
 
     /// Returns free bytes by pool.
-    pub fn free(&self) -> BTreeMap<String, u64> {
+    pub fn free_bytes(&self) -> BTreeMap<String, u64> {
         self.0.lock().iter().map(|(name, (free, _))| (name.clone(), *free)).collect()
     }
 }
@@ -102,10 +102,10 @@ mod tests {
             vec![("ill".into(), Box::pin(ill) as Measurement), ("well".into(), Box::pin(well) as Measurement)]
         };
         let seen = async {
-            while space.free().get("well").is_none_or(|free| *free < 4) {
+            while space.free_bytes().get("well").is_none_or(|free| *free < 4) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            space.free()
+            space.free_bytes()
         };
         let free = tokio::select! {
             () = Arc::clone(&space).run(open, shutdown) => panic!("nobody asked it to end"),

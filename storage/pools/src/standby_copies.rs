@@ -32,20 +32,25 @@ const FULL_RESEND_INTERVAL_SECS: u64 = 24 * 3600;
 /// A point in time by both wall clock and uptime. The wall clock may be wrong by minutes and can be set at any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub wall_time: Timestamp,
     /// Microseconds since the host's boot; negative before that.
-    uptime: i64,
+    #[serde(rename = "uptime")]
+    uptime_micros: i64,
 }
 
 impl Moment {
     pub fn now(clock: &Clock) -> Self {
-        Moment { at: clock.now(), uptime: i64::try_from(host_info::uptime().as_micros()).unwrap_or(i64::MAX) }
+        Moment {
+            wall_time: clock.now(),
+            uptime_micros: i64::try_from(host_info::uptime().as_micros()).unwrap_or(i64::MAX),
+        }
     }
 
     /// Returns the earlier moment at `wall_time`, with the uptime derived from the difference.
-    pub fn earlier(self, wall_time: Timestamp) -> Self {
-        let age_micros = i64::try_from(self.at.0.saturating_sub(wall_time.0)).unwrap_or(i64::MAX);
-        Moment { at: wall_time, uptime: self.uptime.saturating_sub(age_micros) }
+    pub fn at_earlier_time(self, wall_time: Timestamp) -> Self {
+        let age_micros = i64::try_from(self.wall_time.0.saturating_sub(wall_time.0)).unwrap_or(i64::MAX);
+        Moment { wall_time, uptime_micros: self.uptime_micros.saturating_sub(age_micros) }
     }
 }
 
@@ -55,9 +60,9 @@ pub struct DiskGeneration(Uuid);
 
 impl DiskGeneration {
     /// Returns the current generation of an instance's root disk. It changes only after a restore has succeeded.
-    pub fn of(instance: &Instance) -> Self {
-        // During a restore, `former_spec` is the configuration from before it.
-        let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
+    pub fn of_root_disk(instance: &Instance) -> Self {
+        // During a restore, `spec_before_restore` is the configuration from before it.
+        let spec = instance.pending.spec_before_restore.as_deref().unwrap_or(&instance.spec);
         DiskGeneration(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
     }
 
@@ -68,7 +73,7 @@ impl DiskGeneration {
 
     /// Returns the generation from which a snapshot of the instance was taken.
     pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
-        let current_generation = DiskGeneration::of(instance);
+        let current_generation = DiskGeneration::of_root_disk(instance);
         let config = &instance.spec.config;
         // Both keys are equal until the disk is first replaced. Snapshots that were copied with the instance carry the
         // generation of the source instance.
@@ -85,29 +90,35 @@ impl DiskGeneration {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NativeStreamFailure {
     /// When the stream failed.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub failed_at: Timestamp,
     /// Whether replication fell back to comparing files. Otherwise, the whole copy was sent again.
-    pub is_compared: bool,
+    #[serde(rename = "is_compared")]
+    pub fell_back_to_comparing: bool,
     /// Snapshots that may be the cause, because they do not form a linear history, as after a restore.
-    pub snapshots: BTreeSet<SnapshotId>,
+    #[serde(rename = "snapshots")]
+    pub suspect_snapshots: BTreeSet<SnapshotId>,
 }
 
 impl NativeStreamFailure {
     /// Whether a native stream would probably fail again.
     pub fn is_likely_to_recur(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
-        now < self.since.plus_secs(FULL_RESEND_INTERVAL_SECS) || !self.snapshots.is_disjoint(snapshots)
+        now < self.failed_at.plus_secs(FULL_RESEND_INTERVAL_SECS) || !self.suspect_snapshots.is_disjoint(snapshots)
     }
 }
 
 /// The result of a replication round for one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedVolume {
-    pub disk: DiskGeneration,
+    #[serde(rename = "disk")]
+    pub disk_generation: DiskGeneration,
     /// The snapshot of the copy that is consistent with the other volumes of the round. `None` if any state is
     /// consistent.
-    pub state: Option<SnapshotId>,
+    #[serde(rename = "state")]
+    pub consistent_snapshot: Option<SnapshotId>,
     /// The last failure to apply a native stream to this copy, if any.
-    pub unfit: Option<NativeStreamFailure>,
+    #[serde(rename = "unfit")]
+    pub native_stream_failure: Option<NativeStreamFailure>,
 }
 
 /// The volumes of a complete replication round, by the ids of the source volumes.
@@ -117,19 +128,22 @@ pub type Round = BTreeMap<VolumeId, CopiedVolume>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct CopyRecord {
     /// The copy contains everything that the guest had written to the disk by this moment.
-    moment: Moment,
+    #[serde(rename = "moment")]
+    recovery_point: Moment,
     /// The generation that was copied. Missing in records of earlier releases.
     #[serde(default)]
-    disk: Option<DiskGeneration>,
+    #[serde(rename = "disk")]
+    disk_generation: Option<DiskGeneration>,
     /// The host's boot id when the record was written. Uptimes are comparable only within one boot.
-    boot: Option<String>,
+    #[serde(rename = "boot")]
+    boot_id: Option<String>,
     #[serde(default)]
     round: Round,
 }
 
 impl CopyRecord {
     fn is_replaced(&self, instance: &Instance) -> bool {
-        self.disk.is_some_and(|disk| disk != DiskGeneration::of(instance))
+        self.disk_generation.is_some_and(|disk| disk != DiskGeneration::of_root_disk(instance))
     }
 }
 
@@ -170,12 +184,12 @@ impl StandbyCopies {
         self.records
             .lock()
             .get(&instance.id)
-            .filter(|record| record.disk == Some(DiskGeneration::of(instance)))
-            .map(|record| record.moment.at)
+            .filter(|record| record.disk_generation == Some(DiskGeneration::of_root_disk(instance)))
+            .map(|record| record.recovery_point.wall_time)
     }
 
     /// Whether the copy of an instance is of a disk that was replaced since.
-    pub fn is_replaced(&self, instance: &Instance) -> bool {
+    pub fn is_of_replaced_disk(&self, instance: &Instance) -> bool {
         self.records.lock().get(&instance.id).is_some_and(|record| record.is_replaced(instance))
     }
 
@@ -187,19 +201,22 @@ impl StandbyCopies {
     /// Returns the last complete round of a group, unless a volume was attached or replaced since.
     pub fn valid_round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
         let round = self.records.lock().get(&group.first().id)?.round.clone();
-        let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), DiskGeneration::of(instance)));
+        let roots = group
+            .instances
+            .iter()
+            .map(|instance| (VolumeId::from(instance.id), DiskGeneration::of_root_disk(instance)));
         let mut generations =
             roots.chain(group.volumes.iter().map(|volume| (volume.id, DiskGeneration::of_volume(volume))));
         generations
-            .all(|(id, disk)| round.get(&id).is_some_and(|copied_volume| copied_volume.disk == disk))
+            .all(|(id, disk)| round.get(&id).is_some_and(|copied_volume| copied_volume.disk_generation == disk))
             .then_some(round)
     }
 
     /// Returns the age of each copy on this member, except for copies that lack a volume or have one that was replaced.
     pub fn ages(&self, view: &ClusterState, local_member: NodeId, now: Moment) -> BTreeMap<InstanceId, Duration> {
         let is_usable = |instance: &Instance| {
-            let group = view.copied_group(local_member, instance);
-            !self.is_replaced(instance) && (group.volumes.is_empty() || self.valid_round(&group).is_some())
+            let group = view.standby_group_on(local_member, instance);
+            !self.is_of_replaced_disk(instance) && (group.volumes.is_empty() || self.valid_round(&group).is_some())
         };
         let mut ages: BTreeMap<_, _> =
             self.records.lock().iter().map(|(id, record)| (*id, self.age(record, now))).collect();
@@ -208,10 +225,10 @@ impl StandbyCopies {
     }
 
     fn age(&self, record: &CopyRecord, now: Moment) -> Duration {
-        let micros = if record.boot.is_some() && record.boot == self.boot_id {
-            u64::try_from(now.uptime.saturating_sub(record.moment.uptime)).unwrap_or(0)
+        let micros = if record.boot_id.is_some() && record.boot_id == self.boot_id {
+            u64::try_from(now.uptime_micros.saturating_sub(record.recovery_point.uptime_micros)).unwrap_or(0)
         } else {
-            now.at.0.saturating_sub(record.moment.at.0)
+            now.wall_time.0.saturating_sub(record.recovery_point.wall_time.0)
         };
         Duration::from_micros(micros)
     }
@@ -234,8 +251,13 @@ impl StandbyCopies {
     pub async fn record_round(&self, moments: &[(InstanceId, Moment)], round: &Round) -> io::Result<()> {
         let _write_permit = self.write_lock.acquire().await;
         for (id, moment) in moments {
-            let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk);
-            let record = CopyRecord { moment: *moment, disk, boot: self.boot_id.clone(), round: round.clone() };
+            let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk_generation);
+            let record = CopyRecord {
+                recovery_point: *moment,
+                disk_generation: disk,
+                boot_id: self.boot_id.clone(),
+                round: round.clone(),
+            };
             self.write(*id, &record).await?;
             self.records.lock().insert(*id, record);
         }
@@ -251,7 +273,11 @@ impl StandbyCopies {
         let _write_permit = self.write_lock.acquire().await;
         self.remove_from_rounds(|_, volume| volume == VolumeId::from(id)).await;
         let round = self.records.lock().get(&id).map(|record| record.round.clone()).unwrap_or_default();
-        self.replace_record(id, CopyRecord { moment, disk: Some(disk), boot: self.boot_id.clone(), round }).await;
+        self.replace_record(
+            id,
+            CopyRecord { recovery_point: moment, disk_generation: Some(disk), boot_id: self.boot_id.clone(), round },
+        )
+        .await;
     }
 
     /// Notes that the copy of a volume is gone, or has lost its recorded state.
@@ -313,7 +339,7 @@ mod tests {
     const SECOND: i64 = 1_000_000;
 
     fn moment(at: u64, uptime: i64) -> Moment {
-        Moment { at: Timestamp::default().plus_secs(at), uptime: uptime * SECOND }
+        Moment { wall_time: Timestamp::default().plus_secs(at), uptime_micros: uptime * SECOND }
     }
 
     #[tokio::test]
@@ -350,7 +376,9 @@ mod tests {
         let copies = StandbyCopies::read(dir.path().to_owned());
         let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
-        assert!(copies.ages(&state, NodeId(2), moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
+        assert!(
+            copies.ages(&state, NodeId(2), moment(5, 5)).contains_key(&web.id) && !copies.is_of_replaced_disk(&web)
+        );
         assert_eq!(copies.recovery_point(&web), None);
     }
 
@@ -365,7 +393,16 @@ mod tests {
         let [data, logs, new] =
             [1, 2, 3].map(|id| CustomVolume { id: VolumeId(Uuid::from_u128(id)), ..testing::volume("p", "v") });
         let record = async |id: InstanceId, volumes: &[VolumeId]| {
-            let copied = |id| (id, CopiedVolume { disk: DiskGeneration::default(), state: None, unfit: None });
+            let copied = |id| {
+                (
+                    id,
+                    CopiedVolume {
+                        disk_generation: DiskGeneration::default(),
+                        consistent_snapshot: None,
+                        native_stream_failure: None,
+                    },
+                )
+            };
             let round = volumes.iter().copied().chain([id.into()]).map(copied).collect();
             copies().record_round(&[(id, moment(1, 1))], &round).await.unwrap();
         };
@@ -374,7 +411,7 @@ mod tests {
         };
         record(web.id, &[data.id, logs.id]).await;
         assert!(counts(&[&data, &logs]) && counts(&[&data]) && !counts(&[&data, &new]));
-        let with_job = |work| CustomVolume { job: JobRecord { number: 1, work, failed: None }, ..data.clone() };
+        let with_job = |work| CustomVolume { job: JobRecord { number: 1, work, failure: None }, ..data.clone() };
         assert!(counts(&[&with_job(Some(Work::Receive))]) && !counts(&[&with_job(None)]));
         record(db.id, &[logs.id]).await;
         assert!(counts(&[&data]) && !counts(&[&logs]));
@@ -384,13 +421,17 @@ mod tests {
 
     #[test]
     fn a_moment_may_be_before_the_boot() {
-        assert_eq!(moment(1000, 50).earlier(moment(900, 0).at), moment(900, -50));
+        assert_eq!(moment(1000, 50).at_earlier_time(moment(900, 0).wall_time), moment(900, -50));
     }
 
     #[test]
     fn streams_are_tried_again_once_the_snapshots_have_gone_that_may_prevent_them() {
         let [a, b] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
-        let unfit = NativeStreamFailure { since: Timestamp::default(), is_compared: true, snapshots: [a].into() };
+        let unfit = NativeStreamFailure {
+            failed_at: Timestamp::default(),
+            fell_back_to_comparing: true,
+            suspect_snapshots: [a].into(),
+        };
         let lasts = |at, snapshots: &[SnapshotId]| {
             unfit.is_likely_to_recur(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())
         };

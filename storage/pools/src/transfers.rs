@@ -19,7 +19,7 @@ pub struct Transfers {
     /// The precopy rounds of each move, and when they were recorded.
     rounds: Mutex<BTreeMap<VolumeId, (Rounds, Instant)>>,
     /// How many Btrfs subvolumes have become plain directories in each volume that has just arrived.
-    flattened: Mutex<BTreeMap<VolumeId, (u64, Instant)>>,
+    flattened_subvolume_counts: Mutex<BTreeMap<VolumeId, (u64, Instant)>>,
 }
 
 /// Keeps the progress of a transfer published until dropped.
@@ -40,7 +40,7 @@ impl Transfers {
     pub fn all(&self) -> BTreeMap<VolumeId, Transfer> {
         let to_transfer = |(progress, started_at): &(Progress, Instant)| {
             let (done_bytes, total_bytes) = progress.done_and_total();
-            Transfer { done: done_bytes, total: total_bytes, elapsed: started_at.elapsed() }
+            Transfer { done_bytes, total_bytes, elapsed: started_at.elapsed() }
         };
         self.running.lock().iter().map(|(volume, entry)| (*volume, to_transfer(entry))).collect()
     }
@@ -59,20 +59,20 @@ impl Transfers {
     }
 
     /// Records how many Btrfs subvolumes of a received volume had to be stored as plain directories.
-    pub fn record_flattened(&self, volume: VolumeId, progress: &Progress) {
+    pub fn record_flattened_subvolumes(&self, volume: VolumeId, progress: &Progress) {
         let subvolumes = progress.flattened_subvolumes();
         if subvolumes == 0 {
             return;
         }
         tracing::warn!(%volume, subvolumes, "the pool stores Btrfs subvolumes of a guest as plain directories");
-        let mut counts = self.flattened.lock();
+        let mut counts = self.flattened_subvolume_counts.lock();
         counts.retain(|_, (_, recorded_at)| recorded_at.elapsed() < RETENTION);
         counts.insert(volume, (subvolumes, Instant::now()));
     }
 
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived.
     pub fn flattened_subvolumes(&self, volume: VolumeId) -> u64 {
-        self.flattened.lock().get(&volume).map_or(0, |(count, _)| *count)
+        self.flattened_subvolume_counts.lock().get(&volume).map_or(0, |(count, _)| *count)
     }
 }
 
@@ -80,7 +80,7 @@ impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         let ended_transfer = self.transfers.running.lock().remove(&self.volume);
         if let Some((progress, _)) = ended_transfer {
-            self.transfers.record_flattened(self.volume, &progress);
+            self.transfers.record_flattened_subvolumes(self.volume, &progress);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use basalt_driver::RemoteDisk;
 use basalt_model::VolumeId;
 use basalt_storage::confined::Tree;
-use basalt_storage::{Attached, Error, disk, idmap_mounts, make_directory};
+use basalt_storage::{Attached, Error, disk, make_directory, supports_idmap_mounts};
 
 use crate::claim::Access;
 use crate::commit::LockedVolume;
@@ -19,7 +19,7 @@ use crate::{SharedPool, files};
 
 impl SharedPool {
     pub(crate) fn export(&self, id: VolumeId) -> Export<'_> {
-        let volume_path = |directory: &str| self.base.join(directory).join(id.to_string());
+        let volume_path = |directory: &str| self.local_directory.join(directory).join(id.to_string());
         Export { backend: &*self.backend, directory: volume_path("devices"), volume_directory: volume_path("volumes") }
     }
 
@@ -48,14 +48,18 @@ impl Export<'_> {
     /// Describes a mounted file system.
     pub(crate) async fn attached_files(&self) -> Result<Attached, Error> {
         let directory = self.volume_directory.clone();
-        self.backend.run_blocking("attach volume", move || disk::attach(&directory, idmap_mounts(&directory)?)).await
+        self.backend
+            .run_blocking("attach volume", move || {
+                disk::describe_attached(&directory, supports_idmap_mounts(&directory)?)
+            })
+            .await
     }
 
     /// Describes a disk whose small files are in place.
     pub(crate) fn attached_disk(&self, disk: PathBuf, size: u64) -> Result<Attached, Error> {
         let state_directory = disk::ensure_state_directory(&self.volume_directory)
             .map_err(|error| self.backend.io_error("attach volume", error))?;
-        Ok(Attached::Device { disk, state: state_directory, size })
+        Ok(Attached::Device { disk, state_directory, size })
     }
 }
 
@@ -69,17 +73,20 @@ impl LockedVolume<'_> {
         let export = self.export();
         self.pool.record_use(self.id);
         if manifest.is_disk() {
-            self.unpack_files(&manifest.current).await?;
+            self.unpack_files(&manifest.current_state).await?;
         }
         // QEMU opens a remote image with its own client, so no export is needed.
-        if manifest.remote {
-            return export.attached_disk(self.write_remote_disk_file(&manifest.current).await?, manifest.current.size);
+        if manifest.is_opened_by_qemu {
+            return export.attached_disk(
+                self.write_remote_disk_file(&manifest.current_state).await?,
+                manifest.current_state.size,
+            );
         }
         if !export.is_up() {
             Box::pin(self.start_export(&manifest)).await?;
         }
         if manifest.is_disk() {
-            return export.attached_disk(export.device(), manifest.current.size);
+            return export.attached_disk(export.device(), manifest.current_state.size);
         }
         if !export.is_mounted() {
             export.mount(manifest.is_writable()).await?;
@@ -91,14 +98,14 @@ impl LockedVolume<'_> {
 
     async fn start_export(&self, manifest: &Manifest) -> Result<(), Error> {
         let export = self.export();
-        let image = &manifest.current.image;
+        let image = &manifest.current_state.image;
         // A crash may have left parts of an earlier export.
         export.force_close().await?;
         if manifest.is_writable() {
             return self.export_and_record_client(image, &self.retire_clients().await?).await;
         }
         export.start(Source::ReadOnly(image, None)).await?;
-        export.publish()
+        export.mark_ready()
     }
 
     /// Exports an image for writing and records the new client. `earlier_watchers` lists the Ceph clients that had the
@@ -109,7 +116,7 @@ impl LockedVolume<'_> {
             self.export().start(Source::Writable(image)).await?;
         }
         self.record_clients(earlier_watchers).await?;
-        self.export().publish()
+        self.export().mark_ready()
     }
 
     /// Closes a volume, unless it is in use. Use cannot be detected if QEMU opens the image directly.
@@ -120,7 +127,8 @@ impl LockedVolume<'_> {
 
     /// Writes the file that tells QEMU how to open the image directly, and returns its path.
     async fn write_remote_disk_file(&self, state: &State) -> Result<PathBuf, Error> {
-        let remote_disk = RemoteDisk { size: state.size, node: self.pool.backend.block_node(&state.image, None) };
+        let remote_disk =
+            RemoteDisk { size: state.size, block_node_options: self.pool.backend.block_node(&state.image, None) };
         let directory = self.export().directory;
         let write_file = move || {
             let path = directory.join(RemoteDisk::FILE);
@@ -135,41 +143,54 @@ impl LockedVolume<'_> {
 
     /// Unpacks the small files that belong to `state`, unless this archive has already been unpacked.
     async fn unpack_files(&self, state: &State) -> Result<(), Error> {
-        let Some(archive) = &state.files else { return Ok(()) };
-        if self.record().unpacked == state.files {
+        let Some(archive) = &state.small_files_archive else { return Ok(()) };
+        if self.local_record().unpacked_archive == state.small_files_archive {
             return Ok(());
         }
-        let bytes = self.register().get(&archive.key()).await?;
+        let bytes = self.volume_register().get(&archive.key()).await?;
         let directory = self.export().volume_directory;
         let digest =
             self.run_blocking("unpack files of disk", move || files::unpack_durably(&bytes, &directory)).await?;
-        self.set_record(Some(Record { unpacked: state.files.clone(), digest, ..self.record() })).await
+        self.set_record(Some(Record {
+            unpacked_archive: state.small_files_archive.clone(),
+            files_digest: digest,
+            ..self.local_record()
+        }))
+        .await
     }
 
     /// Returns the digest of the small files if they have changed since they were saved.
     pub(crate) async fn unsaved_files_digest(&self) -> Result<Option<u64>, Error> {
-        let record = self.record();
+        let record = self.local_record();
         let directory = self.export().volume_directory;
-        let saved_archive = record.manifest.and_then(|manifest| manifest.current.files);
+        let saved_archive = record.manifest.and_then(|manifest| manifest.current_state.small_files_archive);
         // A joined volume is open only for an incoming live migration, and is not claimed yet.
-        if record.is_joined || saved_archive.is_none() || saved_archive != record.unpacked {
+        if record.is_joined_for_migration || saved_archive.is_none() || saved_archive != record.unpacked_archive {
             return Ok(None);
         }
         let digest = self.run_blocking("inspect files of disk", move || files::digest(&directory)).await?;
-        Ok(Some(digest).filter(|digest| *digest != record.digest))
+        Ok(Some(digest).filter(|digest| *digest != record.files_digest))
     }
 
     pub(crate) async fn save_files(&self) -> Result<(), Error> {
         let Some(digest) = self.unsaved_files_digest().await? else { return Ok(()) };
         let directory = self.export().volume_directory;
-        let archive = ArchiveName::new(self.record().epoch);
+        let archive = ArchiveName::new(self.local_record().epoch);
         let bytes = self.run_blocking("pack files of disk", move || files::pack(&directory)).await?;
-        self.register().put(&archive.key(), &bytes).await?;
+        self.volume_register().put(&archive.key(), &bytes).await?;
         let manifest = self.manifest()?;
         let unpacked_archive = Some(archive);
-        let manifest = Manifest { current: State { files: unpacked_archive.clone(), ..manifest.current }, ..manifest };
-        self.commit_record(Record { manifest: Some(manifest), unpacked: unpacked_archive, digest, ..self.record() })
-            .await
+        let manifest = Manifest {
+            current_state: State { small_files_archive: unpacked_archive.clone(), ..manifest.current_state },
+            ..manifest
+        };
+        self.commit_record(Record {
+            manifest: Some(manifest),
+            unpacked_archive,
+            files_digest: digest,
+            ..self.local_record()
+        })
+        .await
     }
 
     pub(crate) async fn flush(&self) -> Result<(), Error> {

@@ -37,11 +37,15 @@ impl SharedPool {
     /// Starts to build a volume. If the volume is already complete, attaches it and returns it as the inner `Err`.
     pub(crate) async fn begin_build(&self, new_volume: &NewVolume) -> Result<Result<SharedBuild, Attached>, Error> {
         let volume = self.lock_and_claim(new_volume.id, Access::Change).await?;
-        match volume.record().stamped_epoch() {
+        match volume.local_record().stamped_epoch() {
             Some(existing_epoch) if existing_epoch == new_volume.epoch => return volume.attach().await.map(Err),
             Some(existing_epoch) if new_volume.may_replace && existing_epoch < new_volume.epoch => {}
             Some(existing_epoch) => {
-                return Err(Error::Epoch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
+                return Err(Error::EpochMismatch {
+                    id: new_volume.id,
+                    found: existing_epoch,
+                    wanted: new_volume.epoch,
+                });
             }
             None => {
                 volume.check_unused(new_volume).await?;
@@ -58,38 +62,38 @@ impl LockedVolume<'_> {
     /// Refuses to create a volume over existing data in the storage, unless the cluster confirms that the data is
     /// obsolete.
     async fn check_unused(&self, new_volume: &NewVolume) -> Result<(), Error> {
-        let keys = self.register().list_keys().await?;
+        let keys = self.volume_register().list_keys().await?;
         let Some(existing_epoch) = register::latest_manifest_key(&keys).map(|key| key.epoch) else { return Ok(()) };
         // Ask the cluster what this member may do with the data. `Discard` allows it to destroy data up to an epoch.
         match self.pool.member.custodian.confirm_custody(self.id).await? {
             Custody::Discard(max_epoch) if existing_epoch <= max_epoch => Ok(()),
-            Custody::Hold(_) | Custody::Join(_) | Custody::Discard(_) | Custody::Delete | Custody::None => {
-                Err(Error::Epoch { id: self.id, found: existing_epoch, wanted: new_volume.epoch })
+            Custody::Hold(_) | Custody::OpenForMigration(_) | Custody::Discard(_) | Custody::Delete | Custody::None => {
+                Err(Error::EpochMismatch { id: self.id, found: existing_epoch, wanted: new_volume.epoch })
             }
         }
     }
 
     pub(crate) fn new_draft(&self, content: Content) -> Draft {
-        Draft::new(self.pool, self.register().name, self.record().epoch, content)
+        Draft::new(self.pool, self.volume_register().name, self.local_record().epoch, content)
     }
 
     /// Clones this volume's content at `point` into a draft.
-    pub(crate) async fn clone_into(&self, draft: &mut Draft, point: Point) -> Result<(), Error> {
+    pub(crate) async fn clone_into_draft(&self, draft: &mut Draft, point: Point) -> Result<(), Error> {
         let Point::Snapshot(id) = point else {
-            let temporary_name = snapshot_name("clone", self.record().epoch);
+            let temporary_name = snapshot_name("clone", self.local_record().epoch);
             let state = self.snapshot_current(&temporary_name).await?;
-            let clone_result = draft.clone_snapshot(&self.register(), &state, &temporary_name).await;
+            let clone_result = draft.clone_snapshot(&self.volume_register(), &state, &temporary_name).await;
             return clone_result.and(self.pool.backend.remove_snapshot(&state.image, &temporary_name).await);
         };
         let Snapshot { name, state, .. } = self.manifest()?.snapshot(id)?.clone();
-        draft.clone_snapshot(&self.register(), &state, &name).await
+        draft.clone_snapshot(&self.volume_register(), &state, &name).await
     }
 
     /// Commits a manifest whose current state is that of a sealed (finished and closed) draft. No guest may use the
     /// volume.
     pub(crate) async fn commit_draft(&self, mut draft: Draft, manifest: Manifest) -> Result<Attached, Error> {
         self.detach().await?;
-        draft.prepare_commit(&self.register(), manifest.states().collect()).await?;
+        draft.prepare_commit(&self.volume_register(), manifest.states().collect()).await?;
         self.commit(manifest).await?;
         drop(draft);
         self.collect_garbage().await;
@@ -99,7 +103,7 @@ impl LockedVolume<'_> {
 
 impl SharedBuild {
     fn new(pool: &SharedPool, new_volume: &NewVolume, is_refresh: bool) -> Self {
-        let draft = Draft::new(pool, pool.register(new_volume.id).name, new_volume.epoch, new_volume.content);
+        let draft = Draft::new(pool, pool.volume_register(new_volume.id).name, new_volume.epoch, new_volume.content);
         SharedBuild { draft, new_volume: *new_volume, snapshots: Vec::new(), is_refresh, is_staged: false }
     }
 
@@ -151,7 +155,7 @@ impl SharedBuild {
 
     /// Resizes the current state to the size of the volume. If the volume has no size, it gets at least `min_bytes`
     /// bytes. `origin` names the source of the content in errors.
-    pub(crate) async fn fit(&mut self, min_bytes: u64, origin: &str) -> Result<(), Error> {
+    pub(crate) async fn fit_to_volume_size(&mut self, min_bytes: u64, origin: &str) -> Result<(), Error> {
         self.validate_state().await?;
         let current_size = self.draft.size().unwrap_or_default();
         let size = self.new_volume.size;
@@ -160,7 +164,9 @@ impl SharedBuild {
                 self.draft.resize_with_content(disk::new_size(current_size, size, min_bytes, origin)?).await
             }
             Content::Files => self.draft.resize_with_content(size.unwrap_or(current_size.max(min_bytes))).await,
-            Content::Iso => disk::check_and_resize(self.draft.attach().await?.volume(), Content::Iso, size, 0, origin),
+            Content::Iso => {
+                disk::check_and_resize(self.draft.attach().await?.volume_directory(), Content::Iso, size, 0, origin)
+            }
         }
     }
 
@@ -172,27 +178,23 @@ impl SharedBuild {
         let volume = pool.lock_and_claim(new_volume.id, Access::Change).await?;
         let manifest = if self.is_refresh {
             let old_manifest = volume.manifest()?;
-            Manifest {
-                current: current_state,
-                snapshots: [old_manifest.snapshots, self.snapshots].concat(),
-                ..old_manifest
-            }
+            Manifest { current_state, snapshots: [old_manifest.snapshots, self.snapshots].concat(), ..old_manifest }
         } else {
             if !pool.has_volume(new_volume.id) {
                 return Err(Error::not_found(format!("volume {}, which was deleted meanwhile,", new_volume.id)));
             }
             let epoch = new_volume.epoch;
-            let is_custom = new_volume.owner == Owner::Custom;
+            let is_custom = new_volume.belongs_to == Owner::Custom;
             let content = new_volume.content;
-            // In a shared pool, `layered` and `remote` both mean that QEMU opens the image with its own client.
-            let is_remote = new_volume.layered;
+            // In a shared pool, `is_layered` and `is_opened_by_qemu` both mean that QEMU opens the image with its own client.
+            let is_remote = new_volume.is_layered;
             Manifest {
                 version: Version::CURRENT,
                 epoch,
-                custom: is_custom,
+                is_custom_volume: is_custom,
                 content,
-                remote: is_remote,
-                current: current_state,
+                is_opened_by_qemu: is_remote,
+                current_state,
                 snapshots: self.snapshots,
             }
         };
@@ -218,7 +220,7 @@ impl Build for SharedBuild {
         match self.draft.attach().await? {
             Attached::Directory(root) => shift::unshift(&root.path).await.map(|()| Attached::Directory(root)),
             iso if self.new_volume.content == Content::Iso => {
-                disk::set_size(iso.volume(), size)?;
+                disk::set_size(iso.volume_directory(), size)?;
                 self.draft.attach().await
             }
             disk => Ok(disk),
@@ -241,7 +243,7 @@ impl Build for SharedBuild {
     }
 
     async fn finish(mut self: Box<Self>) -> Result<Attached, Error> {
-        self.fit(0, ORIGIN_IN_ERRORS).await?;
+        self.fit_to_volume_size(0, ORIGIN_IN_ERRORS).await?;
         self.commit_as_content().await
     }
 }
@@ -263,12 +265,12 @@ impl Streams for SharedPool {
         let manifest = source.manifest()?;
         disk::check_content(manifest.content, new_volume.content, ORIGIN_IN_ERRORS)?;
         for (old_id, new_id) in &selection.snapshots {
-            let Snapshot { guid, begun: begun_at, .. } = *manifest.snapshot(*old_id)?;
-            source.clone_into(&mut build.draft, Point::Snapshot(*old_id)).await?;
+            let Snapshot { guid, started_at: begun_at, .. } = *manifest.snapshot(*old_id)?;
+            source.clone_into_draft(&mut build.draft, Point::Snapshot(*old_id)).await?;
             let snapshot = build.draft.snapshot(*new_id, guid).await?;
-            build.snapshots.push(Snapshot { begun: begun_at, ..snapshot });
+            build.snapshots.push(Snapshot { started_at: begun_at, ..snapshot });
         }
-        source.clone_into(&mut build.draft, selection.point).await?;
+        source.clone_into_draft(&mut build.draft, selection.content_point).await?;
         drop(source);
         Box::new(build).finish().await
     }
@@ -278,15 +280,15 @@ impl Streams for SharedPool {
             return Ok(self
                 .begin_build(new_volume)
                 .await?
-                .map_or_else(BuildStart::Already, |build| BuildStart::New(Box::new(build))));
+                .map_or_else(BuildStart::AlreadyComplete, |build| BuildStart::New(Box::new(build))));
         };
         let volume = self.lock_and_claim(new_volume.id, Access::Change).await?;
         let existing_epoch = volume.manifest()?.epoch;
         if existing_epoch != new_volume.epoch {
-            return Err(Error::Epoch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
+            return Err(Error::EpochMismatch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
         }
         let mut build = SharedBuild::new(self, new_volume, true);
-        volume.clone_into(&mut build.draft, Point::Snapshot(base)).await?;
+        volume.clone_into_draft(&mut build.draft, Point::Snapshot(base)).await?;
         Ok(BuildStart::New(Box::new(build)))
     }
 }

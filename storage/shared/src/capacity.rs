@@ -53,7 +53,7 @@ impl SharedPool {
         }
         let source = "its storage is full or at its quota".into();
         Err(Error::NoSpace {
-            place: self.backend.error_context().into(),
+            location: self.backend.error_context().into(),
             step: "create image or snapshot".into(),
             source,
         })

@@ -9,7 +9,7 @@ mod settings;
 
 use async_trait::async_trait;
 use basalt_model::PoolName;
-use basalt_runtime::{CommandRunner, Invocation, chain};
+use basalt_runtime::{CommandRunner, Invocation, error_chain};
 use basalt_storage::{Error, Space, StorageHost};
 use serde::Deserialize;
 use serde_json::Value;
@@ -41,8 +41,8 @@ impl Ceph {
 
 /// Returns the version of Ceph's programs, or why this host cannot use the driver.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
-    let output = runner.run(Invocation::new("rbd").arg("--version")).await.map_err(|error| chain(&error))?;
-    let version = output.text().split_whitespace().nth(2).map(str::to_owned);
+    let output = runner.run(Invocation::new("rbd").arg("--version")).await.map_err(|error| error_chain(&error))?;
+    let version = output.stdout_text().split_whitespace().nth(2).map(str::to_owned);
     version.ok_or_else(|| "rbd does not print its version".to_owned())
 }
 
@@ -74,7 +74,7 @@ impl Backend for Ceph {
 
     async fn has_marker(&self) -> Result<bool, Error> {
         match osd_pool::read_marker(self).await {
-            Err(error) if programs::is_missing_osd_pool(&chain(&error)) => Ok(false),
+            Err(error) if programs::is_missing_osd_pool(&error_chain(&error)) => Ok(false),
             result => Ok(result?.as_ref() == Some(&self.marker_text)),
         }
     }
@@ -132,10 +132,10 @@ impl Backend for Ceph {
         // With format 2, the snapshot and its image can be removed while they have clones.
         let command = self.rbd_command(&["clone", &from, &to, "--rbd_default_clone_format=2"]);
         self.run("clone image", command.args(self.new_image_options())).await?;
-        if parent.depth < MAX_ANCESTORS {
-            return Ok(parent.depth + 1);
+        if parent.ancestor_count < MAX_ANCESTORS {
+            return Ok(parent.ancestor_count + 1);
         }
-        self.run("flatten image", self.rbd_command(&["flatten", image, "--no-progress"]).deadline(LONG_DEADLINE))
+        self.run("flatten image", self.rbd_command(&["flatten", image, "--no-progress"]).time_limit(LONG_DEADLINE))
             .await
             .map(|_| 0)
     }
@@ -143,7 +143,7 @@ impl Backend for Ceph {
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
         let command =
             self.rbd_command(&["resize", image, &format!("--size={size}B"), "--allow-shrink", "--no-progress"]);
-        self.run("resize image", command.deadline(LONG_DEADLINE)).await.map(drop)
+        self.run("resize image", command.time_limit(LONG_DEADLINE)).await.map(drop)
     }
 
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
@@ -169,7 +169,7 @@ impl Backend for Ceph {
     /// Counts the objects that the image and its snapshots have written, without those of its parent.
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
         let step = "measure image";
-        let json = self.run(step, self.rbd_command(&["du", image, "--format=json"]).deadline(LONG_DEADLINE)).await?;
+        let json = self.run(step, self.rbd_command(&["du", image, "--format=json"]).time_limit(LONG_DEADLINE)).await?;
         Ok(self.link.parse_json::<rbd::Usage>(step, &json)?.total())
     }
 
@@ -180,23 +180,23 @@ impl Backend for Ceph {
     /// An image with clones waits in Ceph's trash until the last of them is removed.
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         let purge_command = self.rbd_command(&["snap", "purge", image, "--no-progress"]);
-        self.run_if_exists("remove snapshots", purge_command.deadline(LONG_DEADLINE)).await?;
+        self.run_if_exists("remove snapshots", purge_command.time_limit(LONG_DEADLINE)).await?;
         let remove_command =
             self.rbd_command(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
-        let is_removed = self.run_if_exists("remove image", remove_command.deadline(LONG_DEADLINE)).await?.is_some();
+        let is_removed = self.run_if_exists("remove image", remove_command.time_limit(LONG_DEADLINE)).await?.is_some();
         // `rbd` also reports a missing image if it cannot write to the trash, as in a full pool.
         if is_removed || !self.list_images().await?.iter().any(|listed_image| listed_image == image) {
             return Ok(());
         }
         let source = format!("Ceph keeps {image}: if the OSD pool is full, raise its quota or add capacity").into();
-        Err(Error::Host { place: self.link.error_context.clone(), step: "remove image".into(), source })
+        Err(Error::Host { location: self.link.error_context.clone(), step: "remove image".into(), source })
     }
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let step = "take snapshot";
         let make_command = || self.rbd_command(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);
         match self.run(step, make_command()).await {
-            Err(error) if chain(&error).contains("(17) File exists") => {
+            Err(error) if error_chain(&error).contains("(17) File exists") => {
                 self.remove_snapshot(image, snapshot).await?;
                 self.run(step, make_command()).await.map(drop)
             }
@@ -206,6 +206,6 @@ impl Backend for Ceph {
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let command = self.rbd_command(&["snap", "rm", &format!("{image}@{snapshot}"), "--no-progress"]);
-        self.run_if_exists("remove snapshot", command.deadline(LONG_DEADLINE)).await.map(drop)
+        self.run_if_exists("remove snapshot", command.time_limit(LONG_DEADLINE)).await.map(drop)
     }
 }

@@ -48,7 +48,7 @@ impl SharedPool {
         let Custody::Hold(epoch) = self.member.custodian.custody(id) else { return None };
         let record = self.records.get(id).unwrap_or_default();
         let has_sufficient_claim =
-            record.stamped_epoch() >= Some(epoch) && !(record.is_joined && access == Access::Change);
+            record.stamped_epoch() >= Some(epoch) && !(record.is_joined_for_migration && access == Access::Change);
         (!has_sufficient_claim).then_some(epoch)
     }
 
@@ -60,13 +60,15 @@ impl SharedPool {
         let volume = self.lock(id).await;
         match (self.required_claim(id, access), self.member.custodian.custody(id)) {
             (Some(epoch), _) => Box::pin(volume.claim(epoch)).await?,
-            (None, Custody::Join(epoch)) if access == Access::Open && volume.record().stamped_epoch() < Some(epoch) => {
+            (None, Custody::OpenForMigration(epoch))
+                if access == Access::Open && volume.local_record().stamped_epoch() < Some(epoch) =>
+            {
                 Box::pin(volume.join(epoch)).await?;
             }
             (None, _) => {}
         }
-        if access == Access::Change && volume.record().is_joined {
-            return Err(Error::Busy { what: format!("volume {id}"), why: "another member still holds it".into() });
+        if access == Access::Change && volume.local_record().is_joined_for_migration {
+            return Err(Error::Busy { object: format!("volume {id}"), why: "another member still holds it".into() });
         }
         if access != Access::Read {
             volume.undo_failed_commit().await?;
@@ -80,11 +82,13 @@ impl SharedPool {
             Entry::Holder(node) => {
                 key.epoch < epoch && node != self.member.node && self.member.custodian.can_release(node)
             }
-            Entry::Manifest(_) | Entry::Client(..) | Entry::Files(_) => false,
+            Entry::Manifest(_) | Entry::Client(..) | Entry::FilesArchive(_) => false,
         };
         let started_at = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-        while self.register(id).list_keys().await?.iter().any(is_awaited) && started_at.elapsed() < RELEASE_TIMEOUT {
+        while self.volume_register(id).list_keys().await?.iter().any(is_awaited)
+            && started_at.elapsed() < RELEASE_TIMEOUT
+        {
             tokio::time::sleep(backoff.next_delay()).await;
         }
         Ok(())
@@ -94,8 +98,8 @@ impl SharedPool {
 impl LockedVolume<'_> {
     /// Makes this member the holder of the volume. If the storage has no data for the volume, the claim is undone.
     pub(crate) async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
-        let old_record = self.record();
-        let is_joined = old_record.is_joined && old_record.epoch == epoch;
+        let old_record = self.local_record();
+        let is_joined = old_record.is_joined_for_migration && old_record.epoch == epoch;
         if !is_joined && old_record.manifest.is_some() {
             // The record is from an earlier claim, whose guest is about to be destroyed. Other members may have changed
             // the volume since.
@@ -107,18 +111,18 @@ impl LockedVolume<'_> {
         let Some(manifest) = self.read_manifest(&keys).await? else { return self.release().await };
         // A live migration does not wait: the source has stopped writing, and the guest on this member holds the lock.
         if let (Fence::Locks(directory), false) = (self.pool.backend.fence(), is_joined) {
-            directory.await_writers(&manifest.current.image).await?;
+            directory.await_writers(&manifest.current_state.image).await?;
         }
         // In a live migration, the instance driver has already transferred the disk's small files, such as its firmware
         // state.
-        let unpacked_archive = if is_joined { manifest.current.files.clone() } else { None };
+        let unpacked_archive = if is_joined { manifest.current_state.small_files_archive.clone() } else { None };
         let manifest = Some(Manifest { epoch, ..manifest });
         self.commit_record(Record {
             manifest,
-            unpacked: unpacked_archive,
-            digest: 0,
-            is_joined: false,
-            ..self.record()
+            unpacked_archive,
+            files_digest: 0,
+            is_joined_for_migration: false,
+            ..self.local_record()
         })
         .await
     }
@@ -126,9 +130,9 @@ impl LockedVolume<'_> {
     /// Supersedes and fences all earlier holders. Returns the keys that they have left.
     pub(crate) async fn supersede_holders(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
         let node = self.pool.member.node;
-        let register = self.register();
+        let register = self.volume_register();
         // Write the record first, so that the key is eventually removed even if this member crashes after adding it.
-        self.set_record(Some(Record { epoch, ..self.record() })).await?;
+        self.set_record(Some(Record { epoch, ..self.local_record() })).await?;
         register.put(&Key { epoch, entry: Entry::Holder(node) }, b"").await?;
         // Fails if another member has claimed the volume above this epoch.
         let keys = self.check_claim(epoch).await?;
@@ -137,9 +141,9 @@ impl LockedVolume<'_> {
         self.fence_and_remove(keys.iter().filter(is_former).collect()).await?;
         // Continue the register's sequence numbers: the local record may have been lost with the state directory.
         if let Some(Key { entry: Entry::Manifest(sequence), .. }) = register::latest_manifest_key(&keys)
-            && *sequence > self.record().sequence
+            && *sequence > self.local_record().commit_sequence
         {
-            self.set_record(Some(Record { sequence: *sequence, ..self.record() })).await?;
+            self.set_record(Some(Record { commit_sequence: *sequence, ..self.local_record() })).await?;
         }
         Ok(keys)
     }
@@ -148,14 +152,14 @@ impl LockedVolume<'_> {
     async fn fence_and_remove(&self, keys: Vec<&Key>) -> Result<(), Error> {
         let addresses: Vec<&str> = keys.iter().filter_map(|key| key.address()).collect();
         self.fence_clients(&addresses).await?;
-        self.register().remove(keys).await
+        self.volume_register().remove(keys).await
     }
 
     async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
-        match self.register().read_manifest(keys).await {
+        match self.volume_register().read_manifest(keys).await {
             // The current holder has just committed a newer manifest.
-            Err(Error::NotFound { what: subject }) => {
-                Err(Error::Busy { what: subject, why: "its manifest has changed".into() })
+            Err(Error::NotFound { object: subject }) => {
+                Err(Error::Busy { object: subject, why: "its manifest has changed".into() })
             }
             result => result,
         }
@@ -164,14 +168,14 @@ impl LockedVolume<'_> {
     async fn join(&self, epoch: Epoch) -> Result<(), Error> {
         self.release().await?;
         let manifest = self.read_manifest(&self.check_claim(epoch).await?).await?;
-        self.set_record(Some(Record { epoch, is_joined: true, manifest, ..Record::default() })).await
+        self.set_record(Some(Record { epoch, is_joined_for_migration: true, manifest, ..Record::default() })).await
     }
 
     /// Gives up a volume, whose data stays in the storage. Fails with [`Error::Busy`] while a guest still writes to it.
     pub(crate) async fn release(&self) -> Result<(), Error> {
         let Some(record) = self.pool.records.get(self.id) else { return Ok(()) };
-        let is_superseded = register::highest_claim(&self.register().list_keys().await?) > record.epoch;
-        let is_holder = !is_superseded && !record.is_joined && record.manifest.is_some();
+        let is_superseded = register::highest_claimed_epoch(&self.volume_register().list_keys().await?) > record.epoch;
+        let is_holder = !is_superseded && !record.is_joined_for_migration && record.manifest.is_some();
         if is_holder {
             self.undo_failed_commit().await?;
             self.flush().await?;
@@ -180,9 +184,9 @@ impl LockedVolume<'_> {
         self.export().force_close().await?;
         // If this member is superseded, its client keys stay: the next holder removes them after fencing the clients.
         let is_own = |key: &&Key| key.node() == Some(self.pool.member.node);
-        let is_removable = |key: &&Key| key.address().is_none() || record.is_joined && !is_superseded;
-        let keys = self.register().list_keys().await?;
-        self.register().remove(keys.iter().filter(is_own).filter(is_removable).collect()).await?;
+        let is_removable = |key: &&Key| key.address().is_none() || record.is_joined_for_migration && !is_superseded;
+        let keys = self.volume_register().list_keys().await?;
+        self.volume_register().remove(keys.iter().filter(is_own).filter(is_removable).collect()).await?;
         self.remove_local_state().await
     }
 
@@ -193,12 +197,12 @@ impl LockedVolume<'_> {
             Custody::Delete => ALL_EPOCHS,
             Custody::Discard(epoch) => epoch,
             Custody::None => return self.release().await,
-            Custody::Hold(_) | Custody::Join(_) => {
-                return Err(Error::Busy { what: format!("volume {}", self.id), why: "this member needs it".into() });
+            Custody::Hold(_) | Custody::OpenForMigration(_) => {
+                return Err(Error::Busy { object: format!("volume {}", self.id), why: "this member needs it".into() });
             }
         };
-        let keys = self.register().list_keys().await?;
-        if register::highest_claim(&keys) > max_epoch {
+        let keys = self.volume_register().list_keys().await?;
+        if register::highest_claimed_epoch(&keys) > max_epoch {
             return self.release().await;
         }
         self.export().discard().await?;
@@ -207,8 +211,8 @@ impl LockedVolume<'_> {
             tracing::debug!(volume = %self.id, %error, "its clients are fenced like those of other members");
             (Vec::new(), Vec::new())
         });
-        self.set_record(Some(Record { manifest: None, ..self.record() })).await?;
-        let mut keys = self.register().list_keys().await?;
+        self.set_record(Some(Record { manifest: None, ..self.local_record() })).await?;
+        let mut keys = self.volume_register().list_keys().await?;
         keys.retain(|key| key.epoch <= max_epoch);
         // Remaining clients would keep the images from being removed.
         let clients: Vec<&str> =
@@ -226,10 +230,10 @@ impl LockedVolume<'_> {
             }
         }
         if max_epoch == ALL_EPOCHS {
-            self.register().destroy().await?;
+            self.volume_register().destroy().await?;
         } else {
             // Another member may be creating the volume again, under a later epoch.
-            self.register().remove(keys.iter().collect()).await?;
+            self.volume_register().remove(keys.iter().collect()).await?;
         }
         self.remove_local_state().await
     }
@@ -237,7 +241,7 @@ impl LockedVolume<'_> {
     /// Removes the local directories and the record of a closed volume.
     async fn remove_local_state(&self) -> Result<(), Error> {
         // Clear the manifest first, so that a partly removed directory is never saved to the register.
-        self.set_record(Some(Record { manifest: None, unpacked: None, ..self.record() })).await?;
+        self.set_record(Some(Record { manifest: None, unpacked_archive: None, ..self.local_record() })).await?;
         self.export().remove().await?;
         self.pool.activity.lock().remove(&self.id);
         self.set_record(None).await

@@ -17,7 +17,7 @@ use crate::register::{Entry, Key};
 impl SharedPool {
     /// Prepares for QEMU to open a disk that no other process on this host has open. Returns the image's current
     /// watchers.
-    pub async fn before_open(&self, id: VolumeId) -> Result<Vec<String>, Error> {
+    pub async fn prepare_qemu_open(&self, id: VolumeId) -> Result<Vec<String>, Error> {
         let volume = self.lock_and_claim(id, Access::Open).await?;
         // An interrupted resize may have left an export.
         volume.export().force_close().await?;
@@ -25,7 +25,7 @@ impl SharedPool {
     }
 
     /// Records QEMU's client, which must not write before this has succeeded.
-    pub async fn after_open(&self, id: VolumeId, earlier_watchers: &[String]) -> Result<(), Error> {
+    pub async fn record_qemu_client(&self, id: VolumeId, earlier_watchers: &[String]) -> Result<(), Error> {
         self.lock(id).await.record_clients(earlier_watchers).await
     }
 }
@@ -42,19 +42,19 @@ impl LockedVolume<'_> {
     /// Removes the keys of this host's clients, which must have exited. Returns the image's watchers.
     pub(crate) async fn retire_clients(&self) -> Result<Vec<String>, Error> {
         let (own_clients, watchers) = self.fence_killed_clients().await?;
-        self.register().remove(own_clients.iter().collect()).await?;
+        self.volume_register().remove(own_clients.iter().collect()).await?;
         Ok(watchers)
     }
 
     /// Fences this host's former clients that were killed and are still watchers. Returns the keys of all of this
     /// host's clients, and the image's watchers.
     pub(crate) async fn fence_killed_clients(&self) -> Result<(Vec<Key>, Vec<String>), Error> {
-        let record = self.record();
+        let record = self.local_record();
         let Some(manifest) = &record.manifest else { return Ok((Vec::new(), Vec::new())) };
         // List the register, and fail if another member has claimed the volume under a higher epoch.
         let keys = self.check_claim(record.epoch).await?;
         let Fence::Blocklist(ceph) = self.pool.backend.fence() else { return Ok((Vec::new(), Vec::new())) };
-        let watchers = ceph.list_watchers(&manifest.current.image).await?;
+        let watchers = ceph.list_watchers(&manifest.current_state.image).await?;
         let (own_clients, foreign_clients): (Vec<Key>, Vec<Key>) = keys
             .into_iter()
             .filter(|key| key.address().is_some())
@@ -72,21 +72,23 @@ impl LockedVolume<'_> {
     /// Records the clients that have opened the image since `earlier_watchers` was listed. Then checks that no other
     /// member has claimed the volume, since such a claim may not have fenced these clients.
     pub(crate) async fn record_clients(&self, earlier_watchers: &[String]) -> Result<(), Error> {
-        let epoch = self.record().epoch;
+        let epoch = self.local_record().epoch;
         let backend = &*self.pool.backend;
         let Fence::Blocklist(ceph) = backend.fence() else { return self.check_claim(epoch).await.map(drop) };
-        let mut new_clients = ceph.list_watchers(&self.manifest()?.current.image).await?;
+        let mut new_clients = ceph.list_watchers(&self.manifest()?.current_state.image).await?;
         new_clients.retain(|watcher| !earlier_watchers.contains(watcher));
         if new_clients.is_empty() {
             let source = "Ceph does not list it".into();
             return Err(Error::Host {
-                place: backend.error_context().into(),
+                location: backend.error_context().into(),
                 step: "record the new client".into(),
                 source,
             });
         }
         for address in new_clients {
-            self.register().put(&Key { epoch, entry: Entry::Client(self.pool.member.node, address) }, b"").await?;
+            self.volume_register()
+                .put(&Key { epoch, entry: Entry::Client(self.pool.member.node, address) }, b"")
+                .await?;
         }
         self.check_claim(epoch).await.map(drop)
     }

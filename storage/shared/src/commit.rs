@@ -34,22 +34,22 @@ impl SharedPool {
         LockedVolume { pool: self, id, guard: Arc::new(self.locks.lock(id).await) }
     }
 
-    pub(crate) fn register(&self, id: VolumeId) -> Register<'_> {
+    pub(crate) fn volume_register(&self, id: VolumeId) -> Register<'_> {
         Register { backend: &*self.backend, name: format!("vol.{id}") }
     }
 }
 
 impl LockedVolume<'_> {
-    pub(crate) fn register(&self) -> Register<'_> {
-        self.pool.register(self.id)
+    pub(crate) fn volume_register(&self) -> Register<'_> {
+        self.pool.volume_register(self.id)
     }
 
-    pub(crate) fn record(&self) -> Record {
+    pub(crate) fn local_record(&self) -> Record {
         self.pool.records.get(self.id).unwrap_or_default()
     }
 
     pub(crate) fn manifest(&self) -> Result<Manifest, Error> {
-        self.record().manifest.ok_or_else(|| Error::not_found(format!("volume {}", self.id)))
+        self.local_record().manifest.ok_or_else(|| Error::not_found(format!("volume {}", self.id)))
     }
 
     /// Runs blocking work. If the call is cancelled, the volume stays locked until the work has ended.
@@ -74,10 +74,10 @@ impl LockedVolume<'_> {
 
     /// Lists the register, and fails if another member has claimed the volume above this epoch.
     pub(crate) async fn check_claim(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
-        let keys = self.register().list_keys().await?;
-        match register::highest_claim(&keys) {
+        let keys = self.volume_register().list_keys().await?;
+        match register::highest_claimed_epoch(&keys) {
             highest_epoch if highest_epoch > epoch => {
-                Err(Error::Epoch { id: self.id, found: highest_epoch, wanted: epoch })
+                Err(Error::EpochMismatch { id: self.id, found: highest_epoch, wanted: epoch })
             }
             _ => Ok(keys),
         }
@@ -85,27 +85,29 @@ impl LockedVolume<'_> {
 
     /// Replaces the manifest.
     pub(crate) async fn commit(&self, manifest: Manifest) -> Result<(), Error> {
-        self.commit_record(Record { manifest: Some(manifest), ..self.record() }).await
+        self.commit_record(Record { manifest: Some(manifest), ..self.local_record() }).await
     }
 
     /// Commits the manifest of `new_record`, and stores `new_record` as the local record. After an error, the old
     /// manifest remains valid.
     pub(crate) async fn commit_record(&self, new_record: Record) -> Result<(), Error> {
-        let old_record = self.record();
-        let register = self.register();
+        let old_record = self.local_record();
+        let register = self.volume_register();
         let epoch = old_record.epoch.max(new_record.stamped_epoch().unwrap_or_default());
-        let sequence = old_record.sequence + 1;
+        let sequence = old_record.commit_sequence + 1;
         let json = serde_json::to_vec(&new_record.manifest)
             .map_err(|error| self.pool.backend.io_error("commit", error.into()))?;
-        self.set_record(Some(Record { epoch, sequence, is_in_doubt: true, ..old_record })).await?;
+        self.set_record(Some(Record { epoch, commit_sequence: sequence, is_commit_in_doubt: true, ..old_record }))
+            .await?;
         let key = Key { epoch, entry: Entry::Manifest(sequence) };
         register.put(&key, &json).await?;
         let keys = self.check_claim(epoch).await?;
         // A state is the volume's current content or a snapshot. The archive of a disk holds its small files, such as
         // the firmware state, under a key of the register.
         let states = new_record.manifest.iter().flat_map(Manifest::states);
-        let archives: Vec<Key> = states.filter_map(|state| Some(state.files.as_ref()?.key())).collect();
-        self.set_record(Some(Record { epoch, sequence, is_in_doubt: false, ..new_record })).await?;
+        let archives: Vec<Key> = states.filter_map(|state| Some(state.small_files_archive.as_ref()?.key())).collect();
+        self.set_record(Some(Record { epoch, commit_sequence: sequence, is_commit_in_doubt: false, ..new_record }))
+            .await?;
         // Keys that name a member, such as claims, are kept.
         let is_obsolete =
             |listed_key: &&Key| listed_key.node().is_none() && **listed_key != key && !archives.contains(listed_key);
@@ -118,15 +120,16 @@ impl LockedVolume<'_> {
     /// Undoes a commit that has failed but may have reached the storage. Otherwise the next holder could use a
     /// different image from the one that guests on this member write to.
     pub(crate) async fn undo_failed_commit(&self) -> Result<(), Error> {
-        let record = self.record();
-        if record.is_in_doubt && record.manifest.is_some() { self.commit_record(record).await } else { Ok(()) }
+        let record = self.local_record();
+        if record.is_commit_in_doubt && record.manifest.is_some() { self.commit_record(record).await } else { Ok(()) }
     }
 
     /// Removes the images that the manifest does not name. Call this only after a commit.
     pub(crate) async fn collect_garbage(&self) {
         let collect = async {
             let manifest = self.manifest()?;
-            self.remove_images(self.record().epoch, |image| manifest.states().any(|state| state.image == image)).await
+            self.remove_images(self.local_record().epoch, |image| manifest.states().any(|state| state.image == image))
+                .await
         };
         if let Err(error) = collect.await {
             tracing::warn!(volume = %self.id, %error, "unused images stay until the volume is replaced or deleted");
@@ -136,7 +139,7 @@ impl LockedVolume<'_> {
     /// Removes the volume's images up to an epoch, except those for which `is_kept` is true and those being built.
     pub(crate) async fn remove_images(&self, max_epoch: Epoch, is_kept: impl Fn(&str) -> bool) -> Result<(), Error> {
         self.pool.sweep_scratch().await;
-        let register_name = self.register().name;
+        let register_name = self.volume_register().name;
         for image in self.pool.backend.list_images().await? {
             let is_in_scope = image_epoch(&register_name, &image).is_some_and(|epoch| epoch <= max_epoch);
             if is_in_scope && !is_kept(&image) && !self.pool.scratch.is_building(&image) {

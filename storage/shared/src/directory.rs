@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use basalt_model::PoolName;
 use basalt_model::keys::pool::SOURCE;
-use basalt_runtime::{CommandRunner, Invocation, chain};
+use basalt_runtime::{CommandRunner, Invocation, error_chain};
 use basalt_storage::{Error, Space, StorageHost};
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ pub(crate) fn configured_source(config: &BTreeMap<String, String>) -> Result<Str
 
 /// Returns the version of the driver, or why this host cannot use it.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
-    runner.run(Invocation::new("qemu-storage-daemon").arg("--version")).await.map_err(|error| chain(&error))?;
+    runner.run(Invocation::new("qemu-storage-daemon").arg("--version")).await.map_err(|error| error_chain(&error))?;
     Ok(env!("CARGO_PKG_VERSION").to_owned())
 }
 
@@ -67,7 +67,7 @@ impl Directory {
     /// Returns the command that copies a file to a new one, which a crash may leave incomplete.
     fn copy_command(&self, from: &str, to: &str) -> Invocation {
         let script = r#"rm -f "$2"; cp --reflink=auto "$1" "$2" && sync "$2" images || { rm -f "$2"; exit 1; }"#;
-        self.pool_command(script, &[from, to]).deadline(LONG_DEADLINE)
+        self.pool_command(script, &[from, to]).time_limit(LONG_DEADLINE)
     }
 
     /// Returns the fields that `stat` prints in a format.
@@ -207,7 +207,7 @@ impl Backend for Directory {
         let script = r#"truncate --no-create --size "$2" "$1"; sync "$1""#;
         self.run(
             "resize image",
-            self.pool_command(script, &[&image_path(image, None), &size.to_string()]).deadline(LONG_DEADLINE),
+            self.pool_command(script, &[&image_path(image, None), &size.to_string()]).time_limit(LONG_DEADLINE),
         )
         .await
         .map(drop)
@@ -237,7 +237,7 @@ impl Backend for Directory {
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         // Remove the snapshots first: only the image is listed, so a retry would not find leftover snapshots.
         let command = self.pool_command(r#"rm -f "$1"@*; rm -f "$1""#, &[&image_path(image, None)]);
-        self.run_without_queueing("remove image", command.deadline(LONG_DEADLINE)).await
+        self.run_without_queueing("remove image", command.time_limit(LONG_DEADLINE)).await
     }
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
@@ -250,6 +250,6 @@ impl Backend for Directory {
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let command = self.pool_command(r#"rm -f "$1""#, &[&image_path(image, Some(snapshot))]);
-        self.run_without_queueing("remove snapshot", command.deadline(LONG_DEADLINE)).await
+        self.run_without_queueing("remove snapshot", command.time_limit(LONG_DEADLINE)).await
     }
 }

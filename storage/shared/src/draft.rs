@@ -90,14 +90,14 @@ impl Draft {
         }
         let image = self.new_image().await?;
         self.backend().create_image(&image, size).await?;
-        self.state = Some(State { image, depth: 0, size, files: None });
+        self.state = Some(State { image, ancestor_count: 0, size, small_files_archive: None });
         if self.content == Content::Block {
             self.has_unpacked_files = true;
             let directory = self.export().volume_directory;
             return self.backend().run_blocking("make directory", move || make_directory(&directory, 0o700)).await;
         }
         self.start_export().await?;
-        self.export().format().await?;
+        self.export().format_ext4().await?;
         self.export().mount(true).await?;
         let directory = self.export().volume_directory;
         let restrict_mode = move || std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
@@ -115,9 +115,9 @@ impl Draft {
         self.reset().await?;
         let image = self.new_image().await?;
         let depth = self.backend().clone_image(source_state, snapshot, &image).await?;
-        let mut state = State { image, depth, size: source_state.size, files: None };
-        if let Some(archive) = &source_state.files {
-            state.files = Some(self.add_archive(register.get(&archive.key()).await?));
+        let mut state = State { image, ancestor_count: depth, size: source_state.size, small_files_archive: None };
+        if let Some(archive) = &source_state.small_files_archive {
+            state.small_files_archive = Some(self.add_archive(register.get(&archive.key()).await?));
         }
         self.state = Some(state);
         Ok(())
@@ -136,7 +136,7 @@ impl Draft {
         }
         export.start(Source::Writable(&self.state()?.image)).await?;
         // Creates the link to the device, which marks the export as ready for use.
-        export.publish()
+        export.mark_ready()
     }
 
     pub(crate) async fn attach(&mut self) -> Result<Attached, Error> {
@@ -148,7 +148,8 @@ impl Draft {
             return self.export().attached_files().await;
         }
         let state = self.state()?;
-        let packed_archive = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
+        let packed_archive =
+            self.archives.iter().find(|(archive, _)| Some(archive) == state.small_files_archive.as_ref());
         if let Some((_, bytes)) = packed_archive
             && !self.has_unpacked_files
         {
@@ -180,7 +181,7 @@ impl Draft {
     pub(crate) async fn copy_directory(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
         self.create(size).await?;
         let to = self.export().volume_directory;
-        let copy_files = move || copy::volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
+        let copy_files = move || copy::copy_volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
         self.backend().run_blocking("copy files", copy_files).await.map_err(|error| match error.kind() {
             ErrorKind::NoSpace => Error::invalid("size", format!("the files do not fit into {} MiB", size >> 20)),
             ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
@@ -247,7 +248,7 @@ impl Draft {
             let directory = self.export().volume_directory;
             let bytes = self.backend().run_blocking("pack files of disk", move || files::pack(&directory)).await?;
             let files = Some(self.add_archive(bytes));
-            self.state = Some(State { files, ..self.state()? });
+            self.state = Some(State { small_files_archive: files, ..self.state()? });
         }
         self.state()
     }
@@ -256,13 +257,13 @@ impl Draft {
         let state = self.seal().await?;
         let name = snapshot_name(id, self.epoch);
         self.backend().take_snapshot(&state.image, &name).await?;
-        Ok(Snapshot { id, name, guid, begun: filesystem::unix_time(), state })
+        Ok(Snapshot { id, name, guid, started_at: filesystem::unix_time(), state })
     }
 
     /// Prepares for a commit: stores the archives that `states` refer to, and gives up ownership of the draft's images.
     pub(crate) async fn prepare_commit(&mut self, register: &Register<'_>, states: Vec<&State>) -> Result<(), Error> {
         for (archive, bytes) in &self.archives {
-            if states.iter().any(|state| state.files.as_ref() == Some(archive)) {
+            if states.iter().any(|state| state.small_files_archive.as_ref() == Some(archive)) {
                 register.put(&archive.key(), bytes).await?;
             }
         }

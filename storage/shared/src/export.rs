@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_driver::host::process::Process;
-use basalt_runtime::{Invocation, block_in_place, chain, fs, ignore_missing};
+use basalt_runtime::{Invocation, block_in_place, error_chain, fs, ignore_missing};
 use basalt_storage::{Error, make_directory};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -26,7 +26,7 @@ use nix::mount::{MntFlags, umount2};
 use serde_json::{Value, json};
 
 pub(crate) use mount::is_mount_point;
-use mount::{Mount, mount};
+use mount::{Mount, find_mount};
 
 use crate::backend::Backend;
 use crate::link::LONG_DEADLINE;
@@ -98,7 +98,11 @@ impl Export<'_> {
         match client.map(image).await {
             Ok(device) => self.mapping().record_device(&device).map(|()| true).map_err(to_error),
             Err(error) => {
-                tracing::warn!(image, error = chain(&error), "cannot use the kernel's RBD client; using FUSE instead");
+                tracing::warn!(
+                    image,
+                    error = error_chain(&error),
+                    "cannot use the kernel's RBD client; using FUSE instead"
+                );
                 self.unmap(true).await.map(|_| false)
             }
         }
@@ -163,7 +167,7 @@ impl Export<'_> {
     }
 
     /// Creates the `device` link, which marks the export as ready for use.
-    pub(crate) fn publish(&self) -> Result<(), Error> {
+    pub(crate) fn mark_ready(&self) -> Result<(), Error> {
         block_in_place(|| {
             std::os::unix::fs::symlink("export", self.device())
                 .map_err(|error| self.backend.io_error("export image", error))
@@ -178,7 +182,7 @@ impl Export<'_> {
         } else {
             ["--".into(), path_text(&device)]
         };
-        self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).deadline(LONG_DEADLINE)).await
+        self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).time_limit(LONG_DEADLINE)).await
     }
 
     /// Whether the client is fenced or has lost its lock, or ext4 has stopped writing after an error. Both are
@@ -194,7 +198,7 @@ impl Export<'_> {
         if self
             .backend
             .runner()
-            .run(read_command.deadline(LONG_DEADLINE))
+            .run(read_command.time_limit(LONG_DEADLINE))
             .await
             .is_err_and(|error| error.exit_code().is_some())
         {
@@ -212,7 +216,7 @@ impl Export<'_> {
     /// Closes the export. If it is still in use on this host, returns [`Error::Busy`] and leaves it usable.
     pub(crate) async fn close(&self) -> Result<(), Error> {
         // The free function `mount` only looks up what is mounted there.
-        let previous_mount = mount(&self.volume_directory);
+        let previous_mount = find_mount(&self.volume_directory);
         // An interrupted mount may have left a loop device.
         self.release_loop_devices().await?;
         self.unmount(&[]).await?;
@@ -228,7 +232,7 @@ impl Export<'_> {
         if let Some(Mount { is_writable }) = previous_mount {
             self.mount(is_writable).await?;
         }
-        Err(Error::Busy { what: "the volume".into(), why: "stop the instances that use it first".into() })
+        Err(Error::Busy { object: "the volume".into(), why: "stop the instances that use it first".into() })
     }
 
     /// Closes the export. Whatever still uses it gets I/O errors.
@@ -279,7 +283,7 @@ impl Export<'_> {
     pub(crate) async fn remove(&self) -> Result<(), Error> {
         if self.is_mounted() {
             return Err(Error::Busy {
-                what: self.volume_directory.display().to_string(),
+                object: self.volume_directory.display().to_string(),
                 why: "it is still mounted".into(),
             });
         }
@@ -291,7 +295,7 @@ impl Export<'_> {
 }
 
 fn storage_hangs_error() -> Error {
-    Error::Busy { what: "the volume".into(), why: "its device still waits for the storage".into() }
+    Error::Busy { object: "the volume".into(), why: "its device still waits for the storage".into() }
 }
 
 fn pid_option(directory: &Path) -> String {

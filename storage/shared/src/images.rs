@@ -54,7 +54,7 @@ fn file_system_size_for(directory: &Path) -> io::Result<u64> {
     let mut bytes: u64 = 0;
     Tree::open(directory)?.walk(&mut |_, node, visit| -> io::Result<()> {
         if matches!(visit, Visit::Enter) {
-            bytes = bytes.saturating_add(node.attributes().allocated + BYTES_PER_INODE);
+            bytes = bytes.saturating_add(node.attributes().allocated_bytes + BYTES_PER_INODE);
         }
         Ok(())
     })?;
@@ -69,7 +69,9 @@ impl SharedPool {
         let clone_result = match register.read_manifest(&keys).await? {
             Some(manifest) => {
                 disk::check_content(manifest.content, draft.content, &origin)?;
-                draft.clone_snapshot(&register, &manifest.current, &snapshot_name(BASE_SNAPSHOT, manifest.epoch)).await
+                draft
+                    .clone_snapshot(&register, &manifest.current_state, &snapshot_name(BASE_SNAPSHOT, manifest.epoch))
+                    .await
             }
             None => Err(Error::not_found(format!("{origin} in {}", self.backend.error_context()))),
         };
@@ -89,7 +91,7 @@ impl SharedPool {
         let scratch = Scratch::new(self);
         let staging_directory = scratch.export().volume_directory;
         make_empty_directory(backend, &staging_directory).await?;
-        let limits = Limits { bytes: reserve::spare_bytes(&staging_directory).await?, ..Limits::default() };
+        let limits = Limits { max_bytes: reserve::bytes_above_reserve(&staging_directory).await?, ..Limits::default() };
         let job =
             UnpackJob { error_context: "the state directory", files, target: &staging_directory, limits, progress };
         unpack::unpack(backend.runner(), job).await?;
@@ -136,11 +138,11 @@ impl Images for SharedPool {
             let manifest = Manifest {
                 version: Version::CURRENT,
                 epoch,
-                custom: false,
+                is_custom_volume: false,
                 content,
                 // Whether QEMU opens the image with its own client.
-                remote: false,
-                current: current_state,
+                is_opened_by_qemu: false,
+                current_state,
                 snapshots: Vec::new(),
             };
             let json =

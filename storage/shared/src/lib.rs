@@ -117,7 +117,7 @@ pub struct SharedPool {
     backend: Box<dyn Backend>,
     member: Member,
     /// The pool's directory on this host.
-    base: PathBuf,
+    local_directory: PathBuf,
     records: Arc<Records>,
     locks: KeyedLocks<VolumeId>,
     /// Temporary directories and images.
@@ -151,7 +151,7 @@ impl SharedPool {
             settings,
             backend,
             member,
-            base,
+            local_directory: base,
             records: Arc::new(records),
             locks: KeyedLocks::default(),
             scratch: scratch::ScratchRegistry::default(),
@@ -190,7 +190,7 @@ impl SharedPool {
 pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
     let backend = settings.new_backend(host);
     let directory = host.pool_dir(&settings.name);
-    let busy_error = |reason: &str| Error::Busy { what: backend.error_context().into(), why: reason.into() };
+    let busy_error = |reason: &str| Error::Busy { object: backend.error_context().into(), why: reason.into() };
     let records = Records::read(directory.join("records")).map_err(|error| backend.io_error("read records", error))?;
     if !records.volume_ids().is_empty() {
         return Err(busy_error("this member still has volumes of it"));

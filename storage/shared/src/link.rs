@@ -58,7 +58,7 @@ impl StorageLink {
 
     /// Waits until a command may run.
     pub(crate) async fn acquire_permit(&self, command: &Invocation) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        let semaphore = if command.deadline == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
+        let semaphore = if command.time_limit == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
         self.check_reachable()?;
         let permit = semaphore.acquire().await.ok();
         self.check_reachable().map(|()| permit)
@@ -77,7 +77,7 @@ impl StorageLink {
 
     fn unreachable_error(&self) -> Error {
         Error::Host {
-            place: self.error_context.clone(),
+            location: self.error_context.clone(),
             step: self.outage.fault.into(),
             source: self.outage.advice.into(),
         }

@@ -13,12 +13,15 @@ pub(crate) struct Manifest {
     /// The epoch that is stamped on the volume.
     pub(crate) epoch: Epoch,
     /// Whether this is a storage volume, as opposed to the root volume of an instance.
-    pub(crate) custom: bool,
+    #[serde(rename = "custom")]
+    pub(crate) is_custom_volume: bool,
     /// A disk is the image itself. Files and ISO images are stored in an ext4 file system on the image.
     pub(crate) content: Content,
     /// Whether QEMU opens the image with its own client.
-    pub(crate) remote: bool,
-    pub(crate) current: State,
+    #[serde(rename = "remote")]
+    pub(crate) is_opened_by_qemu: bool,
+    #[serde(rename = "current")]
+    pub(crate) current_state: State,
     /// Oldest first.
     pub(crate) snapshots: Vec<Snapshot>,
 }
@@ -57,11 +60,13 @@ impl TryFrom<u32> for Version {
 pub(crate) struct State {
     pub(crate) image: String,
     /// Number of ancestors of the image.
-    pub(crate) depth: u32,
+    #[serde(rename = "depth")]
+    pub(crate) ancestor_count: u32,
     /// Size of the image in bytes.
     pub(crate) size: u64,
     /// The archive with the small files of a disk, such as its firmware state.
-    pub(crate) files: Option<ArchiveName>,
+    #[serde(rename = "files")]
+    pub(crate) small_files_archive: Option<ArchiveName>,
 }
 
 /// Names an archive in the register, by the epoch in which it was written and a random suffix.
@@ -77,7 +82,8 @@ pub(crate) struct Snapshot {
     pub(crate) name: String,
     pub(crate) guid: Guid,
     /// When the snapshot was started, in seconds since the Unix epoch.
-    pub(crate) begun: i64,
+    #[serde(rename = "begun")]
+    pub(crate) started_at: i64,
     pub(crate) state: State,
 }
 
@@ -98,7 +104,7 @@ impl Manifest {
     }
 
     pub(crate) fn states(&self) -> impl Iterator<Item = &State> {
-        self.snapshots.iter().map(|snapshot| &snapshot.state).chain([&self.current])
+        self.snapshots.iter().map(|snapshot| &snapshot.state).chain([&self.current_state])
     }
 
     pub(crate) fn snapshot(&self, id: SnapshotId) -> Result<&Snapshot, Error> {
@@ -108,7 +114,7 @@ impl Manifest {
 
     pub(crate) fn state(&self, point: Point) -> Result<&State, Error> {
         match point {
-            Point::Now => Ok(&self.current),
+            Point::Now => Ok(&self.current_state),
             Point::Snapshot(id) => Ok(&self.snapshot(id)?.state),
         }
     }

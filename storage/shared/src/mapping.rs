@@ -66,7 +66,7 @@ impl Mapping<'_> {
             let file = if fs::exists(&single_major_file) { single_major_file } else { format!("{SYSFS_BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };
             let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
-            match runner.run(command.deadline(LONG_DEADLINE)).await {
+            match runner.run(command.time_limit(LONG_DEADLINE)).await {
                 Err(error) if BUSY_MESSAGES.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
                 Err(error) if self.has_image(&number) => return Err(error),
                 // The lease guard may have removed the device first.

@@ -20,32 +20,37 @@ pub(crate) struct Record {
     /// Epoch of this member's keys in the register. After a failed rebuild, it is above the manifest's.
     pub(crate) epoch: Epoch,
     /// Sequence number of the last commit of a manifest that was attempted.
-    pub(crate) sequence: u64,
+    #[serde(rename = "sequence")]
+    pub(crate) commit_sequence: u64,
     /// Whether the last commit failed and may still have written its manifest to the register.
-    pub(crate) is_in_doubt: bool,
+    #[serde(rename = "is_in_doubt")]
+    pub(crate) is_commit_in_doubt: bool,
     /// Whether the volume is only open for a live migration, and not claimed yet.
-    pub(crate) is_joined: bool,
+    #[serde(rename = "is_joined")]
+    pub(crate) is_joined_for_migration: bool,
     /// `None` while the volume is being claimed, created or destroyed.
     pub(crate) manifest: Option<Manifest>,
     /// The archive of small files (such as firmware state) that the directory of a disk was unpacked from, or last
     /// saved as.
-    pub(crate) unpacked: Option<ArchiveName>,
+    #[serde(rename = "unpacked")]
+    pub(crate) unpacked_archive: Option<ArchiveName>,
     /// Digest of the names, sizes and times in that directory when it was unpacked or saved.
-    pub(crate) digest: u64,
+    #[serde(rename = "digest")]
+    pub(crate) files_digest: u64,
 }
 
 impl Record {
     /// Returns the epoch that is stamped on the volume, or `None` if the volume is incomplete.
     pub(crate) fn stamped_epoch(&self) -> Option<Epoch> {
-        self.manifest.as_ref().map(|manifest| if self.is_joined { self.epoch } else { manifest.epoch })
+        self.manifest.as_ref().map(|manifest| if self.is_joined_for_migration { self.epoch } else { manifest.epoch })
     }
 
     pub(crate) fn to_found_volume(&self, id: VolumeId) -> FoundVolume {
-        let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.custom);
+        let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.is_custom_volume);
         let owner = if is_custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
         let epoch = self.stamped_epoch().unwrap_or_default();
         let is_complete = self.manifest.is_some();
-        FoundVolume { id, owner, epoch, bytes_used: None, complete: is_complete }
+        FoundVolume { id, belongs_to: owner, epoch, bytes_used: None, is_complete }
     }
 }
 

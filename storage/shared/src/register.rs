@@ -31,7 +31,7 @@ pub(crate) enum Entry {
     /// A Ceph client with this address, on this member, may write.
     Client(NodeId, String),
     /// The value is an archive of the small files of a disk, such as its firmware state.
-    Files(String),
+    FilesArchive(String),
 }
 
 impl fmt::Display for Key {
@@ -41,7 +41,7 @@ impl fmt::Display for Key {
             Entry::Manifest(sequence) => write!(f, "manifest.{epoch}.{sequence}"),
             Entry::Holder(node) => write!(f, "holder.{epoch}.{}", node.0),
             Entry::Client(node, address) => write!(f, "client.{epoch}.{}.{address}", node.0),
-            Entry::Files(name) => write!(f, "files.{epoch}.{name}"),
+            Entry::FilesArchive(name) => write!(f, "files.{epoch}.{name}"),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Key {
                 let (node, address) = rest.split_once('.')?;
                 Entry::Client(NodeId(node.parse().ok()?), address.to_owned())
             }
-            "files" => Entry::Files(rest.to_owned()),
+            "files" => Entry::FilesArchive(rest.to_owned()),
             _ => return None,
         };
         Some(Key { epoch: Epoch(epoch.parse().ok()?), entry })
@@ -71,27 +71,27 @@ impl Key {
     pub(crate) fn node(&self) -> Option<NodeId> {
         match self.entry {
             Entry::Holder(node) | Entry::Client(node, _) => Some(node),
-            Entry::Manifest(_) | Entry::Files(_) => None,
+            Entry::Manifest(_) | Entry::FilesArchive(_) => None,
         }
     }
 
     pub(crate) fn address(&self) -> Option<&str> {
         match &self.entry {
             Entry::Client(_, address) => Some(address),
-            Entry::Manifest(_) | Entry::Holder(_) | Entry::Files(_) => None,
+            Entry::Manifest(_) | Entry::Holder(_) | Entry::FilesArchive(_) => None,
         }
     }
 }
 
 impl ArchiveName {
     pub(crate) fn key(&self) -> Key {
-        Key { epoch: self.0, entry: Entry::Files(self.1.clone()) }
+        Key { epoch: self.0, entry: Entry::FilesArchive(self.1.clone()) }
     }
 }
 
 /// Returns the highest epoch under which the volume was claimed. Client keys are not claims: the target of a live
 /// migration adds one before it claims the volume.
-pub(crate) fn highest_claim(keys: &[Key]) -> Epoch {
+pub(crate) fn highest_claimed_epoch(keys: &[Key]) -> Epoch {
     let claims = keys.iter().filter(|key| matches!(key.entry, Entry::Manifest(_) | Entry::Holder(_)));
     claims.map(|key| key.epoch).max().unwrap_or_default()
 }

@@ -44,7 +44,11 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(pool: &SharedPool) -> Self {
-        Scratch { pool: pool.arc(), directory: pool.base.join("tmp").join(random_suffix()), images: Vec::new() }
+        Scratch {
+            pool: pool.arc(),
+            directory: pool.local_directory.join("tmp").join(random_suffix()),
+            images: Vec::new(),
+        }
     }
 
     pub(crate) fn export(&self) -> Export<'_> {
@@ -86,7 +90,8 @@ impl SharedPool {
     /// Queues the temporary directories of an earlier process for the next sweep. The corresponding images are left to
     /// the garbage collection of their volumes.
     pub(crate) fn adopt_scratch(&self) -> Result<(), Error> {
-        let entries = fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.io_error("open", error))?;
+        let entries =
+            fs::read_dir(self.local_directory.join("tmp")).map_err(|error| self.backend.io_error("open", error))?;
         let leftovers = entries.flatten().map(|entry| DroppedScratch { directory: entry.path(), images: Vec::new() });
         self.scratch.dropped.lock().extend(leftovers);
         Ok(())

@@ -27,7 +27,7 @@ enum Storage {
 }
 
 impl Settings {
-    pub fn of(
+    pub fn from_config(
         name: &PoolName,
         kind: PoolKind,
         config: &BTreeMap<String, String>,

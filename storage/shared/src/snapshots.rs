@@ -1,6 +1,6 @@
 //! Snapshots of shared volumes. A restore clones the snapshot into a new current image, which is atomic and fast.
 //!
-//! A `State` describes a volume's content at one point: its image, its size and, for a disk only, `files`, the name of
+//! A `State` describes a volume's content at one point: its image, its size and, for a disk only, `small_files_archive`, the name of
 //! an archive with small files such as the firmware state.
 
 use std::fs::File;
@@ -25,20 +25,20 @@ impl LockedVolume<'_> {
         self.pool.check_space().await?;
         if manifest.content != Content::Files {
             self.flush().await?;
-            self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await?;
-            return Ok(self.manifest()?.current);
+            self.pool.backend.take_snapshot(&manifest.current_state.image, snapshot).await?;
+            return Ok(self.manifest()?.current_state);
         }
         // Mounting also replays the journal that a lost member has left.
-        let root = self.attach().await?.volume().join(ROOTFS);
+        let root = self.attach().await?.volume_directory().join(ROOTFS);
         // Complete any change of the files' owners to another ID map that a crash has interrupted.
         self.run_blocking("finish id map", move || Ok(shift::finish_interrupted(&root))).await??;
         self.pool.record_frozen(self.id);
         let snapshot_result = match self.export().set_frozen(true).await {
-            Ok(()) => self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await,
+            Ok(()) => self.pool.backend.take_snapshot(&manifest.current_state.image, snapshot).await,
             failure => failure,
         };
         self.thaw().await;
-        snapshot_result.map(|()| manifest.current)
+        snapshot_result.map(|()| manifest.current_state)
     }
 
     /// Opens the volume's current content or one of its snapshots for reading.
@@ -46,7 +46,7 @@ impl LockedVolume<'_> {
         let manifest = self.manifest()?;
         let backend = &*self.pool.backend;
         if point == Point::Now && !manifest.is_disk() {
-            let directory = self.attach().await?.volume().to_owned();
+            let directory = self.attach().await?.volume_directory().to_owned();
             let root = directory.join(ROOTFS);
             let open_directory = directory.clone();
             // An open directory keeps the file system mounted.
@@ -75,23 +75,23 @@ impl SharedPool {
         let export = scratch.export();
         let name = snapshot.map(|snapshot| snapshot.name.as_str());
         // Only the file system of a snapshot is certain to have an empty journal.
-        let replays_journal = snapshot.is_none() && state.files.is_none();
+        let replays_journal = snapshot.is_none() && state.small_files_archive.is_none();
         // An overlay leaves the image unchanged: the writes of the journal replay go to a local file.
         export
             .start(if replays_journal { Source::Overlay(state) } else { Source::ReadOnly(&state.image, name) })
             .await?;
-        export.publish()?;
+        export.mark_ready()?;
         let directory = export.volume_directory.clone();
         let device = export.device();
-        let Some(archive) = &state.files else {
+        let Some(archive) = &state.small_files_archive else {
             export.mount(replays_journal).await?;
             let root = directory.join(ROOTFS);
             let id_map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
             let view = TreeView::new(directory, id_map, Some(Box::new(scratch)));
-            return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.begun)));
+            return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.started_at)));
         };
         // The register is the store in the pool for the volume's claims, manifests and archives.
-        let bytes = self.register(id).get(&archive.key()).await?;
+        let bytes = self.volume_register(id).get(&archive.key()).await?;
         let target_directory = directory.clone();
         self.backend.run_blocking("unpack files of disk", move || files::unpack(&bytes, &target_directory)).await?;
         Ok(TreeView::new(directory, None, Some(Box::new(scratch))).with_device(device))
@@ -106,10 +106,10 @@ impl Snapshots for SharedPool {
         if volume.manifest()?.snapshot(snapshot).is_ok() {
             return Ok(());
         }
-        let name = snapshot_name(snapshot, volume.record().epoch);
+        let name = snapshot_name(snapshot, volume.local_record().epoch);
         let state = volume.snapshot_current(&name).await?;
         let mut manifest = volume.manifest()?;
-        manifest.snapshots.push(Snapshot { id: snapshot, name, guid: snapshot.into(), begun: begun_at, state });
+        manifest.snapshots.push(Snapshot { id: snapshot, name, guid: snapshot.into(), started_at: begun_at, state });
         volume.commit(manifest).await
     }
 
@@ -131,30 +131,30 @@ impl Snapshots for SharedPool {
         let manifest = volume.manifest()?;
         // A draft is a new image under construction. `seal` closes it and returns its `State`.
         let mut draft = volume.new_draft(manifest.content);
-        volume.clone_into(&mut draft, Point::Snapshot(snapshot)).await?;
+        volume.clone_into_draft(&mut draft, Point::Snapshot(snapshot)).await?;
         if manifest.content == Content::Files {
-            match draft.resize_with_content(manifest.current.size).await {
+            match draft.resize_with_content(manifest.current_state.size).await {
                 // If the files do not fit into the current size, the volume keeps the snapshot's size.
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
                 result => result?,
             }
         }
         let current_state = draft.seal().await?;
-        volume.commit_draft(draft, Manifest { current: current_state, ..manifest }).await
+        volume.commit_draft(draft, Manifest { current_state, ..manifest }).await
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         // A commit of the volume's manifest may have failed because the pool is full. Free the snapshot's space first,
         // so that the commit can be repeated.
         let manifest_in_doubt =
-            self.records.get(id).filter(|record| record.is_in_doubt).and_then(|record| record.manifest);
+            self.records.get(id).filter(|record| record.is_commit_in_doubt).and_then(|record| record.manifest);
         if let Some(Ok(Snapshot { name, state, .. })) =
             manifest_in_doubt.as_ref().map(|manifest| manifest.snapshot(snapshot))
         {
             self.backend.remove_snapshot(&state.image, name).await?;
         }
         let volume = self.lock_and_claim(id, Access::Change).await?;
-        let Some(mut manifest) = volume.record().manifest else { return Ok(()) };
+        let Some(mut manifest) = volume.local_record().manifest else { return Ok(()) };
         let Ok(Snapshot { name, state, .. }) = manifest.snapshot(snapshot).cloned() else { return Ok(()) };
         // Remove the snapshot before the commit, because a retry after the commit could not find the image.
         self.backend.remove_snapshot(&state.image, &name).await?;

@@ -36,12 +36,12 @@ impl SharedPool {
     pub async fn open_stored(&self, id: VolumeId) -> Result<Option<StoredVolume>, Error> {
         // Close the temporary exports of earlier views first, whose daemons could otherwise all still be running.
         self.sweep_scratch().await;
-        let register = self.register(id);
+        let register = self.volume_register(id);
         let keys = register.list_keys().await?;
         let Some(manifest) = register.read_manifest(&keys).await? else { return Ok(None) };
         let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
         let snapshots = manifest.snapshots.iter().map(|snapshot| snapshot.id).collect();
-        let view = self.view_state(id, &manifest.current, None).await;
+        let view = self.view_state(id, &manifest.current_state, None).await;
         Ok(Some(StoredVolume { epoch: manifest.epoch, next_epoch, snapshots, view }))
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basalt_model::VolumeId;
 use basalt_model::volume::Custody;
-use basalt_runtime::{Task, chain, spawn};
+use basalt_runtime::{Task, error_chain, spawn};
 use basalt_storage::Error;
 
 use crate::SharedPool;
@@ -51,7 +51,7 @@ pub(crate) async fn run(pool: Weak<SharedPool>) {
 async fn maintain(pool: Arc<SharedPool>, id: Option<VolumeId>) {
     let Some(id) = id else { return pool.sweep_scratch().await };
     if let Err(error) = Box::pin(pool.maintain(id)).await {
-        tracing::warn!(volume = %id, error = chain(&error), "cannot save or close a shared volume; trying again");
+        tracing::warn!(volume = %id, error = error_chain(&error), "cannot save or close a shared volume; trying again");
         drop(pool);
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -99,22 +99,23 @@ impl SharedPool {
         let should_hold = matches!(self.member.custodian.custody(id), Custody::Hold(_));
         let volume = self.lock(id).await;
         volume.thaw().await;
-        let record = volume.record();
+        let record = volume.local_record();
         let Some(manifest) = &record.manifest else { return Ok(()) };
         if !should_hold || self.backend.link().fault().is_some() {
             return Ok(());
         }
-        // `is_joined`: the volume is open for a live migration, but not claimed yet. `is_in_doubt`: the last commit of
+        // `is_joined_for_migration`: the volume is open for a live migration, but not claimed yet. `is_commit_in_doubt`: the last commit of
         // its manifest failed, and may still have taken effect.
-        if record.is_joined || record.is_in_doubt || volume.unsaved_files_digest().await?.is_some() {
+        if record.is_joined_for_migration || record.is_commit_in_doubt || volume.unsaved_files_digest().await?.is_some()
+        {
             drop(volume);
             return self.lock_and_claim(id, Access::Change).await?.save_files().await;
         }
         let has_idle_timeout_passed = self.with_activity(id, |activity| {
             activity.last_attached.is_some_and(|attached_at| attached_at.elapsed() > IDLE_TIMEOUT)
         });
-        // A `remote` image is opened by QEMU with its own client, instead of through an export.
-        if has_idle_timeout_passed && !manifest.remote {
+        // A `is_opened_by_qemu` image is opened by QEMU with its own client, instead of through an export.
+        if has_idle_timeout_passed && !manifest.is_opened_by_qemu {
             volume.close_if_idle().await?;
         }
         Ok(())

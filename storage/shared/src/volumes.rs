@@ -35,12 +35,12 @@ impl LockedVolume<'_> {
     async fn grow_disk(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
         let backend = &*self.pool.backend;
         let export = self.export();
-        let image = &manifest.current.image;
+        let image = &manifest.current_state.image;
         self.pool.check_space().await?;
-        self.check_claim(self.record().epoch).await?;
-        // `remote` means that QEMU opens the image with its own client. Otherwise it uses an export: a local file that
+        self.check_claim(self.local_record().epoch).await?;
+        // `is_opened_by_qemu` means that QEMU opens the image with its own client. Otherwise it uses an export: a local file that
         // a daemon backs with the image.
-        if !manifest.remote {
+        if !manifest.is_opened_by_qemu {
             self.attach().await?;
             let device = export.device();
             // Grow the image through the export, which is the only way for the daemon to learn the new size.
@@ -66,7 +66,7 @@ impl LockedVolume<'_> {
         }
         // Read the actual size: an interrupted call may have grown the image further.
         let size = backend.image_size(image).await?;
-        self.commit(Manifest { current: State { size, ..manifest.current }, ..manifest }).await?;
+        self.commit(Manifest { current_state: State { size, ..manifest.current_state }, ..manifest }).await?;
         // The instance driver reads the size from the disk's description.
         self.attach().await.map(drop)
     }
@@ -83,10 +83,10 @@ impl LockedVolume<'_> {
         }
         // A draft is a new image under construction. `seal` closes it and returns its state.
         let mut draft = self.new_draft(manifest.content);
-        self.clone_into(&mut draft, Point::Now).await?;
+        self.clone_into_draft(&mut draft, Point::Now).await?;
         draft.resize_with_content(size).await?;
         let current_state = draft.seal().await?;
-        self.commit_draft(draft, Manifest { current: current_state, ..manifest }).await.map(drop)
+        self.commit_draft(draft, Manifest { current_state, ..manifest }).await.map(drop)
     }
 }
 
@@ -107,7 +107,7 @@ impl Volumes for SharedPool {
             // map with its claims and manifests in the shared storage, has any keys.
             // `Custody::Delete` means that, according to the cluster's state, the user is deleting the volume.
             None if self.member.custodian.custody(id) == Custody::Delete => {
-                (!self.register(id).list_keys().await?.is_empty()).then(Record::default)
+                (!self.volume_register(id).list_keys().await?.is_empty()).then(Record::default)
             }
             record => record,
         };
@@ -124,13 +124,13 @@ impl Volumes for SharedPool {
             Origin::Empty => {
                 let default_size = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
                 build.reset_to_empty(volume.size.or(default_size)).await?;
-                // `fit` resizes the content to the volume's size. Its arguments are the minimum size for a volume
+                // `fit_to_volume_size` resizes the content to the volume's size. Its arguments are the minimum size for a volume
                 // without one, and the name of the origin for errors.
-                build.fit(0, ORIGIN_IN_ERRORS).await?;
+                build.fit_to_volume_size(0, ORIGIN_IN_ERRORS).await?;
             }
             Origin::Image(fingerprint) => {
                 self.clone_image(fingerprint, &mut build.draft).await?;
-                build.fit(disk::DEFAULT_SIZE, &format!("image {fingerprint}")).await?;
+                build.fit_to_volume_size(disk::DEFAULT_SIZE, &format!("image {fingerprint}")).await?;
             }
         }
         build.commit_as_content().await
@@ -138,7 +138,7 @@ impl Volumes for SharedPool {
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
         let volume = self.lock_and_claim(id, Access::Open).await?;
-        if volume.record().manifest.is_none() { Ok(None) } else { volume.attach().await.map(Some) }
+        if volume.local_record().manifest.is_none() { Ok(None) } else { volume.attach().await.map(Some) }
     }
 
     fn can_limit_files(&self) -> bool {
@@ -154,16 +154,16 @@ impl Volumes for SharedPool {
         // uncommitted live migration.
         let current_manifest = self.current_manifest(id).await?;
         let is_change = |size: &u64| {
-            current_manifest.content == Content::Iso || disk::aligned_size(*size) != current_manifest.current.size
+            current_manifest.content == Content::Iso || disk::aligned_size(*size) != current_manifest.current_state.size
         };
         let Some(size) = size.filter(is_change) else { return Ok(()) };
         let volume = self.lock_and_claim(id, Access::Change).await?;
         let manifest = volume.manifest()?;
         let aligned_size = disk::aligned_size(size);
         match manifest.content {
-            Content::Iso => disk::grow(volume.attach().await?.volume(), size),
-            Content::Block if aligned_size < manifest.current.size => {
-                Err(disk::cannot_shrink_error(manifest.current.size, size))
+            Content::Iso => disk::grow(volume.attach().await?.volume_directory(), size),
+            Content::Block if aligned_size < manifest.current_state.size => {
+                Err(disk::cannot_shrink_error(manifest.current_state.size, size))
             }
             Content::Block => volume.grow_disk(manifest, aligned_size).await,
             Content::Files => volume.resize_files(manifest, aligned_size).await,
@@ -175,7 +175,7 @@ impl Volumes for SharedPool {
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        let State { image, size, .. } = self.current_manifest(id).await?.current;
+        let State { image, size, .. } = self.current_manifest(id).await?.current_state;
         let export = self.export(id);
         if export.is_mounted() {
             let directory = export.volume_directory;
@@ -195,7 +195,7 @@ impl Volumes for SharedPool {
 
     /// Images and disks of unknown size are staged in the pool's local directory.
     fn directory_on_state_disk(&self) -> Option<&std::path::Path> {
-        Some(&self.base)
+        Some(&self.local_directory)
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {

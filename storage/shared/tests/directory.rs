@@ -9,7 +9,7 @@ use basalt_facility::{missing_exports, require};
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::Custody;
 use basalt_model::{Epoch, SnapshotId};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::testing::{self, Subject, make_container_volume};
 use basalt_storage::{Accounting, Error, ErrorKind, Origin, Store};
 use uuid::Uuid;
@@ -47,7 +47,13 @@ async fn ports() {
     require!(missing_exports());
     let bed = Bed::new();
     let image = testing::image(&bed.hosts.directory.path().join("images")).await.unwrap();
-    testing::conformance(&Subject { store: bed.host(1).open().await, image, contents: true, quotas: true }).await;
+    testing::conformance(&Subject {
+        store: bed.host(1).open().await,
+        image,
+        unpacks_image_content: true,
+        supports_quotas: true,
+    })
+    .await;
     assert_eq!(bed.files(), [] as [PathBuf; 0]);
 }
 
@@ -84,7 +90,7 @@ async fn the_next_holder_waits_for_the_lock_and_the_former_one_changes_nothing()
     write(&device, b"new").unwrap();
     // It still believes that it is the holder.
     for refused in [old.volumes.open(id).await.map(drop), old.snapshots.restore(id, snapshot).await.map(drop)] {
-        assert!(matches!(refused, Err(Error::Epoch { found: Epoch(2), .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::EpochMismatch { found: Epoch(2), .. })), "{refused:?}");
     }
     a.set(id, Custody::Discard(Epoch(1)));
     old.volumes.destroy(id).await.unwrap();
@@ -136,7 +142,7 @@ async fn a_file_system_that_a_container_has_is_not_mounted_a_second_time() {
     std::fs::create_dir(&container).unwrap();
     nix::mount::mount(Some(&root), &container, None::<&str>, nix::mount::MsFlags::MS_BIND, None::<&str>).unwrap();
     let refused = store.volumes.resize(id, Some(8 << 20), Accounting::default()).await.unwrap_err();
-    assert!(chain(&refused).contains("stop its instances first"), "{refused:?}");
+    assert!(error_chain(&refused).contains("stop its instances first"), "{refused:?}");
     assert_eq!(root.metadata().unwrap().dev(), container.metadata().unwrap().dev());
 }
 
@@ -144,7 +150,7 @@ async fn a_file_system_that_a_container_has_is_not_mounted_a_second_time() {
 async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     require!(missing_exports());
     let bed = Bed::new();
-    let refusal = async |host: Host| chain(&host.try_open().await.unwrap_err());
+    let refusal = async |host: Host| error_chain(&host.try_open().await.unwrap_err());
     let host = bed.host(1);
     let mut stranger = bed.host(2);
     let id = id();
@@ -165,7 +171,7 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     other.set(id, Custody::Hold(Epoch(2)));
     let [there, away] = ["basalt", "away"].map(|name| bed.source.path().join(name));
     std::fs::rename(&there, &away).unwrap();
-    assert!(chain(&second.volumes.find(id).await.unwrap_err()).contains("check that the directory is mounted"));
+    assert!(error_chain(&second.volumes.find(id).await.unwrap_err()).contains("check that the directory is mounted"));
     host.try_open().await.unwrap_err();
     assert!(!there.exists(), "a member with volumes creates no new pool");
     let another = Bed::new();

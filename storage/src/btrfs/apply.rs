@@ -72,8 +72,8 @@ impl CommandApplier {
             Kind::Link => tree.hard_link(self.check_not_stamp(command.path(Attribute::PathLink)?)?, path),
             Kind::Unlink | Kind::RemoveDirectory => tree.remove(path),
             Kind::Mode | Kind::Owner if self.is_volume && path.as_os_str().is_empty() => Ok(()),
-            // `small` reads a number that must fit into 32 bits.
-            Kind::Mode => tree.chmod(path, command.small(Attribute::Mode)? & 0o7777),
+            // `number_u32` reads a number that must fit into 32 bits.
+            Kind::Mode => tree.chmod(path, command.number_u32(Attribute::Mode)? & 0o7777),
             Kind::Owner => set_owner(&tree.node(path)?, command, &ForeignIdMap::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
             Kind::SetXattr | Kind::RemoveXattr => match apply_xattr(&tree.node(path)?, command)? {
@@ -120,9 +120,9 @@ impl CommandApplier {
         let source_uuid = command.uuid(Attribute::CloneUuid)?;
         let source = command.path(Attribute::ClonePath)?;
         let from = match &self.parent_state {
-            // `header.state` is the UUID of the state that this stream creates.
-            _ if source_uuid == self.header.state => self.tree.open_file(source)?,
-            Some(parent_state) if Some(source_uuid) == self.header.parent => parent_state.open_file(source)?,
+            // `header.state_uuid` is the UUID of the state that this stream creates.
+            _ if source_uuid == self.header.state_uuid => self.tree.open_file(source)?,
+            Some(parent_state) if Some(source_uuid) == self.header.parent_uuid => parent_state.open_file(source)?,
             Some(_) | None => return Err(malformed_error("shares data with another volume")),
         };
         copy_range(&from, self.open_for_write(path)?, command)
@@ -167,11 +167,11 @@ pub fn copy_range(from: &File, to: &File, command: Command<'_>) -> io::Result<()
 
 /// Applies a chown command. `ids` translates the IDs that the sending server has shifted.
 pub fn set_owner(node: &Node, command: Command<'_>, ids: &ForeignIdMap) -> io::Result<()> {
-    let read_id = |attribute| match command.small(attribute)? {
+    let read_id = |attribute| match command.number_u32(attribute)? {
         u32::MAX => Err(malformed_error("has an invalid owner")),
         id => Ok(id),
     };
-    node.chown(ids.user(read_id(Attribute::Uid)?), ids.group(read_id(Attribute::Gid)?))?;
+    node.chown(ids.guest_uid(read_id(Attribute::Uid)?), ids.guest_gid(read_id(Attribute::Gid)?))?;
     // Restore the set-uid and set-gid bits that chown has cleared: a stream includes a mode only if it has changed.
     match node.attributes() {
         attributes if attributes.kind == NodeKind::File && attributes.mode & 0o6000 != 0 => node.chmod(attributes.mode),
@@ -194,7 +194,7 @@ pub fn apply_xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>>
     let name = name.as_encoded_bytes();
     match result.as_ref().err().and_then(Errno::from_io_error) {
         Some(Errno::OPNOTSUPP) if command.kind == Kind::SetXattr && name.starts_with(b"system.posix_acl_") => {
-            Ok(Some(acl::mode_limit(name, command.value(Attribute::XattrValue)?)))
+            Ok(Some(acl::safe_mode_mask(name, command.value(Attribute::XattrValue)?)))
         }
         // The attribute to remove does not exist, for example because the file system could not store it.
         Some(Errno::NODATA) => Ok(None),
@@ -204,7 +204,7 @@ pub fn apply_xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>>
 }
 
 fn create_device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<()> {
-    let kind = match command.small(Attribute::Mode)? & 0o170_000 {
+    let kind = match command.number_u32(Attribute::Mode)? & 0o170_000 {
         0o020_000 => NodeKind::CharDevice,
         0o060_000 => NodeKind::BlockDevice,
         _ => return Err(malformed_error("has a device of an unknown type")),
@@ -223,7 +223,7 @@ mod tests {
     fn change(directory: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
         let bytes = stream(true, steps);
         let mut stream = Stream::new(bytes.as_slice());
-        let header = stream.begin()?;
+        let header = stream.read_header()?;
         apply(Target { directory, parent_state: Some(before), is_volume: true }, header, &mut stream)
     }
 

@@ -26,9 +26,9 @@ const INCONSISTENT: u64 = 4;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct QgroupUsage {
     /// Referenced bytes, including shared extents.
-    pub(super) referenced: u64,
+    pub(super) referenced_bytes: u64,
     /// Bytes that no other subvolume references.
-    pub(super) exclusive: u64,
+    pub(super) exclusive_bytes: u64,
 }
 
 impl FileSystem {
@@ -36,11 +36,11 @@ impl FileSystem {
     pub(super) fn tree_usage(&self, top_id: u64) -> io::Result<Option<QgroupUsage>> {
         let Some(mut sum) = self.subvolume_usage(top_id)? else { return Ok(None) };
         for subvolume in self.list_nested(top_id)? {
-            let QgroupUsage { referenced: referenced_bytes, exclusive: exclusive_bytes } =
+            let QgroupUsage { referenced_bytes, exclusive_bytes } =
                 self.subvolume_usage(subvolume.id)?.unwrap_or_default();
             sum = QgroupUsage {
-                referenced: sum.referenced.saturating_add(referenced_bytes),
-                exclusive: sum.exclusive.saturating_add(exclusive_bytes),
+                referenced_bytes: sum.referenced_bytes.saturating_add(referenced_bytes),
+                exclusive_bytes: sum.exclusive_bytes.saturating_add(exclusive_bytes),
             };
         }
         Ok(Some(sum))
@@ -50,21 +50,24 @@ impl FileSystem {
         let item = self.quota_item(USAGE_ITEM, id)?;
         Ok(item.and_then(|item| {
             // The offsets are those of `rfer` and `excl` in `btrfs_qgroup_info_item`.
-            Some(QgroupUsage { referenced: call::number(&item, 8)?, exclusive: call::number(&item, 24)? })
+            Some(QgroupUsage {
+                referenced_bytes: call::read_u64_at(&item, 8)?,
+                exclusive_bytes: call::read_u64_at(&item, 24)?,
+            })
         }))
     }
 
     fn limit(&self, id: u64) -> io::Result<Limit> {
         let item = self.quota_item(LIMIT_ITEM, id)?.unwrap_or_default();
         // A `btrfs_qgroup_limit_item` has flags that say which limits are set, and then the limits.
-        let flags = call::number(&item, 0).unwrap_or(0);
-        let read_limit = |flag: u64, offset| if flags & flag != 0 { call::number(&item, offset) } else { None };
-        Ok(Limit { referenced: read_limit(1, 8), exclusive: read_limit(2, 16) })
+        let flags = call::read_u64_at(&item, 0).unwrap_or(0);
+        let read_limit = |flag: u64, offset| if flags & flag != 0 { call::read_u64_at(&item, offset) } else { None };
+        Ok(Limit { referenced_bytes: read_limit(1, 8), exclusive_bytes: read_limit(2, 16) })
     }
 
     /// Returns the total limit of a subvolume and its nested subvolumes.
     fn total_limit(&self, top_id: u64) -> io::Result<Option<u64>> {
-        self.limit(top_id).map(|limit| limit.exclusive.or(limit.referenced))
+        self.limit(top_id).map(|limit| limit.exclusive_bytes.or(limit.referenced_bytes))
     }
 
     /// Changes the limit of one subvolume.
@@ -76,13 +79,13 @@ impl FileSystem {
     fn distribute_limit(&self, top_id: u64, size: Option<u64>) -> io::Result<()> {
         let ids: Vec<u64> =
             std::iter::once(top_id).chain(self.list_nested(top_id)?.iter().map(|subvolume| subvolume.id)).collect();
-        let used_bytes = ids.iter().map(|id| Ok(self.subvolume_usage(*id)?.unwrap_or_default().referenced));
+        let used_bytes = ids.iter().map(|id| Ok(self.subvolume_usage(*id)?.unwrap_or_default().referenced_bytes));
         let used_bytes = used_bytes.collect::<io::Result<Vec<u64>>>()?;
         let total_bytes = used_bytes.iter().copied().fold(0, u64::saturating_add);
         for (&id, used_bytes) in ids.iter().zip(used_bytes) {
             let referenced = size.map(|size| size.saturating_sub(total_bytes - used_bytes));
             let exclusive = if id == top_id && ids.len() > 1 { size } else { None };
-            match self.set_limit(id, Limit { referenced, exclusive }) {
+            match self.set_limit(id, Limit { referenced_bytes: referenced, exclusive_bytes: exclusive }) {
                 // The guest has removed the nested subvolume concurrently.
                 Err(error) if id != top_id && error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
@@ -115,7 +118,7 @@ impl Limits for Subvolumes {
     }
 
     fn used_if_accounted(&self, directory: &Path) -> io::Result<Option<u64>> {
-        Ok(self.open_file_system()?.tree_usage(subvolume_id(directory)?)?.map(|usage| usage.referenced))
+        Ok(self.open_file_system()?.tree_usage(subvolume_id(directory)?)?.map(|usage| usage.referenced_bytes))
     }
 
     fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
@@ -129,7 +132,7 @@ impl Limits for Subvolumes {
 
     fn adjust(&self, volumes: &Path) -> io::Result<()> {
         let pool = self.open_file_system()?;
-        let Some(status) = pool.quota_item(STATUS_ITEM, 0)?.and_then(|item| call::number(&item, 16)) else {
+        let Some(status) = pool.quota_item(STATUS_ITEM, 0)?.and_then(|item| call::read_u64_at(&item, 16)) else {
             return Ok(());
         };
         let mut is_limited = false;

@@ -37,7 +37,7 @@ pub(crate) async fn open(
     let setup = PoolSetup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
     if !was_mounted && !setup.has_file_system()? {
-        setup.location.check_not_lost()?;
+        setup.location_record.check_not_lost()?;
         setup.make_file_system().await?;
     }
     setup.mount(was_mounted).await?;
@@ -49,11 +49,11 @@ pub(crate) async fn open(
         tracing::info!(%error, "the loop device of {} uses buffered I/O", setup.error_context);
     }
     let native = BtrfsStreams::new(store.clone(), &setup.base().path, setup.runner, setup.error_context);
-    Ok(Store { native: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
+    Ok(Store { native_streams: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
 }
 
 /// Applies the configured mount options to an open pool. [`Error::Invalid`] if the kernel refuses them.
-pub(crate) async fn update(
+pub(crate) async fn update_mount_options(
     host: &StorageHost,
     name: &PoolName,
     config: &BTreeMap<String, String>,
@@ -61,7 +61,9 @@ pub(crate) async fn update(
     let setup = PoolSetup::read(host, name, config)?;
     if setup.is_mounted()? {
         setup.remount().await.map_err(|error| match error {
-            Error::Host { .. } => Error::invalid(keys::pool::BTRFS_MOUNT_OPTIONS.name(), basalt_runtime::chain(&error)),
+            Error::Host { .. } => {
+                Error::invalid(keys::pool::BTRFS_MOUNT_OPTIONS.name(), basalt_runtime::error_chain(&error))
+            }
             other_error => other_error,
         })
     } else {
@@ -102,7 +104,7 @@ pub(crate) async fn remove(
         }
         setup.unmount().await?;
     }
-    setup.location.forget()?;
+    setup.location_record.forget()?;
     setup.remove_files().map_err(|error| setup.io_error("remove files", error))
 }
 
@@ -115,7 +117,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
         return Err(format!("btrfs pools require Linux {}.{}", MIN_KERNEL.0, MIN_KERNEL.1));
     }
     let output = runner.run(Invocation::new("btrfs").arg("--version")).await.map_err(|error| error.to_string())?;
-    let text = output.text();
+    let text = output.stdout_text();
     let version = text.split_whitespace().find_map(|word| word.strip_prefix('v'));
     Ok(version.unwrap_or("btrfs").to_owned())
 }
@@ -127,9 +129,9 @@ struct PoolSetup {
     /// The mount point, unless the source is a directory that the operator has mounted.
     directory: PathBuf,
     /// The configured mount options.
-    options: Option<String>,
+    mount_options: Option<String>,
     /// The record of where the pool was created, by which a lost file system is detected.
-    location: LocationRecord,
+    location_record: LocationRecord,
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
     error_context: String,
@@ -139,10 +141,10 @@ impl PoolSetup {
     fn read(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let source = source::read(host, name, config)?;
         Ok(PoolSetup {
-            location: LocationRecord::new(host, name, source.path()),
+            location_record: LocationRecord::new(host, name, source.path()),
             source,
             directory: host.pool_dir(name),
-            options: keys::pool::BTRFS_MOUNT_OPTIONS.text(config).map(str::to_owned),
+            mount_options: keys::pool::BTRFS_MOUNT_OPTIONS.text(config).map(str::to_owned),
             runner: host.runner.clone(),
             error_context: format!("pool {name}"),
         })
@@ -153,7 +155,7 @@ impl PoolSetup {
     }
 
     async fn run(&self, step: &str, command: Invocation) -> Result<(), Error> {
-        let result = self.runner.run(command.deadline(COMMAND_DEADLINE)).await;
+        let result = self.runner.run(command.time_limit(COMMAND_DEADLINE)).await;
         result.map(|_| ()).map_err(|error| Error::exec(&self.error_context, step, error))
     }
 
@@ -162,7 +164,7 @@ impl PoolSetup {
         let (path, is_default_file) = match &self.source {
             Source::Directory(path) => (path, false),
             Source::Device(_) => (&self.directory, false),
-            Source::File { own: is_default_file, .. } => (&self.directory, *is_default_file),
+            Source::File { is_default_path: is_default_file, .. } => (&self.directory, *is_default_file),
         };
         PoolBase {
             path: path.clone(),
@@ -213,7 +215,7 @@ impl PoolSetup {
             // `mkfs.btrfs` refuses a device that has an existing signature.
             Source::Device(device) => return self.run("make file system", mkfs(device)).await,
             Source::Directory(_) => return Ok(()),
-            Source::File { path, size, own: is_default_file } => (path, *size, *is_default_file),
+            Source::File { path, size, is_default_path: is_default_file } => (path, *size, *is_default_file),
         };
         let new_path = temporary_path(path);
         let parent = path.parent().unwrap_or(path);
@@ -234,7 +236,7 @@ impl PoolSetup {
     }
 
     async fn remount(&self) -> Result<(), Error> {
-        let (Some(_), Some(options)) = (self.disk(), &self.options) else { return Ok(()) };
+        let (Some(_), Some(options)) = (self.disk(), &self.mount_options) else { return Ok(()) };
         let command = Invocation::new("mount").arg("-o").arg(format!("remount,{options}"));
         self.run("change mount options", command.arg(self.directory.display().to_string())).await
     }
@@ -250,7 +252,7 @@ impl PoolSetup {
             return Ok(());
         }
         make_directory(&self.directory, 0o711).map_err(|error| self.io_error("make directory", error))?;
-        let options = self.options.as_deref().unwrap_or(DEFAULT_MOUNT_OPTIONS);
+        let options = self.mount_options.as_deref().unwrap_or(DEFAULT_MOUNT_OPTIONS);
         let options = match self.source {
             Source::File { .. } => format!("loop,{options}"),
             Source::Device(_) | Source::Directory(_) => options.to_owned(),
@@ -274,7 +276,8 @@ impl PoolSetup {
     async fn change_loop_devices(&self, step: &str, file: &Path, option: &str) -> Result<(), Error> {
         let find_command = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
         let result = self.runner.run(find_command.arg(file.display().to_string())).await;
-        let devices = result.map_err(|error| Error::exec(&self.error_context, "find loop device", error))?.text();
+        let devices =
+            result.map_err(|error| Error::exec(&self.error_context, "find loop device", error))?.stdout_text();
         for device in devices.split_whitespace() {
             self.run(step, Invocation::new("losetup").args([option, device])).await?;
         }
@@ -300,8 +303,10 @@ impl PoolSetup {
     fn remove_files(&self) -> io::Result<()> {
         match &self.source {
             Source::Directory(_) => Ok(()),
-            Source::Device(_) | Source::File { own: false, .. } => ignore_missing(fs::remove_dir(&self.directory)),
-            Source::File { path, own: true, .. } => {
+            Source::Device(_) | Source::File { is_default_path: false, .. } => {
+                ignore_missing(fs::remove_dir(&self.directory))
+            }
+            Source::File { path, is_default_path: true, .. } => {
                 ignore_missing(fs::remove_dir(&self.directory))?;
                 ignore_missing(fs::remove_file(temporary_path(path)))?;
                 ignore_missing(fs::remove_file(path))

@@ -86,14 +86,14 @@ impl NativeBuild for BtrfsBuild {
 impl BtrfsBuild {
     /// Builds the next state from a stream. Returns the state's UUID in the stream.
     async fn receive_state(&mut self, mut stream: Stream<BlockingReader>) -> Result<Uuid, Error> {
-        let (header, mut stream) = spawn_blocking("read stream", move || (stream.begin(), stream)).await?;
+        let (header, mut stream) = spawn_blocking("read stream", move || (stream.read_header(), stream)).await?;
         let header = header.map_err(|error| classify_stream_error(&self.error_context, error))?;
-        if let Some(parent) = header.parent.filter(|parent| !self.state_uuids.contains(parent)) {
+        if let Some(parent) = header.parent_uuid.filter(|parent| !self.state_uuids.contains(parent)) {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
-        let attached = self.build.begin_state(header.parent.is_some(), None).await?;
+        let attached = self.build.begin_state(header.parent_uuid.is_some(), None).await?;
         let subvolumes = self.subvolumes.clone();
-        let directory = attached.volume().to_owned();
+        let directory = attached.volume_directory().to_owned();
         let run_receiver =
             move || Receiver::new(&subvolumes, &directory).and_then(|receiver| receiver.run(header, &mut stream));
         spawn_blocking("receive volume", run_receiver)
@@ -103,9 +103,9 @@ impl BtrfsBuild {
             Some(root) if !fs::is_dir(&root.path) => {
                 Err(Error::invalid("stream", "does not contain the files of a volume"))
             }
-            // `state` is the UUID of the state that the stream produces, as `parent` is that of the state that it
+            // `state_uuid` is the UUID of the state that the stream produces, as `parent` is that of the state that it
             // changes.
-            Some(_) | None => Ok(header.state),
+            Some(_) | None => Ok(header.state_uuid),
         }
     }
 }
@@ -149,7 +149,7 @@ impl<'a> Receiver<'a> {
     }
 
     fn run(&self, header: StreamHeader, stream: &mut Stream<BlockingReader>) -> io::Result<()> {
-        let mut staged_by_path = match header.parent {
+        let mut staged_by_path = match header.parent_uuid {
             Some(_) => self.move_nested_aside()?,
             None => Tree::open(self.volume)?.clear().map(|()| HashMap::new())?,
         };
@@ -158,7 +158,7 @@ impl<'a> Receiver<'a> {
         let mut read_only_paths = Vec::new();
         // A stream for each nested subvolume follows. Its `frame` has the subvolume's path, and its read-only flag.
         while let Some((frame, header)) = stream.read_nested_header()? {
-            let staged_path = match (staged_by_path.remove(&frame.path), header.parent) {
+            let staged_path = match (staged_by_path.remove(&frame.path), header.parent_uuid) {
                 (Some(staged_path), Some(_)) => staged_path,
                 (None, Some(_)) => return Err(malformed_error("changes a subvolume that is not there")),
                 (_, None) => {
@@ -197,10 +197,11 @@ impl<'a> Receiver<'a> {
         stream: &mut Stream<BlockingReader>,
     ) -> io::Result<()> {
         let parent_state = self.staging.join("before");
-        if header.parent.is_some() {
+        if header.parent_uuid.is_some() {
             self.subvolumes.copy(directory, &parent_state, &[], &mut |_| {})?;
         }
-        let target = Target { directory, parent_state: header.parent.is_some().then_some(&*parent_state), is_volume };
+        let target =
+            Target { directory, parent_state: header.parent_uuid.is_some().then_some(&*parent_state), is_volume };
         apply(target, header, stream)?;
         self.subvolumes.remove(&parent_state)
     }
@@ -217,7 +218,7 @@ impl<'a> Receiver<'a> {
         let staging_directory = File::open(self.staging.join("inner"))?;
         let mut locations = HashMap::new();
         for (number, (nested, path)) in nested_subvolumes.iter().zip(paths).enumerate() {
-            for id in [nested.parent, nested.id] {
+            for id in [nested.parent_id, nested.id] {
                 pool.make_writable(id)?;
             }
             let parent_directory = File::from(pool.open_parent_directory(nested)?);

@@ -70,7 +70,7 @@ impl BtrfsStreams {
             let kernel_version = tokio::fs::read_to_string("/sys/fs/btrfs/features/send_stream_version").await;
             let help = self.runner.run(Invocation::new("btrfs").args(["send", "--help"])).await;
             kernel_version.is_ok_and(|newest_version| newest_version.trim() != "1")
-                && help.is_ok_and(|help| help.text().contains("--proto"))
+                && help.is_ok_and(|help| help.stdout_text().contains("--proto"))
         };
         self.wants_v2 && *self.has_v2.get_or_init(probe).await
     }
@@ -114,7 +114,7 @@ impl BtrfsStreams {
                 out.write_all(&frame).await.map_err(to_error)?;
                 progress.add(frame.len() as u64);
             }
-            let mut command = Invocation::new("btrfs").args(["send", "-q"]).deadline(SEND_DEADLINE);
+            let mut command = Invocation::new("btrfs").args(["send", "-q"]).time_limit(SEND_DEADLINE);
             if self.sends_v2().await {
                 command = command.args(["--proto", "2"]);
             }
@@ -183,8 +183,8 @@ impl Native for BtrfsStreams {
                 error_context: self.error_context.clone(),
                 state_uuids,
             })),
-            BuildStart::Already(_) => {
-                Err(Error::Busy { what: format!("volume {}", new_volume.id), why: "it is complete".into() })
+            BuildStart::AlreadyComplete(_) => {
+                Err(Error::Busy { object: format!("volume {}", new_volume.id), why: "it is complete".into() })
             }
         }
     }
@@ -195,7 +195,7 @@ fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, director
     std::fs::create_dir(directory)?;
     let pool = subvolumes.open_file_system()?;
     let parent_directory = File::open(directory)?;
-    let source = File::open(view.volume())?;
+    let source = File::open(view.volume_directory())?;
     let top_id = call::subvolume_info(&source)?.id;
     let mut parts = Vec::new();
     let mut add_part = |source: File, frame: Frame| -> io::Result<()> {
@@ -215,7 +215,11 @@ fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, director
     add_part(source, Frame { path: PathBuf::new(), read_only: false })?;
     for nested_subvolume in pool.list_nested(top_id)? {
         let source = File::from(pool.open_subvolume(nested_subvolume.id)?);
-        let path = path_in_volume(view.volume(), &pool.open_parent_directory(&nested_subvolume)?, &nested_subvolume)?;
+        let path = path_in_volume(
+            view.volume_directory(),
+            &pool.open_parent_directory(&nested_subvolume)?,
+            &nested_subvolume,
+        )?;
         let read_only = call::subvolume_info(&source)?.read_only;
         add_part(source, Frame { path, read_only })?;
     }

@@ -18,7 +18,7 @@ const MIN_SIZE: u64 = 128 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
     /// A sparse file. `own` says that it is at the default path, so that Basalt may remove it.
-    File { path: PathBuf, size: Option<u64>, own: bool },
+    File { path: PathBuf, size: Option<u64>, is_default_path: bool },
     /// A whole disk or partition, which may be missing.
     Device(PathBuf),
     /// A directory on a btrfs that the operator has mounted.
@@ -41,7 +41,11 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
         return Err(invalid_error(format!("size must be at least {} MiB for btrfs", MIN_SIZE >> 20)));
     }
     let Some(source) = keys::pool::SOURCE.text(config) else {
-        return Ok(Source::File { path: host.state_dir.join("disks").join(format!("{pool}.btrfs")), size, own: true });
+        return Ok(Source::File {
+            path: host.state_dir.join("disks").join(format!("{pool}.btrfs")),
+            size,
+            is_default_path: true,
+        });
     };
     let path = PathBuf::from(source);
     let is_plain = path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
@@ -58,13 +62,13 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
             Err(invalid_error(format!("the directory {source} is not on btrfs: is its disk mounted?")))
         }
         Ok(metadata) if metadata.file_type().is_block_device() => Ok(Source::Device(path)),
-        Ok(metadata) if metadata.is_file() => Ok(Source::File { path, size, own: false }),
+        Ok(metadata) if metadata.is_file() => Ok(Source::File { path, size, is_default_path: false }),
         Ok(_) => Err(invalid_error(format!("source {source} is neither a directory nor a device nor a file"))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(source, "look for source", error)),
         Err(_) if path.starts_with("/dev") => Ok(Source::Device(path)),
         // Use a directory: a loop file on Btrfs would only be slower.
         Err(_) if size.is_none() && is_btrfs(parent) => Ok(Source::Directory(path)),
-        Err(_) => Ok(Source::File { path, size, own: false }),
+        Err(_) => Ok(Source::File { path, size, is_default_path: false }),
     }
 }
 
@@ -122,7 +126,7 @@ mod tests {
         let host = StorageHost {
             state_dir: "/s".into(),
             runner: Arc::new(ScriptedRunner::new()),
-            member: MemberName::new("n1").unwrap(),
+            member_name: MemberName::new("n1").unwrap(),
             engine: None,
         };
         let config = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -131,13 +135,13 @@ mod tests {
 
     #[test]
     fn sources() {
-        let own = |size| Source::File { path: "/s/disks/fast.btrfs".into(), size, own: true };
+        let own = |size| Source::File { path: "/s/disks/fast.btrfs".into(), size, is_default_path: true };
         assert_eq!(source(&[]).unwrap(), own(None));
         assert_eq!(source(&[("size", "2GiB"), ("source", "")]).unwrap(), own(Some(2 << 30)));
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("disk");
         std::fs::write(&file, "").unwrap();
-        let given = Source::File { path: file.clone(), size: Some(1 << 30), own: false };
+        let given = Source::File { path: file.clone(), size: Some(1 << 30), is_default_path: false };
         assert_eq!(source(&[("size", "1GiB"), ("source", file.to_str().unwrap())]).unwrap(), given);
         assert_eq!(source(&[("source", "/dev/no-such")]).unwrap(), Source::Device("/dev/no-such".into()), "it is away");
         for (bad, says) in [

@@ -39,9 +39,9 @@ pub const COMMAND_HEADER_BYTES: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamHeader {
     /// The state that results from the stream.
-    pub state: Uuid,
+    pub state_uuid: Uuid,
     /// The parent state of an incremental stream; `None` for a full stream.
-    pub parent: Option<Uuid>,
+    pub parent_uuid: Option<Uuid>,
 }
 
 /// Precedes the stream of a nested subvolume.
@@ -82,7 +82,7 @@ impl<R: Read> Stream<R> {
     }
 
     /// Reads the beginning of the stream.
-    pub fn begin(&mut self) -> io::Result<StreamHeader> {
+    pub fn read_header(&mut self) -> io::Result<StreamHeader> {
         let mut magic = [0; MAGIC.len()];
         self.read_exact(&mut magic)?;
         if magic != *MAGIC {
@@ -101,8 +101,10 @@ impl<R: Read> Stream<R> {
         let first_command = self.next_command()?;
         let state = first_command.uuid(Attribute::Uuid)?;
         match first_command.kind {
-            Kind::Subvolume => Ok(StreamHeader { state, parent: None }),
-            Kind::Snapshot => Ok(StreamHeader { state, parent: Some(first_command.uuid(Attribute::CloneUuid)?) }),
+            Kind::Subvolume => Ok(StreamHeader { state_uuid: state, parent_uuid: None }),
+            Kind::Snapshot => {
+                Ok(StreamHeader { state_uuid: state, parent_uuid: Some(first_command.uuid(Attribute::CloneUuid)?) })
+            }
             other_kind => {
                 Err(malformed_error(&format!("begins with {other_kind:?} and does not say what it contains")))
             }
@@ -124,7 +126,7 @@ impl<R: Read> Stream<R> {
         let mut path = vec![0; usize::from(u16::from_le_bytes([header[1], header[2]]))];
         self.read_exact(&mut path)?;
         let frame = Frame { path: OsString::from_vec(path).into(), read_only: header[0] != 0 };
-        Ok(Some((frame, self.begin()?)))
+        Ok(Some((frame, self.read_header()?)))
     }
 
     /// Reads the next command.
@@ -191,7 +193,7 @@ impl<'a> Command<'a> {
     }
 
     /// Reads a number that must fit into 32 bits, such as an ID or a mode.
-    pub fn small(&self, attribute: Attribute) -> io::Result<u32> {
+    pub fn number_u32(&self, attribute: Attribute) -> io::Result<u32> {
         u32::try_from(self.number(attribute)?).map_err(|_| malformed_error("has a number that is too large"))
     }
 
@@ -248,8 +250,8 @@ mod tests {
         let frame = Frame { path: "rootfs/home".into(), read_only: true };
         let bytes = [changes(), frame.encode().unwrap(), changes()].concat();
         let mut stream = Stream::new(bytes.as_slice());
-        let head = StreamHeader { state: STATE_UUID, parent: Some(PARENT_UUID) };
-        assert_eq!(stream.begin().unwrap(), head);
+        let head = StreamHeader { state_uuid: STATE_UUID, parent_uuid: Some(PARENT_UUID) };
+        assert_eq!(stream.read_header().unwrap(), head);
         let times = stream.next_command().unwrap();
         assert_eq!((times.kind, times.path(Attribute::Path).unwrap()), (Kind::Times, Path::new("a/b")));
         assert_eq!(times.time(Attribute::Modified).unwrap(), (0x0101_0101_0101_0101, 0x0101_0101));
@@ -265,7 +267,7 @@ mod tests {
         let whole = changes();
         let run = |bytes: &[u8]| -> io::Result<()> {
             let mut stream = Stream::new(bytes);
-            stream.begin()?;
+            stream.read_header()?;
             while stream.next_command()?.kind != Kind::End {}
             Ok(())
         };

@@ -34,7 +34,7 @@ const MAX_DIRECTORY_LEVELS: usize = 4;
 /// The subvolumes of one pool. No file stays open, so that the pool can be unmounted.
 #[derive(Debug, Clone)]
 pub(super) struct Subvolumes {
-    base: PathBuf,
+    pool_directory: PathBuf,
     /// Held while size limits change, so that an adjustment does not bring back an earlier size.
     pub(super) limits_lock: Arc<Mutex<()>>,
 }
@@ -42,19 +42,20 @@ pub(super) struct Subvolumes {
 impl Subvolumes {
     /// `base` is the pool's directory.
     pub(super) fn new(base: &Path) -> Self {
-        Subvolumes { base: base.to_owned(), limits_lock: Arc::default() }
+        Subvolumes { pool_directory: base.to_owned(), limits_lock: Arc::default() }
     }
 
     pub(super) fn capabilities(base: &Path) -> io::Result<Capabilities> {
         let subvolumes = Arc::new(Self::new(base));
-        Ok(Capabilities { trees: subvolumes.clone(), limits: Some(subvolumes) })
+        Ok(Capabilities { tree_operations: subvolumes.clone(), limits: Some(subvolumes) })
     }
 
     pub(super) fn open_file_system(&self) -> io::Result<FileSystem> {
-        match File::open(self.base.join("tmp")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(io::Error::other(format!("its file system is not mounted on {} any more", self.base.display())))
-            }
+        match File::open(self.pool_directory.join("tmp")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(format!(
+                "its file system is not mounted on {} any more",
+                self.pool_directory.display()
+            ))),
             result => Ok(FileSystem { directory: result? }),
         }
     }
@@ -72,8 +73,8 @@ pub(super) struct FileSystem {
 pub(super) struct NestedSubvolume {
     pub(super) id: u64,
     /// The id of the parent subvolume, the inode number of the containing directory, and the entry's name.
-    pub(super) parent: u64,
-    pub(super) directory: u64,
+    pub(super) parent_id: u64,
+    pub(super) directory_inode: u64,
     pub(super) name: OsString,
 }
 
@@ -103,14 +104,14 @@ impl FileSystem {
 
     /// The directory that holds a subvolume.
     pub(super) fn open_parent_directory(&self, nested: &NestedSubvolume) -> io::Result<OwnedFd> {
-        call::open_by_inode(&self.directory, nested.parent, nested.directory)
+        call::open_by_inode(&self.directory, nested.parent_id, nested.directory_inode)
     }
 
     /// Snapshots a nested subvolume to the same path in `parent`, the copy of its parent. Returns the snapshot's id and
     /// whether the original is read-only, or `None` if the guest has removed or moved the original concurrently.
     fn copy_nested(&self, nested: &NestedSubvolume, parent: u64) -> io::Result<Option<(u64, bool)>> {
         let result = self.open_subvolume(nested.id).and_then(|source| {
-            Ok((source, self.open_parent_directory(&NestedSubvolume { parent, ..nested.clone() })?))
+            Ok((source, self.open_parent_directory(&NestedSubvolume { parent_id: parent, ..nested.clone() })?))
         });
         let (source, parent_directory) = match result {
             Err(error) if is_gone(&error) => return Ok(None),
@@ -144,8 +145,8 @@ impl FileSystem {
         let nested_subvolumes = self.list_nested(top_id)?;
         for subvolume in nested_subvolumes.iter().rev() {
             // A subvolume cannot be removed from a parent that has reached its size limit. The default is unlimited.
-            self.set_limit(subvolume.parent, Limit::default())?;
-            self.make_writable(subvolume.parent)?;
+            self.set_limit(subvolume.parent_id, Limit::default())?;
+            self.make_writable(subvolume.parent_id)?;
             let parent_directory = File::from(self.open_parent_directory(subvolume)?);
             match self.destroy(&parent_directory, &subvolume.name, subvolume.id) {
                 // The guest has made the subvolume or its directory immutable or append-only.
@@ -214,7 +215,7 @@ impl Trees for Subvolumes {
         let mut read_only_ids = Vec::new();
         for subvolume in nested_subvolumes {
             // The parent was removed concurrently, together with its nested subvolumes.
-            let Some(parent) = copies.get(&subvolume.parent) else { continue };
+            let Some(parent) = copies.get(&subvolume.parent_id) else { continue };
             if let Some((copy_id, was_read_only)) = file_system.copy_nested(&subvolume, *parent)? {
                 file_system.set_limit(copy_id, Limit::default())?;
                 copies.insert(subvolume.id, copy_id);
@@ -253,7 +254,7 @@ impl Trees for Subvolumes {
 
     fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
         let id = call::subvolume_info(File::open(path)?)?.id;
-        Ok(self.open_file_system()?.tree_usage(id)?.map(|usage| usage.exclusive))
+        Ok(self.open_file_system()?.tree_usage(id)?.map(|usage| usage.exclusive_bytes))
     }
 
     fn space(&self, base: &Path) -> io::Result<Space> {
@@ -265,11 +266,16 @@ impl Trees for Subvolumes {
 
 /// Parses a `struct btrfs_root_ref`: the containing directory, a sequence number, the name's length, and the name.
 fn read_reference(parent: u64, item: &call::Item) -> Option<NestedSubvolume> {
-    let directory = call::number(&item.content, 0)?;
+    let directory = call::read_u64_at(&item.content, 0)?;
     let content = &item.content;
     let length = u16::from_le_bytes(*content.get(16..)?.first_chunk()?);
     let name = content.get(18..18 + usize::from(length))?.to_vec();
-    Some(NestedSubvolume { id: item.offset, parent, directory, name: OsString::from_vec(name) })
+    Some(NestedSubvolume {
+        id: item.offset,
+        parent_id: parent,
+        directory_inode: directory,
+        name: OsString::from_vec(name),
+    })
 }
 
 /// Splits a trusted path into its opened parent directory and its file name.
@@ -293,7 +299,7 @@ mod tests {
     fn references() {
         let content = [&7u64.to_le_bytes()[..], &2u64.to_le_bytes(), &4u16.to_le_bytes(), b"home"].concat();
         let item = |content: &[u8]| call::Item { offset: 300, content: content.to_vec() };
-        let expect = NestedSubvolume { id: 300, parent: 256, directory: 7, name: "home".into() };
+        let expect = NestedSubvolume { id: 300, parent_id: 256, directory_inode: 7, name: "home".into() };
         assert_eq!(read_reference(256, &item(&content)), Some(expect));
         assert_eq!(read_reference(256, &item(&content[..21])), None);
     }

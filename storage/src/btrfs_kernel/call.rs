@@ -266,7 +266,9 @@ const SEARCH_HEADER_BYTES: usize = 32;
 fn read_items(mut results: &[u8], count: u32) -> Vec<Item> {
     let mut items = Vec::new();
     for _ in 0..count {
-        let (Some(offset), Some(length)) = (number(results, 16), results.get(28..SEARCH_HEADER_BYTES)) else { break };
+        let (Some(offset), Some(length)) = (read_u64_at(results, 16), results.get(28..SEARCH_HEADER_BYTES)) else {
+            break;
+        };
         let length = length.iter().rev().fold(0, |length, byte| (length << 8) | usize::from(*byte));
         let Some(content) = results.get(SEARCH_HEADER_BYTES..SEARCH_HEADER_BYTES + length) else { break };
         items.push(Item { offset, content: content.to_vec() });
@@ -276,7 +278,7 @@ fn read_items(mut results: &[u8], count: u32) -> Vec<Item> {
 }
 
 /// Reads a little-endian `u64` at `offset` in an item.
-pub fn number(content: &[u8], offset: usize) -> Option<u64> {
+pub fn read_u64_at(content: &[u8], offset: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*content.get(offset..)?.first_chunk()?))
 }
 
@@ -299,14 +301,15 @@ pub fn rescan_quotas(pool: impl AsFd) -> io::Result<()> {
 /// Size limits of a subvolume in bytes. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limit {
-    pub referenced: Option<u64>,
-    pub exclusive: Option<u64>,
+    pub referenced_bytes: Option<u64>,
+    pub exclusive_bytes: Option<u64>,
 }
 
 /// Sets the size limits of a subvolume. `pool` must be in another subvolume, because a full one refuses the call.
 pub fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
     // `u64::MAX` removes a limit.
-    let [referenced, exclusive] = [limit.referenced, limit.exclusive].map(|bytes| bytes.unwrap_or(u64::MAX));
+    let [referenced, exclusive] =
+        [limit.referenced_bytes, limit.exclusive_bytes].map(|bytes| bytes.unwrap_or(u64::MAX));
     // The flags select both limits: `BTRFS_QGROUP_LIMIT_MAX_RFER` and `BTRFS_QGROUP_LIMIT_MAX_EXCL`.
     let mut limit = QuotaLimit { id: subvolume, flags: 3, referenced, exclusive, rest: [0; 2] };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_limit_args`.

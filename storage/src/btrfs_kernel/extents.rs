@@ -13,7 +13,7 @@ use std::path::Path;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{IFlags, ioctl_getflags, syncfs};
 
-use crate::btrfs_kernel::call::{self, Item, number};
+use crate::btrfs_kernel::call::{self, Item, read_u64_at};
 
 /// The tree id that makes a search use the tree of the open file.
 const OWN_TREE: u64 = 0;
@@ -49,7 +49,7 @@ impl Extent {
         const PREALLOCATED: u8 = 2;
         // The fields of `struct btrfs_file_extent_item`: the type at byte 20, and 64-bit numbers at the other offsets.
         // An address of 0 is a hole.
-        match (content.get(20).copied(), [0, 21, 37, 45].map(|field_offset| number(content, field_offset))) {
+        match (content.get(20).copied(), [0, 21, 37, 45].map(|field_offset| read_u64_at(content, field_offset))) {
             (Some(PREALLOCATED), _) | (Some(REGULAR), [_, Some(0), ..]) => None,
             (Some(REGULAR), [Some(transaction), Some(address), Some(extent_offset), Some(length)]) => Some(Extent {
                 range: *offset..offset.saturating_add(length),

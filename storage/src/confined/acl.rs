@@ -31,7 +31,7 @@ pub fn remap(value: &[u8], map_id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
 /// Returns the mask of the mode bits that are safe to keep if this attribute cannot be stored, so that nobody gains
 /// access. With an access ACL, the group bits of the mode are the ACL's mask, and a named entry may deny what the group
 /// or others are allowed.
-pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
+pub fn safe_mode_mask(name: &[u8], value: &[u8]) -> u32 {
     if name != XATTR_NAMES[0].as_bytes() {
         return 0o7777;
     }
@@ -141,7 +141,7 @@ mod tests {
             let entries = [named, (OWNING_GROUP, group), (MASK, mask)];
             let entries = entries.map(|(tag, rights)| [tag.to_le_bytes(), [rights, 0], [0; 2], [0; 2]].concat());
             let acl = [VERSION.to_vec(), entries.concat()].concat();
-            assert_eq!(XATTR_NAMES.map(|name| mode & mode_limit(name.as_bytes(), &acl)), [left, mode], "{named:?}");
+            assert_eq!(XATTR_NAMES.map(|name| mode & safe_mode_mask(name.as_bytes(), &acl)), [left, mode], "{named:?}");
         }
     }
 

@@ -187,7 +187,7 @@ impl Node {
     }
 
     /// Magic number of its file system, as in statfs(2).
-    pub fn filesystem(&self) -> io::Result<u64> {
+    pub fn filesystem_magic(&self) -> io::Result<u64> {
         Ok(fs::fstatfs(self.fd())?.f_type as u64)
     }
 }

@@ -52,7 +52,7 @@ pub fn write(file: impl AsFd, new_flags: Flags) -> io::Result<bool> {
 
 impl Node {
     /// Opens a file or directory for ioctls. Returns `None` for other types, because opening them has side effects.
-    pub fn descriptor(&self) -> io::Result<Option<OwnedFd>> {
+    pub fn open_for_ioctl(&self) -> io::Result<Option<OwnedFd>> {
         if !matches!(self.attributes().kind, NodeKind::File | NodeKind::Dir) {
             return Ok(None);
         }
@@ -61,17 +61,17 @@ impl Node {
 
     /// See [`read`].
     pub fn flags(&self) -> io::Result<Flags> {
-        self.descriptor()?.map_or(Ok(Flags::empty()), read)
+        self.open_for_ioctl()?.map_or(Ok(Flags::empty()), read)
     }
 
     /// See [`write`].
     pub fn set_flags(&self, new_flags: Flags) -> io::Result<bool> {
-        self.descriptor()?.map_or(Ok(true), |descriptor| write(descriptor, new_flags))
+        self.open_for_ioctl()?.map_or(Ok(true), |descriptor| write(descriptor, new_flags))
     }
 
     /// Clears the immutable and append-only flags.
     pub fn unprotect(&self) -> io::Result<()> {
-        let Some(descriptor) = self.descriptor()? else { return Ok(()) };
+        let Some(descriptor) = self.open_for_ioctl()? else { return Ok(()) };
         match read_all(&descriptor)? {
             Some(flags) if flags.intersects(PROTECTION) => {
                 Ok(fs::ioctl_setflags(&descriptor, flags.difference(PROTECTION))?)

@@ -34,15 +34,15 @@ pub struct Attributes {
     /// Length in bytes.
     pub size: u64,
     /// Bytes on disk.
-    pub allocated: u64,
+    pub allocated_bytes: u64,
     /// Number of hard links.
-    pub links: u64,
+    pub link_count: u64,
     /// Device and inode: equal for two names of one file.
-    pub identity: (u64, u64),
+    pub device_and_inode: (u64, u64),
     /// Last modification of the content, in seconds and nanoseconds since 1970.
     pub modified: (i64, u32),
     /// Time of the last status change (ctime), which no user can set, in seconds and nanoseconds since 1970.
-    pub status_changed: (i64, u32),
+    pub ctime: (i64, u32),
     /// Device number of a device node.
     pub device: u64,
 }
@@ -73,11 +73,11 @@ impl Node {
             uid: stat.st_uid,
             gid: stat.st_gid,
             size: u64::try_from(stat.st_size).unwrap_or(0),
-            allocated: u64::try_from(stat.st_blocks).unwrap_or(0) * 512,
-            links: stat.st_nlink,
-            identity: (stat.st_dev, stat.st_ino),
+            allocated_bytes: u64::try_from(stat.st_blocks).unwrap_or(0) * 512,
+            link_count: stat.st_nlink,
+            device_and_inode: (stat.st_dev, stat.st_ino),
             modified: (stat.st_mtime, u32::try_from(stat.st_mtime_nsec).unwrap_or(0)),
-            status_changed: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
+            ctime: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
             device: stat.st_rdev,
         };
         Ok(Node { fd, attributes })
@@ -112,7 +112,7 @@ impl Node {
     }
 
     /// Names of its extended attributes; none if the file system does not support them.
-    pub fn xattrs(&self) -> io::Result<Vec<OsString>> {
+    pub fn xattr_names(&self) -> io::Result<Vec<OsString>> {
         let mut names = vec![0u8; 1024];
         loop {
             match fs::listxattr(self.proc_path().as_str(), names.as_mut_slice()) {
@@ -162,7 +162,7 @@ impl Node {
 
     /// Removes its ACLs, such as those that a new entry has inherited.
     pub fn remove_acls(&self) -> io::Result<()> {
-        let mut acls = self.xattrs()?.into_iter().filter(|name| name.as_bytes().starts_with(b"system.posix_acl_"));
+        let mut acls = self.xattr_names()?.into_iter().filter(|name| name.as_bytes().starts_with(b"system.posix_acl_"));
         acls.try_for_each(|name| self.remove_xattr(name))
     }
 

@@ -46,7 +46,7 @@ pub(crate) struct Pass<'a> {
     pub(crate) target: &'a Path,
     /// Names in the top directory that are neither copied nor removed.
     pub(crate) exclude: &'a [&'a str],
-    pub(crate) writers: Writers,
+    pub(crate) writer_state: Writers,
     pub(crate) progress: &'a Progress,
     pub(crate) cancellation: &'a Cancellation,
 }
@@ -72,7 +72,7 @@ struct Entry {
     name: OsString,
     state: CopyState,
     /// Whether the file has several hard links.
-    has_other_names: bool,
+    has_hard_links: bool,
 }
 
 /// How the copy of an entry relates to its original.
@@ -87,7 +87,7 @@ enum CopyState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
     /// Device and inode.
-    identity: (u64, u64),
+    device_and_inode: (u64, u64),
     /// The ctime, in seconds and nanoseconds.
     changed_at: (i64, u32),
 }
@@ -95,8 +95,8 @@ struct Version {
 impl CopyState {
     /// The state of a copy that was just made of an entry with these attributes.
     fn of_copy(original: &Attributes, synced_at: (i64, u32)) -> Self {
-        let version = Version { identity: original.identity, changed_at: original.status_changed };
-        if original.status_changed < synced_at { CopyState::Current(version) } else { CopyState::Outdated }
+        let version = Version { device_and_inode: original.device_and_inode, changed_at: original.ctime };
+        if original.ctime < synced_at { CopyState::Current(version) } else { CopyState::Outdated }
     }
 
     fn is_current(self) -> bool {
@@ -107,7 +107,7 @@ impl CopyState {
     fn invalidate_if_changed(&mut self, stat: impl FnOnce() -> Option<Stat>) {
         let CopyState::Current(version) = *self else { return };
         let current_version = stat().map(|stat| Version {
-            identity: (stat.st_dev, stat.st_ino),
+            device_and_inode: (stat.st_dev, stat.st_ino),
             changed_at: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
         });
         if current_version != Some(version) {
@@ -152,9 +152,9 @@ impl Mirror {
         let source = Tree::open(pass.source)?;
         let target = Tree::open(pass.target)?.clearing_protection();
         copy_root(&source, &target)?;
-        if pass.writers == Writers::Running {
+        if pass.writer_state == Writers::Running {
             // `copy_root` has just changed the target, so its ctime is the file system's current time.
-            self.synced_at = target.stat("")?.status_changed;
+            self.synced_at = target.stat("")?.ctime;
             filesystem::sync(pass.source)?;
         }
         self.directories.entry(PathBuf::new()).or_default();
@@ -234,9 +234,9 @@ impl Mirror {
     fn current_hard_links(&self) -> HashMap<(u64, u64), PathBuf> {
         let mut paths_by_inode = HashMap::new();
         for (path, directory) in &self.directories {
-            for entry in directory.entries.iter().filter(|entry| entry.has_other_names) {
+            for entry in directory.entries.iter().filter(|entry| entry.has_hard_links) {
                 if let CopyState::Current(version) = entry.state {
-                    paths_by_inode.entry(version.identity).or_insert_with(|| path.join(&entry.name));
+                    paths_by_inode.entry(version.device_and_inode).or_insert_with(|| path.join(&entry.name));
                 }
             }
         }
@@ -272,7 +272,7 @@ impl Mirror {
                 target.remove_all(path.join(removed_entry.name))?;
             }
             let old_entry = old_entries.next_if(|entry| entry.name == listed_entry.name);
-            let new_entry = Entry { name: listed_entry.name, state: CopyState::Missing, has_other_names: false };
+            let new_entry = Entry { name: listed_entry.name, state: CopyState::Missing, has_hard_links: false };
             directory.entries.push(old_entry.unwrap_or(new_entry));
         }
         for removed_entry in old_entries {
@@ -327,13 +327,13 @@ impl Mirror {
             match copy.copy_entry(&path, &node, Visit::Enter) {
                 Ok(()) => {
                     entry.state = CopyState::of_copy(node.attributes(), self.synced_at);
-                    entry.has_other_names = node.attributes().links > 1;
+                    entry.has_hard_links = node.attributes().link_count > 1;
                     pass.progress.add(node.attributes().size);
                 }
                 // The entry is left for a later pass: another hard link was removed, or the guest holds a file lease
                 // that it must first release.
                 Err(error)
-                    if pass.writers == Writers::Running
+                    if pass.writer_state == Writers::Running
                         && (has_vanished(&error) || error.kind() == io::ErrorKind::WouldBlock) => {}
                 Err(error) => return Err(error),
             }
@@ -350,7 +350,7 @@ fn has_vanished(error: &io::Error) -> bool {
 /// entries, or have been removed from the original. The caller copies the attributes again afterwards.
 fn clear_attributes(directory: &Node) -> io::Result<()> {
     directory.set_flags(Flags::empty())?;
-    for name in directory.xattrs()?.into_iter().filter(|name| name != SELINUX_LABEL) {
+    for name in directory.xattr_names()?.into_iter().filter(|name| name != SELINUX_LABEL) {
         match directory.remove_xattr(name) {
             // XFS lists each ACL under two names.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NODATA) => {}
@@ -387,10 +387,10 @@ mod tests {
         let mut lines = Vec::new();
         let mut add = |path: &Path, node: &Node, visit: Visit| {
             if visit == Visit::Enter && !path.as_os_str().is_empty() {
-                let Attributes { kind, mode, modified, identity, .. } = *node.attributes();
+                let Attributes { kind, mode, modified, device_and_inode: identity, .. } = *node.attributes();
                 let content = if kind == NodeKind::File { std::fs::read(root.join(path))? } else { Vec::new() };
                 let first = first_names.entry(identity).or_insert_with(|| path.to_owned());
-                let xattrs = node.xattrs()?;
+                let xattrs = node.xattr_names()?;
                 lines.push(format!("{path:?} {kind:?} {mode:o} {modified:?} {first:?} {content:?} {xattrs:?}"));
             }
             io::Result::Ok(())
@@ -402,7 +402,14 @@ mod tests {
     fn update(mirror: &mut Mirror, source: &Path, target: &Path, writers: Writers) {
         let progress = Progress::new();
         let cancellation = Cancellation::default();
-        let pass = Pass { source, target, exclude: &[], writers, progress: &progress, cancellation: &cancellation };
+        let pass = Pass {
+            source,
+            target,
+            exclude: &[],
+            writer_state: writers,
+            progress: &progress,
+            cancellation: &cancellation,
+        };
         mirror.update(&pass).unwrap();
     }
 

@@ -26,7 +26,7 @@ fn copies_everything() {
     su.chmod(0o4711).unwrap();
     su.set_xattr("user.note", b"x").unwrap();
     source.node("d").unwrap().set_modified((1_000, 7)).unwrap();
-    volume(&from, &to, &[], &mut |_| {}).unwrap();
+    copy_volume(&from, &to, &[], &mut |_| {}).unwrap();
 
     let stat = |path: &str| std::fs::symlink_metadata(to.join(path)).unwrap();
     let su = stat("d/su");

@@ -41,16 +41,16 @@ pub(super) struct DirBuild {
 pub(super) struct StagedVolume {
     directory: Arc<TempDirectory>,
     /// The snapshot directory that holds the current state. `None` if the state is in `volume`.
-    state_snapshot: Option<PathBuf>,
+    current_state_snapshot: Option<PathBuf>,
     /// Number of the newest snapshot.
     last_snapshot_number: u64,
     /// In a refresh, the stamp of the existing volume, which keeps its snapshots.
-    refreshed_stamp: Option<VolumeStamp>,
+    existing_stamp: Option<VolumeStamp>,
     /// Whether the caller has written data, which requires a sync of the whole file system.
     needs_full_sync: bool,
     /// Whether `volume` is a copy that shares read-only qcow2 layers with its source. All other states have a raw disk
     /// until they are installed.
-    pub(super) layered: bool,
+    pub(super) is_layered: bool,
 }
 
 impl StagedVolume {
@@ -94,7 +94,7 @@ impl Build for DirBuild {
             }
             staged.needs_full_sync = true;
             disk::set_size(&staged.volume_path(), size)?;
-            disk::attach(&staged.volume_path(), inner.idmap_mounts)
+            disk::describe_attached(&staged.volume_path(), inner.supports_idmap_mounts)
                 .map_err(|error| inner.io_error("attach state", error))
         };
         let attached = self.change_staged("begin state", prepare_state).await?;
@@ -111,7 +111,7 @@ impl Build for DirBuild {
     }
 
     fn last_snapshot_directory(&self) -> Option<PathBuf> {
-        self.staged.state_snapshot.clone()
+        self.staged.current_state_snapshot.clone()
     }
 
     async fn finish(self: Box<Self>) -> Result<Attached, Error> {
@@ -142,11 +142,11 @@ impl Inner {
         let directory = Arc::new(self.temp_directory()?);
         let staged = StagedVolume {
             directory,
-            state_snapshot: None,
+            current_state_snapshot: None,
             last_snapshot_number: 0,
-            refreshed_stamp: None,
+            existing_stamp: None,
             needs_full_sync: false,
-            layered: false,
+            is_layered: false,
         };
         make_directory(&staged.snapshots_path(), 0o700).map_err(|error| self.io_error("make directory", error))?;
         Ok(staged)
@@ -160,20 +160,21 @@ impl Inner {
     ) -> Result<StagedVolume, Error> {
         self.check_size(new_volume)?;
         let point = base.map_or(Point::Now, Point::Snapshot);
-        let StateDirectory { directory: base, layered } = self.find_state_directory(new_volume.id, point)?;
+        let StateDirectory { directory: base, is_layered: layered } =
+            self.find_state_directory(new_volume.id, point)?;
         if point == Point::Now {
             shift::finish_interrupted(&base.join(ROOTFS))?;
         }
         let stamp =
             self.read_stamp(new_volume.id)?.ok_or_else(|| Error::not_found(format!("volume {}", new_volume.id)))?;
         if stamp.epoch != new_volume.epoch {
-            return Err(Error::Epoch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
+            return Err(Error::EpochMismatch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
         }
         self.sweep_snapshots(Some(new_volume.id))?;
-        let number = self.list_snapshot_stamps(new_volume.id)?.last().map_or(0, |newest| newest.number);
-        let staged = StagedVolume { last_snapshot_number: number, refreshed_stamp: Some(stamp), ..self.stage()? };
+        let number = self.list_snapshot_stamps(new_volume.id)?.last().map_or(0, |newest| newest.sequence_number);
+        let staged = StagedVolume { last_snapshot_number: number, existing_stamp: Some(stamp), ..self.stage()? };
         // An idle volume is not in use yet, so the refresh may take its current content instead of copying it.
-        let is_in_place = new_volume.is_idle && point == Point::Now;
+        let is_in_place = new_volume.may_refresh_in_place && point == Point::Now;
         if layered {
             if !(is_in_place && self.move_out_as_raw(new_volume.id, &staged.volume_path())?) {
                 self.copy_layers(new_volume.id, point, &staged.volume_path(), false, &mut |_| {})?;
@@ -184,22 +185,22 @@ impl Inner {
             std::fs::rename(base, staged.volume_path()).map_err(|error| self.io_error("prepare refresh", error))?;
             return Ok(staged);
         }
-        Ok(StagedVolume { state_snapshot: Some(base), ..staged })
+        Ok(StagedVolume { current_state_snapshot: Some(base), ..staged })
     }
 
     /// Replaces the current state with an empty volume.
     fn reset_to_empty(&self, staged: &mut StagedVolume, new_volume: &NewVolume) -> Result<(), Error> {
         let volume = staged.volume_path();
-        let trees = &self.capabilities.trees;
+        let trees = &self.capabilities.tree_operations;
         let result =
             trees.remove(&volume).and_then(|()| trees.make(&volume)).and_then(|()| make_empty(&volume, new_volume));
-        staged.state_snapshot = None;
+        staged.current_state_snapshot = None;
         result.map_err(|error| self.io_error("make empty state", error))
     }
 
     /// Copies the current state to `volume` if it is still in a snapshot's directory.
     fn copy_state_to_volume(&self, staged: &mut StagedVolume) -> Result<(), Error> {
-        let Some(state_snapshot) = staged.state_snapshot.take() else { return Ok(()) };
+        let Some(state_snapshot) = staged.current_state_snapshot.take() else { return Ok(()) };
         self.copy_without_stamp(&state_snapshot, &staged.volume_path(), &mut |_| {})
     }
 
@@ -213,12 +214,12 @@ impl Inner {
     ) -> Result<(), Error> {
         let target = staged.snapshot_path(id);
         let exists = |path: &Path| path.try_exists().map_err(|error| self.io_error("look for snapshot", error));
-        let is_id_in_use = staged.refreshed_stamp.is_some()
+        let is_id_in_use = staged.existing_stamp.is_some()
             && self.list_snapshot_stamps(new_volume.id)?.iter().any(|stamp| stamp.snapshot == id);
         if is_id_in_use || exists(&target)? {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
-        match &staged.state_snapshot {
+        match &staged.current_state_snapshot {
             Some(state_snapshot) => self.copy_without_stamp(state_snapshot, &target, &mut |_| {})?,
             None => {
                 disk::check_directory(&staged.volume_path(), new_volume.content, ORIGIN_IN_ERRORS)?;
@@ -231,13 +232,13 @@ impl Inner {
         let stamp = SnapshotStamp {
             volume: new_volume.id,
             snapshot: id,
-            number,
+            sequence_number: number,
             guid: Some(guid),
-            begun: started_at,
-            layered: false,
+            started_at,
+            is_layered: false,
         };
         self.stamp_snapshot(&target, stamp)?;
-        staged.state_snapshot = Some(target);
+        staged.current_state_snapshot = Some(target);
         Ok(())
     }
 
@@ -255,39 +256,45 @@ impl Inner {
         cancellation: &Cancellation,
     ) -> Result<Attached, Error> {
         let io_error = |error| self.io_error("store volume", error);
-        if staged.layered {
+        if staged.is_layered {
             self.add_top_layer(&staged.volume_path(), new_volume.size, ORIGIN_IN_ERRORS)?;
         } else {
             disk::check_and_resize(&staged.volume_path(), new_volume.content, new_volume.size, 0, ORIGIN_IN_ERRORS)?;
         }
         let has_snapshots = std::fs::read_dir(staged.snapshots_path()).map_err(io_error)?.next().is_some();
-        let stamp = match staged.refreshed_stamp {
+        let stamp = match staged.existing_stamp {
             None => self.new_stamp(new_volume)?,
             Some(stamp) => {
-                if !new_volume.is_idle {
+                if !new_volume.may_refresh_in_place {
                     // The volume may have been deleted during the build.
                     self.require_volume(new_volume.id)?;
                 }
-                // `refresh` is an id in the name of the directory that receives the added snapshots.
-                VolumeStamp { refresh: if has_snapshots { Some(Uuid::new_v4()) } else { stamp.refresh }, ..stamp }
+                // `last_refresh_id` is an id in the name of the directory that receives the added snapshots.
+                VolumeStamp {
+                    last_refresh_id: if has_snapshots { Some(Uuid::new_v4()) } else { stamp.last_refresh_id },
+                    ..stamp
+                }
             }
         };
-        if stamp.layered && !staged.layered {
+        if stamp.is_layered && !staged.is_layered {
             self.convert_to_layers(&staged.volume_path())?;
         }
         stamp.write(&staged.volume_path()).map_err(io_error)?;
         let sync_result = if staged.needs_full_sync {
             filesystem::sync(&staged.directory.path)
         } else {
-            self.capabilities.trees.sync_copies(&staged.directory.path)
+            self.capabilities.tree_operations.sync_copies(&staged.directory.path)
         };
         sync_result.map_err(io_error)?;
         // Set the limit last: only synced data is accounted, and the content may leave no space for another file.
         self.limit_new_volume(&staged.volume_path(), new_volume)?;
-        let snapshots_name = stamp.refresh_snapshots_name().unwrap_or_else(|| stamp.snapshots_name());
+        let snapshots_name = stamp.refresh_directory_name().unwrap_or_else(|| stamp.snapshots_directory_name());
         self.commit(new_volume.id, cancellation, || {
             if has_snapshots {
-                self.rename_durably(&staged.snapshots_path(), &self.base.join("snapshots").join(snapshots_name))?;
+                self.rename_durably(
+                    &staged.snapshots_path(),
+                    &self.pool_directory.join("snapshots").join(snapshots_name),
+                )?;
             }
             self.move_into_place(&staged.volume_path(), new_volume.id)
         })?;

@@ -57,19 +57,19 @@ struct DraftCache {
     /// Mirror state of the drafts that have become snapshots.
     snapshots: BTreeMap<(VolumeId, SnapshotId), Mirror>,
     /// Files of the drafts whose snapshots were removed, with the time of the removal.
-    spares: BTreeMap<VolumeId, (DraftFiles, Instant)>,
+    spare_files: BTreeMap<VolumeId, (DraftFiles, Instant)>,
 }
 
 impl RegularDrafts {
     /// Releases the files that no draft has needed for a long time.
     pub(super) fn expire(&self) {
-        self.0.lock().spares.retain(|_, (_, removed_at)| removed_at.elapsed() < SPARE_LIFETIME);
+        self.0.lock().spare_files.retain(|_, (_, removed_at)| removed_at.elapsed() < SPARE_LIFETIME);
     }
 
     /// Releases the spare files and mirror state of a volume.
     pub(super) fn forget(&self, id: VolumeId) {
         let mut cache = self.0.lock();
-        cache.spares.remove(&id);
+        cache.spare_files.remove(&id);
         cache.snapshots.retain(|(volume, _), _| *volume != id);
     }
 }
@@ -125,8 +125,8 @@ impl Draft for DirDraft {
             let DraftFiles { directory, mirror } = files;
             drop(directory);
             inner.remove_unused();
-            if result.is_ok() && has_moved_files && recurrence == Recurrence::Regular {
-                inner.regular_drafts.0.lock().snapshots.insert((id, snapshot), mirror);
+            if result.is_ok() && has_moved_files && recurrence == Recurrence::Periodic {
+                inner.periodic_draft_cache.0.lock().snapshots.insert((id, snapshot), mirror);
             }
             result
         };
@@ -167,14 +167,14 @@ impl Inner {
     ) -> Result<Option<DraftFiles>, Error> {
         self.require_volume(id)?;
         let root = self.volume_path(id).join(ROOTFS);
-        if self.capabilities.trees.has_atomic_copies() || !root.is_dir() {
+        if self.capabilities.tree_operations.has_atomic_copies() || !root.is_dir() {
             return Ok(None);
         }
         // Complete a change of the files' owners (ID shift) that a crash has interrupted.
         shift::finish_interrupted(&root)?;
         let spare = match recurrence {
             Recurrence::Once => None,
-            Recurrence::Regular => self.regular_drafts.0.lock().spares.remove(&id),
+            Recurrence::Periodic => self.periodic_draft_cache.0.lock().spare_files.remove(&id),
         };
         let mut files = match spare {
             Some((files, _)) => files,
@@ -206,18 +206,25 @@ impl Inner {
     ) -> Result<(), Error> {
         let source = self.volume_path(id);
         let target = files.path();
-        let pass = Pass { source: &source, target: &target, exclude: &EXCLUDED, writers, progress, cancellation };
+        let pass = Pass {
+            source: &source,
+            target: &target,
+            exclude: &EXCLUDED,
+            writer_state: writers,
+            progress,
+            cancellation,
+        };
         files.mirror.update(&pass).map_err(|error| self.io_error("copy volume", error))
     }
 
     /// If the snapshot was made from a regular draft, moves its files aside for reuse by the next draft.
-    pub(super) fn keep_as_spare(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
-        let Some(mirror) = self.regular_drafts.0.lock().snapshots.remove(&(id, snapshot)) else { return };
+    pub(super) fn keep_for_next_draft(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
+        let Some(mirror) = self.periodic_draft_cache.0.lock().snapshots.remove(&(id, snapshot)) else { return };
         // On failure, the caller removes the snapshot as usual.
         let Ok(temp_directory) = self.temp_directory() else { return };
         let files = DraftFiles { directory: temp_directory, mirror };
         if std::fs::rename(directory, files.path()).is_ok() {
-            self.regular_drafts.0.lock().spares.insert(id, (files, Instant::now()));
+            self.periodic_draft_cache.0.lock().spare_files.insert(id, (files, Instant::now()));
         }
     }
 }

@@ -25,7 +25,7 @@ impl Images for DirStore {
         let make_temp_directory = |inner: &Inner| -> Result<PathBuf, Error> {
             let temp = inner.temp_path();
             // Creates the directory, or the subvolume, into which the image is unpacked.
-            inner.capabilities.trees.make(&temp).map_err(|error| inner.io_error("prepare image", error))?;
+            inner.capabilities.tree_operations.make(&temp).map_err(|error| inner.io_error("prepare image", error))?;
             Ok(temp)
         };
         let temp = self.run_blocking("prepare image", make_temp_directory).await?;
@@ -56,14 +56,14 @@ impl Images for DirStore {
 
 impl Inner {
     pub(super) fn image_path(&self, fingerprint: &Fingerprint) -> PathBuf {
-        self.base.join("images").join(fingerprint.as_str())
+        self.pool_directory.join("images").join(fingerprint.as_str())
     }
 
     /// Returns the limits for unpacking an image: it must fit into the pool without using the reserve of free space.
     fn unpack_limits(&self) -> Result<Limits, Error> {
-        let bytes =
-            image::reserve::spare_bytes_blocking(&self.base).map_err(|error| self.io_error("measure", error))?;
-        Ok(Limits { bytes, ..Limits::default() })
+        let bytes = image::reserve::bytes_above_reserve_blocking(&self.pool_directory)
+            .map_err(|error| self.io_error("measure", error))?;
+        Ok(Limits { max_bytes: bytes, ..Limits::default() })
     }
 
     fn store_image(&self, temp: &Path, target: &Path) -> Result<(), Error> {

@@ -40,7 +40,7 @@ const QCOW2_OPTIONS: &str = "extended_l2=on,cluster_size=128k";
 pub(super) struct StateDirectory {
     pub(super) directory: PathBuf,
     /// Whether the disk consists of qcow2 layers instead of one raw file.
-    pub(super) layered: bool,
+    pub(super) is_layered: bool,
 }
 
 /// Serialises changes of each volume's chains, and the opening of their files. Never held during a long copy.
@@ -62,7 +62,7 @@ impl Inner {
         let Chain { directory: disk, top, .. } = self.read_chain(directory)?;
         let state_directory = disk::ensure_state_directory(&directory.join(FILES_DIRECTORY))
             .map_err(|error| self.io_error("attach volume", error))?;
-        Ok(Attached::Device { disk, state: state_directory, size: top.size })
+        Ok(Attached::Device { disk, state_directory, size: top.virtual_size })
     }
 
     /// Fills a new directory with a volume whose lowest layer is the disk of an image.
@@ -75,11 +75,11 @@ impl Inner {
         let image = self.image_path(fingerprint);
         let origin = format!("image {fingerprint}");
         let base = Layer::new(Format::Raw, disk::check_directory(&image, Content::Block, &origin)?);
-        let size = disk::new_size(base.size, volume.size, disk::DEFAULT_SIZE, &origin)?;
-        let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower: Vec::new(), top: base };
+        let size = disk::new_size(base.virtual_size, volume.size, disk::DEFAULT_SIZE, &origin)?;
+        let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower_layers: Vec::new(), top: base };
         let fill_directory = || {
             make_layout(directory)?;
-            self.capabilities.trees.copy(
+            self.capabilities.tree_operations.copy(
                 &image,
                 &directory.join(FILES_DIRECTORY),
                 &[&STAMPS[..], &[DISK_FILE]].concat(),
@@ -105,7 +105,7 @@ impl Inner {
                 self.remove_temp(&temp_path);
             })?;
             let top = Layer::new(Format::Raw, metadata.len());
-            let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower: Vec::new(), top };
+            let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower_layers: Vec::new(), top };
             std::fs::rename(files.join(DISK_FILE), chain.path(&top))?;
             chain.write()?;
             File::open(directory)?.sync_all()
@@ -118,7 +118,7 @@ impl Inner {
     pub(super) fn move_out_as_raw(&self, id: VolumeId, to: &Path) -> Result<bool, Error> {
         let _guard = self.chain_locks.lock(id);
         let chain = self.read_chain(&self.volume_path(id))?;
-        if !chain.lower.is_empty() {
+        if !chain.lower_layers.is_empty() {
             return Ok(false);
         }
         let temp_path = self.temp_path();
@@ -134,7 +134,7 @@ impl Inner {
     /// Gives a new volume that has only frozen layers its top layer. `origin` is named in errors.
     pub(super) fn add_top_layer(&self, directory: &Path, size: Option<u64>, origin: &str) -> Result<(), Error> {
         let chain = self.read_chain(directory)?;
-        let size = disk::new_size(chain.top.size, size, 0, origin)?;
+        let size = disk::new_size(chain.top.virtual_size, size, 0, origin)?;
         self.push_empty_layer(chain, size, true).map(drop)
     }
 
@@ -166,8 +166,8 @@ impl Inner {
         let export = self.export_chain(&chain, false)?;
         drop(guard);
         self.copy_without_stamp(&from.join(FILES_DIRECTORY), to, on_copied)?;
-        copy_file(&export.file, &to.join(DISK_FILE), chain.top.size).map_err(io_error)?;
-        on_copied(chain.top.size);
+        copy_file(&export.file, &to.join(DISK_FILE), chain.top.virtual_size).map_err(io_error)?;
+        on_copied(chain.top.virtual_size);
         Ok(())
     }
 
@@ -198,8 +198,12 @@ impl Inner {
         let _guard = self.chain_locks.lock(id);
         let size = disk::aligned_size(size);
         let chain = self.read_chain(&self.volume_path(id))?;
-        if size <= chain.top.size {
-            return if size == chain.top.size { Ok(()) } else { Err(disk::cannot_shrink_error(chain.top.size, size)) };
+        if size <= chain.top.virtual_size {
+            return if size == chain.top.virtual_size {
+                Ok(())
+            } else {
+                Err(disk::cannot_shrink_error(chain.top.virtual_size, size))
+            };
         }
         if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
             return Err(guest_suspended_error(id));
@@ -224,7 +228,7 @@ impl Inner {
         let mut chain = self.read_chain(&self.volume_path(id))?;
         if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
             // Copy the top layer. The copy is not listed, so the next operation unlinks it from this directory.
-            let top = Layer::new(chain.top.format, chain.top.size);
+            let top = Layer::new(chain.top.format, chain.top.virtual_size);
             let file = File::open(chain.path(&chain.top)).map_err(io_error)?;
             file.metadata()
                 .and_then(|metadata| copy_file(&file, &chain.path(&top), metadata.len()))
@@ -232,21 +236,21 @@ impl Inner {
             return Ok(Chain { top, ..chain });
         }
         if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(io_error)? {
-            let size = chain.top.size;
+            let size = chain.top.virtual_size;
             chain = self.push_empty_layer(chain, size, false)?;
             if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
                 return Err(guest_suspended_error(id));
             }
         }
-        Chain::from_layers(&chain.directory, &chain.lower)
+        Chain::from_layers(&chain.directory, &chain.lower_layers)
             .ok_or_else(|| Error::not_found(format!("layers of volume {id}")))
     }
 
     /// Adds an empty top layer to the list. If the disk `is_unused` and grows, its partition table is extended first.
     fn push_empty_layer(&self, chain: Chain, size: u64, is_unused: bool) -> Result<Chain, Error> {
-        let new_chain = Chain { lower: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
+        let new_chain = Chain { lower_layers: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
         self.create_top_file(&new_chain)?;
-        if is_unused && size > chain.top.size {
+        if is_unused && size > chain.top.virtual_size {
             let export = self.export_chain(&new_chain, true)?;
             let extend_result = disk::extend_partition_table(&export.file, size)
                 .and_then(|()| Handle::current().block_on(export.close()));
@@ -264,7 +268,7 @@ impl Inner {
         let file = create_private_file(&path).map_err(|error| self.io_error(step, error))?;
         let command = Invocation::new("qemu-img")
             .args(["create", "-q", "-f", "qcow2", "-o", QCOW2_OPTIONS])
-            .args([path.to_string_lossy().into_owned(), chain.top.size.to_string()]);
+            .args([path.to_string_lossy().into_owned(), chain.top.virtual_size.to_string()]);
         Handle::current()
             .block_on(self.runner.run(command))
             .map_err(|error| Error::exec(self.error_context(), step, error))?;
@@ -278,12 +282,15 @@ impl Inner {
             self.engine.as_ref().map(|engine| Handle::current().block_on(engine.switch_to_listed_layers(id)));
         let step = || format!("switch the guest of volume {id} to new layers");
         let layer_switch = switch_result.transpose().map_err(|source| Error::Host {
-            place: self.error_context(),
+            location: self.error_context(),
             step: step(),
             source,
         })?;
-        if self.has_writer(chain, &chain.lower)? {
-            return Err(Error::Busy { what: format!("volume {id}"), why: "another program writes to its disk".into() });
+        if self.has_writer(chain, &chain.lower_layers)? {
+            return Err(Error::Busy {
+                object: format!("volume {id}"),
+                why: "another program writes to its disk".into(),
+            });
         }
         chain.remove_unlisted().map_err(|error| self.io_error("remove unused layers", error))?;
         Ok(layer_switch.unwrap_or(LayerSwitch::Current))
@@ -303,7 +310,7 @@ impl Inner {
 }
 
 fn guest_suspended_error(id: VolumeId) -> Error {
-    Error::Busy { what: format!("volume {id}"), why: "the memory of its guest is being saved".into() }
+    Error::Busy { object: format!("volume {id}"), why: "the memory of its guest is being saved".into() }
 }
 
 fn make_layout(directory: &Path) -> io::Result<()> {

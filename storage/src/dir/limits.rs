@@ -75,7 +75,7 @@ impl Inner {
     /// See [`Limits::adjust`]. If it fails, the next call tries again.
     pub(super) fn adjust_limits(&self) {
         if let Some(limits) = &self.capabilities.limits
-            && let Err(error) = limits.adjust(&self.base.join("instances"))
+            && let Err(error) = limits.adjust(&self.pool_directory.join("instances"))
         {
             tracing::warn!(pool = %self.pool, %error, "cannot adjust the limits of volumes");
         }

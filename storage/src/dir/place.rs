@@ -31,7 +31,7 @@ impl Inner {
                 self.sweep_snapshots(Some(new_volume.id))?
             }
             Some(stamp) => {
-                return Err(Error::Epoch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
+                return Err(Error::EpochMismatch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
             }
             None => self.remove(new_volume.id)?,
         }
@@ -51,14 +51,14 @@ impl Inner {
     /// The stamp of a new volume.
     pub(super) fn new_stamp(&self, volume: &NewVolume) -> Result<VolumeStamp, Error> {
         let replaces_volume = volume.may_replace && self.read_stamp(volume.id)?.is_some();
-        let is_custom = volume.owner == Owner::Custom;
+        let is_custom = volume.belongs_to == Owner::Custom;
         Ok(VolumeStamp {
             volume: volume.id,
             epoch: volume.epoch,
-            replaced: replaces_volume,
-            custom: is_custom,
-            refresh: None,
-            layered: volume.layered,
+            has_replaced_another: replaces_volume,
+            is_custom_volume: is_custom,
+            last_refresh_id: None,
+            is_layered: volume.is_layered,
         })
     }
 
@@ -92,7 +92,7 @@ impl Inner {
             other => other.map_err(io::Error::from),
         };
         let sync_result =
-            exchange_result.and_then(|()| File::open(volume_path.parent().unwrap_or(&self.base))?.sync_all());
+            exchange_result.and_then(|()| File::open(volume_path.parent().unwrap_or(&self.pool_directory))?.sync_all());
         sync_result.map_err(|error| self.io_error("move into place", error))?;
         // A failure is harmless: the limit has no effect once the old files are removed.
         let _ = self.remove_limit(new_directory);
@@ -129,7 +129,7 @@ impl Inner {
                 continue;
             };
             if self.read_stamp(id)?.is_none_or(|stamp| !stamp.owns_snapshots_in(&name)) {
-                self.discard(&self.base.join("snapshots").join(name), "remove obsolete snapshots")?;
+                self.discard(&self.pool_directory.join("snapshots").join(name), "remove obsolete snapshots")?;
             }
         }
         Ok(())
@@ -138,7 +138,7 @@ impl Inner {
     /// Removes the snapshots of a volume that was replaced. After a failure, they are removed when the pool is next
     /// opened.
     pub(super) fn remove_replaced_snapshots(&self, stamp: &VolumeStamp) {
-        if stamp.replaced
+        if stamp.has_replaced_another
             && let Err(error) = self.sweep_snapshots(Some(stamp.volume))
         {
             tracing::warn!(volume = %stamp.volume, %error, "cannot remove the snapshots of the replaced volume");

@@ -107,13 +107,13 @@ fn has_project_quotas(mounts: &str, major: u32, minor: u32) -> bool {
 
 impl Limits for ProjectQuotas {
     fn used(&self, directory: &Path) -> io::Result<u64> {
-        Ok(call::quota(&self.directory, self.ensure_project_id(directory)?)?.used)
+        Ok(call::quota(&self.directory, self.ensure_project_id(directory)?)?.used_bytes)
     }
 
     fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
         match call::project_id(File::open(directory)?)? {
             0 => Ok(None),
-            project => Ok(Some(call::quota(&self.directory, project)?.limit).filter(|limit| *limit > 0)),
+            project => Ok(Some(call::quota(&self.directory, project)?.limit_bytes).filter(|limit| *limit > 0)),
         }
     }
 

@@ -41,12 +41,12 @@ impl Inner {
             return Ok(true);
         }
         let stamp = self.read_stamp(from)?.ok_or_else(|| Error::not_found(format!("volume {from}")))?;
-        if stamp.layered || to.layered {
+        if stamp.is_layered || to.is_layered {
             return Ok(false);
         }
         // Release the files that were kept for periodic copies of the volume.
-        self.regular_drafts.forget(from);
-        let directory = self.base.join("snapshots").join(stamp.snapshots_name());
+        self.periodic_draft_cache.forget(from);
+        let directory = self.pool_directory.join("snapshots").join(stamp.snapshots_directory_name());
         for snapshot_stamp in self.list_snapshot_stamps(from)? {
             if snapshots.iter().all(|(old, _)| *old != snapshot_stamp.snapshot) {
                 self.discard(&directory.join(snapshot_stamp.snapshot.to_string()), "remove snapshot")?;
@@ -54,7 +54,7 @@ impl Inner {
         }
         let journal = Journal { from: stamp, to: self.new_stamp(to)?, snapshots };
         let write_journal = || {
-            let tree = Tree::open(&self.base.join("snapshots"))?;
+            let tree = Tree::open(&self.pool_directory.join("snapshots"))?;
             tree.replace(format!("{JOURNAL_PREFIX}{from}"), &serde_json::to_vec(&journal)?, 0o600)?;
             tree.sync()
         };
@@ -82,20 +82,20 @@ impl Inner {
             self.apply_journal(&journal)?;
             std::fs::remove_file(self.journal_path(from))?;
             // Sync the removal: a journal that reappeared after a crash could rename a later volume with the old id.
-            Tree::open(&self.base.join("snapshots"))?.sync()
+            Tree::open(&self.pool_directory.join("snapshots"))?.sync()
         };
         finish().map_err(|error| self.io_error("rename volume", error))
     }
 
     fn journal_path(&self, from: VolumeId) -> PathBuf {
-        self.base.join("snapshots").join(format!("{JOURNAL_PREFIX}{from}"))
+        self.pool_directory.join("snapshots").join(format!("{JOURNAL_PREFIX}{from}"))
     }
 
     /// Performs the rename that a journal describes. Each step is idempotent.
     fn apply_journal(&self, Journal { from, to, snapshots }: &Journal) -> io::Result<()> {
-        let snapshots_root = self.base.join("snapshots");
-        let directory = snapshots_root.join(to.snapshots_name());
-        ignore_missing(std::fs::rename(snapshots_root.join(from.snapshots_name()), &directory))?;
+        let snapshots_root = self.pool_directory.join("snapshots");
+        let directory = snapshots_root.join(to.snapshots_directory_name());
+        ignore_missing(std::fs::rename(snapshots_root.join(from.snapshots_directory_name()), &directory))?;
         for (old_id, new_id) in snapshots {
             let new_path = directory.join(new_id.to_string());
             ignore_missing(std::fs::rename(directory.join(old_id.to_string()), &new_path))?;

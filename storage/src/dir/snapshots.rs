@@ -58,7 +58,7 @@ impl Snapshots for DirStore {
             let path = directory.join(snapshot.to_string());
             // The files of a snapshot that was made from a regular draft (a copy prepared in advance) are reused by the
             // next draft.
-            inner.keep_as_spare(id, snapshot, &path);
+            inner.keep_for_next_draft(id, snapshot, &path);
             inner.discard(&path, "remove snapshot")?;
             // Fails if other snapshots remain, or if the directory is gone already.
             let _ = std::fs::remove_dir(directory);
@@ -71,8 +71,8 @@ impl Snapshots for DirStore {
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         self.run_blocking("measure snapshot", move |inner| {
             match inner.find_state_directory(id, Point::Snapshot(snapshot))? {
-                StateDirectory { directory, layered: true } => inner.snapshot_bytes(&directory),
-                StateDirectory { directory, layered: false } => {
+                StateDirectory { directory, is_layered: true } => inner.snapshot_bytes(&directory),
+                StateDirectory { directory, is_layered: false } => {
                     inner.exclusive_bytes(&directory, &format!("snapshot {snapshot}"))
                 }
             }
@@ -105,9 +105,10 @@ impl Inner {
     /// Directory of a volume's snapshots.
     fn snapshots_directory(&self, id: VolumeId) -> Result<PathBuf, Error> {
         let stamp = self.read_stamp(id)?;
-        let snapshots_root = self.base.join("snapshots");
-        let directory = snapshots_root.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots_name()));
-        if let Some(refresh_name) = stamp.and_then(|stamp| stamp.refresh_snapshots_name()) {
+        let snapshots_root = self.pool_directory.join("snapshots");
+        let directory =
+            snapshots_root.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots_directory_name()));
+        if let Some(refresh_name) = stamp.and_then(|stamp| stamp.refresh_directory_name()) {
             move_refresh_snapshots(&snapshots_root.join(refresh_name), &directory)
                 .map_err(|error| self.io_error("gather snapshots", error))?;
         }
@@ -118,12 +119,12 @@ impl Inner {
     pub(super) fn find_state_directory(&self, id: VolumeId, point: Point) -> Result<StateDirectory, Error> {
         let volume_stamp = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let Point::Snapshot(snapshot) = point else {
-            return Ok(StateDirectory { directory: self.volume_path(id), layered: volume_stamp.layered });
+            return Ok(StateDirectory { directory: self.volume_path(id), is_layered: volume_stamp.is_layered });
         };
         let directory = self.snapshots_directory(id)?.join(snapshot.to_string());
         match SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))? {
             Some(stamp) if stamp.volume == id && stamp.snapshot == snapshot => {
-                Ok(StateDirectory { directory, layered: stamp.layered })
+                Ok(StateDirectory { directory, is_layered: stamp.is_layered })
             }
             Some(_) | None => Err(Error::not_found(format!("snapshot {snapshot} of volume {id}"))),
         }
@@ -145,7 +146,7 @@ impl Inner {
             stamps
                 .extend(stamp.filter(|stamp| stamp.volume == id && name.to_str() == Some(&stamp.snapshot.to_string())));
         }
-        stamps.sort_by_key(|stamp| (stamp.number, stamp.snapshot));
+        stamps.sort_by_key(|stamp| (stamp.sequence_number, stamp.snapshot));
         Ok(stamps)
     }
 
@@ -173,11 +174,18 @@ impl Inner {
         let directory = self.snapshots_directory(id)?;
         let target = directory.join(snapshot.to_string());
         self.discard(&target, "remove incomplete snapshot")?;
-        let number = stamps.last().map_or(1, |stamp| stamp.number + 1);
+        let number = stamps.last().map_or(1, |stamp| stamp.sequence_number + 1);
         let temp = self.temp_path();
         let started_at = Some(filesystem::unix_time());
         let result = fill(&temp).and_then(|layered| {
-            let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun: started_at, layered };
+            let stamp = SnapshotStamp {
+                volume: id,
+                snapshot,
+                sequence_number: number,
+                guid: None,
+                started_at,
+                is_layered: layered,
+            };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             make_directory(&directory, 0o700).map_err(|error| self.io_error("make directory", error))?;
             cancellation.commit(|| self.rename_durably(&temp, &target))
@@ -188,11 +196,11 @@ impl Inner {
     fn restore(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<Attached, Error> {
         let stamp = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let temp = self.temp_path();
-        let copy_result = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.layered, &mut |_| {});
+        let copy_result = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.is_layered, &mut |_| {});
         let result = copy_result.and_then(|layered| {
             if layered {
                 self.add_top_layer(&temp, None, "the snapshot")?;
-            } else if stamp.layered {
+            } else if stamp.is_layered {
                 self.convert_to_layers(&temp)?;
             }
             self.stamp_copy(&temp, || stamp.write(&temp))?;
@@ -217,10 +225,10 @@ impl Inner {
         on_copied: &mut dyn FnMut(u64),
     ) -> Result<bool, Error> {
         match self.find_state_directory(id, point)? {
-            StateDirectory { layered: true, .. } => {
+            StateDirectory { is_layered: true, .. } => {
                 self.copy_layers(id, point, to, may_share, on_copied).map(|()| may_share)
             }
-            StateDirectory { layered: false, directory } => {
+            StateDirectory { is_layered: false, directory } => {
                 self.copy_without_stamp(&directory, to, on_copied).map(|()| false)
             }
         }
@@ -233,19 +241,22 @@ impl Inner {
         to: &Path,
         on_copied: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
-        self.capabilities.trees.copy(from, to, &STAMPS, on_copied).map_err(|error| self.io_error("copy volume", error))
+        self.capabilities
+            .tree_operations
+            .copy(from, to, &STAMPS, on_copied)
+            .map_err(|error| self.io_error("copy volume", error))
     }
 
     /// Writes the stamp of a copy, and syncs both.
     fn stamp_copy(&self, copy: &Path, write_stamp: impl FnOnce() -> io::Result<()>) -> Result<(), Error> {
         write_stamp()
-            .and_then(|()| self.capabilities.trees.sync_copies(copy))
+            .and_then(|()| self.capabilities.tree_operations.sync_copies(copy))
             .map_err(|error| self.io_error("sync", error))
     }
 
     /// Opens a volume or one of its snapshots for reading.
     pub(super) fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        let StateDirectory { directory, layered: false } = self.find_state_directory(id, point)? else {
+        let StateDirectory { directory, is_layered: false } = self.find_state_directory(id, point)? else {
             return self.view_layers(id, point);
         };
         let id_map = shift::finish_interrupted(&directory.join(ROOTFS))?;
@@ -253,8 +264,8 @@ impl Inner {
             Point::Now => None,
             Point::Snapshot(_) => {
                 let stamp = SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))?;
-                // `begun` is the time at which the snapshot was started.
-                stamp.and_then(|stamp| stamp.begun)
+                // `started_at` is the time at which the snapshot was started.
+                stamp.and_then(|stamp| stamp.started_at)
             }
         };
         Ok(TreeView::new(directory, id_map, None).with_start_time(started_at))

@@ -39,17 +39,21 @@ pub(super) struct VolumeStamp {
     pub(super) epoch: Epoch,
     /// Whether this volume has replaced another one. Its snapshot directory then has the epoch in its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) replaced: bool,
+    #[serde(rename = "replaced")]
+    pub(super) has_replaced_another: bool,
     /// Whether this is a storage volume, as opposed to the root volume of an instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) custom: bool,
+    #[serde(rename = "custom")]
+    pub(super) is_custom_volume: bool,
     /// Id of the last refresh (an update of the volume from its source) that added snapshots. Those snapshots are first
     /// stored in a separate directory with this id in its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) refresh: Option<Uuid>,
+    #[serde(rename = "refresh")]
+    pub(super) last_refresh_id: Option<Uuid>,
     /// Whether the volume's disk consists of [qcow2 layers](super::layers).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) layered: bool,
+    #[serde(rename = "layered")]
+    pub(super) is_layered: bool,
 }
 
 /// Identifies a snapshot.
@@ -59,16 +63,19 @@ pub(super) struct SnapshotStamp {
     pub(super) volume: VolumeId,
     pub(super) snapshot: SnapshotId,
     /// Higher than the number of each earlier snapshot.
-    pub(super) number: u64,
+    #[serde(rename = "number")]
+    pub(super) sequence_number: u64,
     /// Identity of the snapshot's content, which copies of the snapshot share. `None` if it equals the snapshot's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) guid: Option<Guid>,
     /// When the snapshot was started, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) begun: Option<i64>,
+    #[serde(rename = "begun")]
+    pub(super) started_at: Option<i64>,
     /// Whether the snapshot's disk consists of [qcow2 layers](super::layers).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) layered: bool,
+    #[serde(rename = "layered")]
+    pub(super) is_layered: bool,
 }
 
 impl SnapshotStamp {
@@ -150,18 +157,18 @@ pub(super) fn volume_of_snapshots(directory_name: &str) -> Option<VolumeId> {
 
 impl VolumeStamp {
     /// Name of the directory with the volume's snapshots.
-    pub(super) fn snapshots_name(&self) -> String {
-        if self.replaced { format!("{}.{}", self.volume, self.epoch) } else { self.volume.to_string() }
+    pub(super) fn snapshots_directory_name(&self) -> String {
+        if self.has_replaced_another { format!("{}.{}", self.volume, self.epoch) } else { self.volume.to_string() }
     }
 
     /// Name of the directory in which the last refresh stored its snapshots.
-    pub(super) fn refresh_snapshots_name(&self) -> Option<String> {
-        self.refresh.map(|refresh| format!("{}.{refresh}", self.volume))
+    pub(super) fn refresh_directory_name(&self) -> Option<String> {
+        self.last_refresh_id.map(|refresh| format!("{}.{refresh}", self.volume))
     }
 
     /// Whether snapshots in a directory of this name are the volume's.
     pub(super) fn owns_snapshots_in(&self, directory: &str) -> bool {
-        self.snapshots_name() == directory || self.refresh_snapshots_name().as_deref() == Some(directory)
+        self.snapshots_directory_name() == directory || self.refresh_directory_name().as_deref() == Some(directory)
     }
 
     /// `None` for a missing or unreadable stamp: the volume is incomplete.

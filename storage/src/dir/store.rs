@@ -24,25 +24,25 @@ impl DirStore {
         let StorageHost { state_dir, runner, engine, .. } = host;
         let io_error = |error| Error::io(format!("pool {pool}"), "open", error);
         let capabilities = (base.detect_capabilities)(&base.path).map_err(io_error)?;
-        let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(io_error)?;
+        let idmap_mounts = filesystem::supports_idmap_mounts(&base.path).map_err(io_error)?;
         let device_of = |path: &Path| rustix::fs::stat(path).map(|stat| stat.st_dev);
         let is_on_state_disk = device_of(&base.path).is_ok_and(|pool_device| device_of(&state_dir) == Ok(pool_device));
         let inner = Inner {
             pool,
-            base: base.path.clone(),
-            idmap_mounts,
+            pool_directory: base.path.clone(),
+            supports_idmap_mounts: idmap_mounts,
             is_on_state_disk,
-            device: device_of(&base.path).ok(),
+            device_number: device_of(&base.path).ok(),
             runner,
             engine,
             chain_locks: Default::default(),
             next_temp_number: Default::default(),
             unused_directories: Default::default(),
-            regular_drafts: Default::default(),
+            periodic_draft_cache: Default::default(),
             capabilities,
         };
         for leftover in inner.list_names("tmp")? {
-            inner.remove_temp(&inner.base.join("tmp").join(leftover));
+            inner.remove_temp(&inner.pool_directory.join("tmp").join(leftover));
         }
         // Keeps new entries of `tmp` from getting the name of a leftover that could not be removed.
         inner.skip_leftover_numbers()?;
@@ -115,7 +115,7 @@ impl Volumes for DirStore {
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         self.run_blocking("resize volume", move |inner| {
             // The disk of a layered volume is a chain of qcow2 layers.
-            let layered = inner.find_state_directory(id, Point::Now)?.layered;
+            let layered = inner.find_state_directory(id, Point::Now)?.is_layered;
             match (inner.attach(id)?, size) {
                 (Attached::Directory(_), size) => inner.resize_files(id, size),
                 (Attached::Device { .. }, Some(size)) if layered => inner.grow_layers(id, size),
@@ -151,10 +151,13 @@ impl Volumes for DirStore {
         self.run_blocking("measure pool", |inner| {
             // Periodic maintenance comes first. Regular drafts are files that are kept between periodic copies of
             // running volumes; unused directories are temporary ones that were dropped.
-            inner.regular_drafts.expire();
+            inner.periodic_draft_cache.expire();
             inner.remove_unused();
-            let space =
-                inner.capabilities.trees.space(&inner.base).map_err(|error| inner.io_error("measure", error))?;
+            let space = inner
+                .capabilities
+                .tree_operations
+                .space(&inner.pool_directory)
+                .map_err(|error| inner.io_error("measure", error))?;
             inner.adjust_limits();
             Ok(space)
         })
@@ -162,18 +165,19 @@ impl Volumes for DirStore {
     }
 
     fn device(&self) -> Option<u64> {
-        self.inner.device
+        self.inner.device_number
     }
 
     fn directory_on_state_disk(&self) -> Option<&Path> {
-        self.inner.is_on_state_disk.then_some(&self.inner.base)
+        self.inner.is_on_state_disk.then_some(&self.inner.pool_directory)
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {
         self.run_blocking("inspect file system", |inner| {
-            let is_readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.io_error("look at", error))?;
+            let is_readonly =
+                filesystem::is_readonly(&inner.pool_directory).map_err(|error| inner.io_error("look at", error))?;
             let readonly_fault = is_readonly.then(|| "its file system is read-only".to_owned());
-            Ok(readonly_fault.or_else(|| crate::btrfs_kernel::devices::describe_faults(&inner.base)))
+            Ok(readonly_fault.or_else(|| crate::btrfs_kernel::devices::describe_faults(&inner.pool_directory)))
         })
         .await
     }
@@ -194,14 +198,15 @@ impl Inner {
     }
 
     pub(super) fn volume_path(&self, id: VolumeId) -> PathBuf {
-        self.base.join("instances").join(id.to_string())
+        self.pool_directory.join("instances").join(id.to_string())
     }
 
     pub(super) fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
-        if self.read_stamp(id)?.is_some_and(|stamp| stamp.layered) {
+        if self.read_stamp(id)?.is_some_and(|stamp| stamp.is_layered) {
             return self.attach_layers(&self.volume_path(id));
         }
-        disk::attach(&self.volume_path(id), self.idmap_mounts).map_err(|error| self.io_error("attach volume", error))
+        disk::describe_attached(&self.volume_path(id), self.supports_idmap_mounts)
+            .map_err(|error| self.io_error("attach volume", error))
     }
 
     /// The stamp of a complete volume.
@@ -215,12 +220,12 @@ impl Inner {
     }
 
     fn check_pool(&self) -> Result<(), Error> {
-        if PoolStamp::path(&self.base).try_exists().map_err(|error| self.io_error("look for pool", error))? {
+        if PoolStamp::path(&self.pool_directory).try_exists().map_err(|error| self.io_error("look for pool", error))? {
             Ok(())
         } else {
             Err(Error::Host {
-                place: self.error_context(),
-                step: format!("the pool in {} no longer exists", self.base.display()),
+                location: self.error_context(),
+                step: format!("the pool in {} no longer exists", self.pool_directory.display()),
                 source: "its disk is not mounted any more: mount it again, or restart basaltd".into(),
             })
         }
@@ -232,7 +237,7 @@ impl Inner {
 
     pub(super) fn list_names(&self, directory: &str) -> Result<Vec<String>, Error> {
         let read_names = || -> io::Result<Vec<String>> {
-            let entries = std::fs::read_dir(self.base.join(directory))?;
+            let entries = std::fs::read_dir(self.pool_directory.join(directory))?;
             entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
         };
         read_names().map_err(|error| self.io_error("list", error))
@@ -257,10 +262,10 @@ impl Inner {
     /// volume exists. Snapshots can also exist without a volume, if installing the volume failed.
     pub(super) fn remove(&self, id: VolumeId) -> Result<(), Error> {
         self.finish_rename(id)?;
-        self.regular_drafts.forget(id);
+        self.periodic_draft_cache.forget(id);
         self.remove_unused();
         for name in self.list_names("snapshots")?.into_iter().filter(|name| volume_of_snapshots(name) == Some(id)) {
-            self.discard(&self.base.join("snapshots").join(name), "remove snapshots")?;
+            self.discard(&self.pool_directory.join("snapshots").join(name), "remove snapshots")?;
         }
         // A failure is harmless: the limit has no effect once the files are removed.
         let _ = self.remove_limit(&self.volume_path(id));
@@ -282,13 +287,13 @@ impl Inner {
             stamp.write(&temp).map_err(|error| self.io_error("stamp volume", error))?;
             // Set the limit after the stamp is written, as the content may leave no space for it.
             self.limit_new_volume(&temp, volume)?;
-            if stamp.replaced {
+            if stamp.has_replaced_another {
                 // The new volume must be durable before the old one is removed.
                 filesystem::sync(&temp).map_err(|error| self.io_error("sync", error))?;
             }
             self.commit(volume.id, cancellation, || self.move_into_place(&temp, stamp.volume))
         });
-        if result.is_err() || stamp.replaced {
+        if result.is_err() || stamp.has_replaced_another {
             // `temp` holds the incomplete volume, or the volume that was replaced.
             self.remove_temp(&temp);
         }
@@ -299,7 +304,7 @@ impl Inner {
 
     fn fill_new_volume(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
         // `trees` creates, copies and removes directory trees in the way that suits the file system.
-        let trees = &self.capabilities.trees;
+        let trees = &self.capabilities.tree_operations;
         let io_error = |error| self.io_error("fill volume", error);
         let Some(fingerprint) = image else {
             trees.make(temp).and_then(|()| make_empty(temp, volume)).map_err(io_error)?;
@@ -307,10 +312,10 @@ impl Inner {
                 return Ok(());
             }
             disk::check_and_resize(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.error_context())?;
-            return if volume.layered { self.convert_to_layers(temp) } else { Ok(()) };
+            return if volume.is_layered { self.convert_to_layers(temp) } else { Ok(()) };
         };
         let missing_image_error = || Error::not_found(format!("image {fingerprint} in {}", self.error_context()));
-        if volume.layered {
+        if volume.is_layered {
             self.image_path(fingerprint).try_exists().map_err(io_error)?.ok_or_else(missing_image_error)?;
             self.clone_image(temp, volume, fingerprint)?;
         } else {
@@ -345,7 +350,7 @@ impl Inner {
     pub(super) fn exclusive_bytes(&self, directory: &Path, description: &str) -> Result<u64, Error> {
         let used_bytes = self
             .capabilities
-            .trees
+            .tree_operations
             .exclusive_bytes(directory)
             .map_err(|error| self.io_error("measure volume", error))?;
         used_bytes.ok_or_else(|| {
@@ -357,10 +362,10 @@ impl Inner {
 fn found_volume(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
     let epoch = stamp.map_or(Epoch(0), |stamp| stamp.epoch);
     let owner = match stamp {
-        Some(stamp) if stamp.custom => Owner::Custom,
+        Some(stamp) if stamp.is_custom_volume => Owner::Custom,
         Some(_) | None => Owner::Instance(InstanceId(id.0)),
     };
-    FoundVolume { id, owner, epoch, bytes_used: None, complete: stamp.is_some() }
+    FoundVolume { id, belongs_to: owner, epoch, bytes_used: None, is_complete: stamp.is_some() }
 }
 
 /// Creates the content of an empty volume.
@@ -369,7 +374,7 @@ pub fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
         return disk::create(directory, volume.content);
     }
     let root = directory.join(ROOTFS);
-    let InitialPermissions { uid, gid, mode } = volume.initial;
+    let InitialPermissions { uid, gid, mode } = volume.initial_permissions;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
     std::os::unix::fs::chown(&root, Some(uid), Some(gid))?;
     // Set the mode last, because changing the owner can clear mode bits.

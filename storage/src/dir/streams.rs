@@ -26,7 +26,9 @@ impl Streams for DirStore {
         let progress = progress.clone();
         self.run_cancellable("copy volume", move |inner, cancellation| {
             let mut copy_content = |directory: &Path| {
-                inner.copy_state(from, selection.point, directory, new_volume.layered, &mut |bytes| progress.add(bytes))
+                inner.copy_state(from, selection.content_point, directory, new_volume.is_layered, &mut |bytes| {
+                    progress.add(bytes)
+                })
             };
             inner.copy_with(from, &selection, &new_volume, &progress, cancellation, &mut copy_content)
         })
@@ -39,7 +41,7 @@ impl Streams for DirStore {
         snapshots: Vec<(SnapshotId, SnapshotId)>,
         new_volume: &NewVolume,
     ) -> Result<(), Error> {
-        let selection = Selection { point: Point::Now, snapshots: snapshots.clone() };
+        let selection = Selection { content_point: Point::Now, snapshots: snapshots.clone() };
         let target_volume = *new_volume;
         // A disk with qcow2 layers cannot be renamed, and is copied instead.
         if !self
@@ -62,7 +64,7 @@ impl Streams for DirStore {
                     .run_blocking("find volume", move |inner| inner.attach_existing_or_clean_up(&new_volume))
                     .await?;
                 if let Some(attached) = existing_volume {
-                    return Ok(BuildStart::Already(attached));
+                    return Ok(BuildStart::AlreadyComplete(attached));
                 }
                 self.run_blocking("prepare volume", move |inner| inner.stage_empty(&new_volume)).await?
             }
@@ -93,7 +95,7 @@ impl Inner {
         if let Some(attached) = self.attach_existing_or_clean_up(new_volume)? {
             return Ok(attached);
         }
-        if selection.point == Point::Now {
+        if selection.content_point == Point::Now {
             self.require_volume(from)?;
             // Complete a change of the files' uids and gids that a crash has interrupted.
             shift::finish_interrupted(&self.volume_path(from).join(ROOTFS))?;
@@ -104,25 +106,30 @@ impl Inner {
             for (number, (old_id, new_id)) in (1..).zip(&selection.snapshots) {
                 let source = self.find_state_directory(from, Point::Snapshot(*old_id))?.directory;
                 let target = staged.snapshot_path(*new_id);
-                let layered =
-                    self.copy_state(from, Point::Snapshot(*old_id), &target, new_volume.layered, &mut report_progress)?;
+                let layered = self.copy_state(
+                    from,
+                    Point::Snapshot(*old_id),
+                    &target,
+                    new_volume.is_layered,
+                    &mut report_progress,
+                )?;
                 let old_stamp = SnapshotStamp::read(&source).map_err(|error| self.io_error("read stamp", error))?;
                 let guid = Some(old_stamp.map_or((*old_id).into(), |stamp| stamp.guid()));
-                let started_at = old_stamp.and_then(|stamp| stamp.begun);
+                let started_at = old_stamp.and_then(|stamp| stamp.started_at);
                 let stamp = SnapshotStamp {
                     volume: new_volume.id,
                     snapshot: *new_id,
-                    number,
+                    sequence_number: number,
                     guid,
-                    begun: started_at,
-                    layered,
+                    started_at,
+                    is_layered: layered,
                 };
                 self.stamp_snapshot(&target, stamp)?;
             }
             fill_volume(&staged.volume_path())
         };
         let result = copy_snapshots_and_volume().and_then(|layered| {
-            staged.layered = layered;
+            staged.is_layered = layered;
             self.install(&staged, new_volume, cancellation)
         });
         drop(staged);

@@ -16,7 +16,7 @@ use crate::Error;
 #[derive(Debug)]
 pub(crate) struct TempDirectory {
     pub(crate) path: PathBuf,
-    unused: UnusedDirectories,
+    removal_queue: UnusedDirectories,
 }
 
 /// Paths of the dropped `TempDirectory` values that await removal.
@@ -25,7 +25,7 @@ pub(super) struct UnusedDirectories(Arc<Mutex<Vec<PathBuf>>>);
 
 impl Drop for TempDirectory {
     fn drop(&mut self) {
-        self.unused.0.lock().push(std::mem::take(&mut self.path));
+        self.removal_queue.0.lock().push(std::mem::take(&mut self.path));
     }
 }
 
@@ -45,17 +45,17 @@ impl DirStore {
     }
 }
 
-// `Inner` is the state of a `DirStore`. Its methods here block, and `base` is the pool's directory.
+// `Inner` is the state of a `DirStore`. Its methods here block, and `pool_directory` is the pool's directory.
 impl Inner {
     /// The path of a new entry in `tmp`.
     pub(super) fn temp_path(&self) -> PathBuf {
         self.remove_unused();
-        self.base.join("tmp").join(self.next_temp_number.fetch_add(1, Ordering::Relaxed).to_string())
+        self.pool_directory.join("tmp").join(self.next_temp_number.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
     /// A new directory in `tmp`, which outlives this call.
     pub(super) fn temp_directory(&self) -> Result<TempDirectory, Error> {
-        let directory = TempDirectory { path: self.temp_path(), unused: self.unused_directories.clone() };
+        let directory = TempDirectory { path: self.temp_path(), removal_queue: self.unused_directories.clone() };
         make_directory(&directory.path, 0o700).map_err(|error| self.io_error("make temporary directory", error))?;
         Ok(directory)
     }
@@ -67,7 +67,7 @@ impl Inner {
     }
 
     pub(super) fn rename_durably(&self, from: &Path, to: &Path) -> Result<(), Error> {
-        let parent = to.parent().unwrap_or(&self.base);
+        let parent = to.parent().unwrap_or(&self.pool_directory);
         let result = std::fs::rename(from, to).and_then(|()| File::open(parent)?.sync_all());
         result.map_err(|error| self.io_error("move into place", error))
     }
@@ -76,7 +76,7 @@ impl Inner {
     pub(super) fn discard(&self, path: &Path, step: &str) -> Result<(), Error> {
         let io_error = |error| self.io_error(step, error);
         let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
-        let hidden_path = self.base.join("tmp").join(format!("{number}-gone"));
+        let hidden_path = self.pool_directory.join("tmp").join(format!("{number}-gone"));
         match std::fs::rename(path, &hidden_path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other.map_err(io_error)?,
@@ -97,7 +97,7 @@ impl Inner {
 
     /// Removes an entry of `tmp`. A failure is logged, and the removal is retried when the pool is next opened.
     pub(super) fn remove_temp(&self, temp: &Path) {
-        if let Err(error) = self.capabilities.trees.remove(temp) {
+        if let Err(error) = self.capabilities.tree_operations.remove(temp) {
             tracing::warn!(pool = %self.pool, path = %temp.display(), %error, "temporary directory not removed");
         }
     }

@@ -16,7 +16,7 @@ use crate::{Space, copy, filesystem};
 /// Abilities of the file system that holds a pool.
 #[derive(Debug)]
 pub(crate) struct Capabilities {
-    pub(crate) trees: Arc<dyn Trees>,
+    pub(crate) tree_operations: Arc<dyn Trees>,
     /// `None` if the file system does not support size limits.
     pub(crate) limits: Option<Arc<dyn Limits>>,
 }
@@ -52,10 +52,11 @@ pub(super) fn allocated_bytes(path: &Path) -> io::Result<u64> {
     let mut counted_inodes = HashSet::new();
     let mut count_node = |_: &Path, node: &Node, visit: Visit| {
         let attributes = node.attributes();
-        let is_counted =
-            attributes.links < 2 || attributes.kind == NodeKind::Dir || counted_inodes.insert(attributes.identity);
+        let is_counted = attributes.link_count < 2
+            || attributes.kind == NodeKind::Dir
+            || counted_inodes.insert(attributes.device_and_inode);
         if visit == Visit::Enter && is_counted {
-            bytes = bytes.saturating_add(attributes.allocated);
+            bytes = bytes.saturating_add(attributes.allocated_bytes);
         }
         Ok::<_, io::Error>(())
     };
@@ -71,7 +72,7 @@ impl PlainDirectories {
     pub(super) fn capabilities(base: &Path) -> io::Result<Capabilities> {
         // Size limits need the project quotas of ext4 or XFS, which are unrelated to Basalt's projects.
         let limits = ProjectQuotas::find(base)?.map(|quotas| Arc::new(quotas) as Arc<dyn Limits>);
-        Ok(Capabilities { trees: Arc::new(PlainDirectories), limits })
+        Ok(Capabilities { tree_operations: Arc::new(PlainDirectories), limits })
     }
 }
 
@@ -84,7 +85,7 @@ impl Trees for PlainDirectories {
         // Fail before creating the target if the source is missing.
         std::fs::symlink_metadata(from)?;
         make_directory(to, 0o700)?;
-        copy::volume(from, to, exclude, on_copied)
+        copy::copy_volume(from, to, exclude, on_copied)
     }
 
     fn has_atomic_copies(&self) -> bool {

@@ -68,7 +68,7 @@ impl Header {
 }
 
 /// Moves the backup table to the end of a disk that now has `size` bytes.
-pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
+pub(super) fn move_backup_table(disk: &File, size: u64) -> io::Result<()> {
     let mut leading_sectors = [0; LEADING_BYTES];
     if size < leading_sectors.len() as u64 {
         return Ok(());
@@ -159,7 +159,7 @@ mod tests {
         let disk = disk(4096);
         for sectors in [8192, 8192, 8193] {
             disk.set_len(sectors * SECTOR_BYTES).unwrap();
-            extend(&disk, sectors * SECTOR_BYTES).unwrap();
+            move_backup_table(&disk, sectors * SECTOR_BYTES).unwrap();
             let first = read(&disk, 1).unwrap();
             let second = read(&disk, sectors - 1).unwrap();
             assert_eq!([first.u64_at(BACKUP_LBA), first.u64_at(LAST_USABLE_LBA)], [sectors - 1, sectors - 34]);
@@ -180,7 +180,7 @@ mod tests {
         let empty = tempfile::tempfile().unwrap();
         for size in [0, 512, 4096] {
             empty.set_len(size).unwrap();
-            extend(&empty, size).unwrap();
+            move_backup_table(&empty, size).unwrap();
         }
         // A bit of the header, a bit of the table, and fields that point elsewhere.
         let spoil: [fn(&File); 5] = [
@@ -194,7 +194,7 @@ mod tests {
             let disk = disk(4096);
             spoil(&disk);
             disk.set_len(8192 * SECTOR_BYTES).unwrap();
-            extend(&disk, 8192 * SECTOR_BYTES).unwrap();
+            move_backup_table(&disk, 8192 * SECTOR_BYTES).unwrap();
             assert_eq!(read(&disk, 8191), None, "case {case}");
         }
     }

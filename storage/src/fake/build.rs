@@ -112,7 +112,7 @@ impl Build for FakeBuild {
             self.reset_to_empty()?;
         }
         disk::set_size(&self.state_directory(), size)?;
-        disk::attach(&self.state_directory(), true).map_err(host_error)
+        disk::describe_attached(&self.state_directory(), true).map_err(host_error)
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {

@@ -33,7 +33,7 @@ impl FakeStore {
 pub(super) fn copy_directory(from: &Path, to: &Path) -> Result<(), Error> {
     remove_directory(to)?;
     std::fs::create_dir_all(to).map_err(host_error)?;
-    copy::volume(from, to, &[], &mut |_| {}).map_err(host_error)
+    copy::copy_volume(from, to, &[], &mut |_| {}).map_err(host_error)
 }
 
 #[async_trait]

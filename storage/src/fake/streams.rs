@@ -30,7 +30,7 @@ impl Streams for FakeStore {
         }
         // `state_directory` holds the current content of the new volume. It is unrelated to `state`, the pool's
         // records.
-        copy_directory(&self.directory_at(&state, from, selection.point)?, &build.state_directory())?;
+        copy_directory(&self.directory_at(&state, from, selection.content_point)?, &build.state_directory())?;
         build.install(&mut state)
     }
 
@@ -39,7 +39,7 @@ impl Streams for FakeStore {
         let existing_volume = self.attach_existing(&state, new_volume)?;
         let build = FakeBuild::new(self, new_volume, base.is_some());
         match (base, existing_volume) {
-            (None, Some(attached)) => return Ok(BuildStart::Already(attached)),
+            (None, Some(attached)) => return Ok(BuildStart::AlreadyComplete(attached)),
             (None, None) => build.reset_to_empty()?,
             (Some(base), _) => copy_directory(
                 &self.directory_at(&state, new_volume.id, Point::Snapshot(base))?,

@@ -32,7 +32,7 @@ pub struct Entry {
     pub path: Vec<u8>,
     pub kind: Kind,
     /// Target of a link.
-    pub link: Vec<u8>,
+    pub link_target: Vec<u8>,
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
@@ -49,21 +49,21 @@ impl Entry {
     pub fn new(path: Vec<u8>, kind: Kind) -> Self {
         let link = Vec::new();
         let xattrs = Vec::new();
-        Entry { path, kind, link, mode: 0o644, uid: 0, gid: 0, modified: (0, 0), device: 0, xattrs }
+        Entry { path, kind, link_target: link, mode: 0o644, uid: 0, gid: 0, modified: (0, 0), device: 0, xattrs }
     }
 }
 
-/// The data extents of a file (`runs`, as start and end offsets) and the file's length in bytes. Extents must be
+/// The data extents of a file (`data_extents`, as start and end offsets) and the file's length in bytes. Extents must be
 /// aligned to 512 bytes, except at the end of the file, because GNU tar expects each extent to begin a block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Layout {
-    pub(crate) runs: Vec<(u64, u64)>,
+    pub(crate) data_extents: Vec<(u64, u64)>,
     pub(crate) size: u64,
 }
 
 impl Layout {
     fn stored_bytes(&self) -> u64 {
-        self.runs.iter().map(|(start, end)| end - start).sum()
+        self.data_extents.iter().map(|(start, end)| end - start).sum()
     }
 
     fn has_holes(&self) -> bool {
@@ -73,9 +73,9 @@ impl Layout {
     /// The sparse map that precedes the data, padded to whole blocks. GNU tar ends a file at its last extent, so a
     /// trailing hole must be followed by an empty extent.
     fn sparse_map(&self) -> Vec<u8> {
-        let end = self.runs.last().map_or(0, |(_, end)| *end);
+        let end = self.data_extents.last().map_or(0, |(_, end)| *end);
         let end_marker = (end < self.size).then_some((self.size, self.size));
-        let all_extents: Vec<_> = self.runs.iter().copied().chain(end_marker).collect();
+        let all_extents: Vec<_> = self.data_extents.iter().copied().chain(end_marker).collect();
         let mut map = format!("{}\n", all_extents.len());
         for (start, end) in all_extents {
             map.push_str(&format!("{start}\n{}\n", end - start));
@@ -147,8 +147,8 @@ impl<W: Write> Archive<W> {
         if path.len() > NAME_FIELD_BYTES {
             add_record("path", path.to_vec());
         }
-        if entry.link.len() > NAME_FIELD_BYTES {
-            add_record("linkpath", entry.link.clone());
+        if entry.link_target.len() > NAME_FIELD_BYTES {
+            add_record("linkpath", entry.link_target.clone());
         }
         for (key, id) in [("uid", entry.uid), ("gid", entry.gid)] {
             if id > MAX_ID {
@@ -191,7 +191,7 @@ fn ustar_header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<H
     let mut header = Header::new_ustar();
     let fields = header.as_old_mut();
     let path = &path[..path.len().min(NAME_FIELD_BYTES)];
-    let link = &entry.link[..entry.link.len().min(NAME_FIELD_BYTES)];
+    let link = &entry.link_target[..entry.link_target.len().min(NAME_FIELD_BYTES)];
     fields.name[..path.len()].copy_from_slice(path);
     fields.linkname[..link.len()].copy_from_slice(link);
     fields.linkflag = [kind];
@@ -289,7 +289,7 @@ mod tests {
         for (name, pieces) in files {
             let size = length(pieces) as u64;
             let starts = pieces.match_indices('x').map(|(at, _)| (at * PIECE) as u64);
-            let layout = Layout { runs: starts.map(|at| (at, size.min(at + PIECE as u64))).collect(), size };
+            let layout = Layout { data_extents: starts.map(|at| (at, size.min(at + PIECE as u64))).collect(), size };
             let data = vec![b'x'; usize::try_from(layout.stored_bytes()).unwrap()];
             archive
                 .append_file(&Entry::new(name.into(), Kind::File), &layout, &mut |out| out.write_all(&data))

@@ -9,12 +9,12 @@ pub(super) const ERROR_SUBJECT: &str = "image";
 pub(super) fn refusal_error(refusal: super::rules::Refusal) -> Error {
     match refusal {
         super::rules::Refusal::NoSpace(_) => Error::NoSpace {
-            place: "image".into(),
+            location: "image".into(),
             step: refusal.to_string(),
             source: Box::new(io::Error::from(io::ErrorKind::StorageFull)),
         },
-        super::rules::Refusal::Member { .. }
-        | super::rules::Refusal::TooMany(_)
+        super::rules::Refusal::BadEntry { .. }
+        | super::rules::Refusal::TooManyEntries(_)
         | super::rules::Refusal::TooLarge(_) => Error::invalid("image refused", refusal.to_string()),
     }
 }

@@ -27,16 +27,17 @@ pub(super) const MAX_EXTENTS: usize = 4096;
 #[derive(Debug, Clone, Copy)]
 pub struct Fidelity {
     /// Whether device nodes are included.
-    pub devices: bool,
+    pub includes_devices: bool,
     /// Returns whether the extended attribute with this name is included.
-    pub xattr: fn(&[u8]) -> bool,
+    pub includes_xattr: fn(&[u8]) -> bool,
     /// Whether `chattr` flags and Btrfs subvolumes are included.
-    pub properties: bool,
+    pub includes_flags_and_subvolumes: bool,
 }
 
 impl Fidelity {
     /// Includes only what is valid in any guest.
-    pub const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr, properties: false };
+    pub const IMAGE: Self =
+        Fidelity { includes_devices: false, includes_xattr: is_guest_xattr, includes_flags_and_subvolumes: false };
 }
 
 /// Writes directory trees to an archive. The trees must not change meanwhile. `progress` counts the bytes of their
@@ -47,14 +48,14 @@ pub struct Packer<'a, W> {
     progress: &'a Progress,
     fidelity: Fidelity,
     /// Translates the host's user and group ids to those of the guest.
-    ids: Unshift,
+    id_translation: Unshift,
     /// The first archive path of each file with several hard links, by device and inode number.
     first_links: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl<'a, W: Write> Packer<'a, W> {
     pub fn new(archive: &'a mut Archive<W>, progress: &'a Progress, fidelity: Fidelity, ids: Unshift) -> Self {
-        Packer { archive, progress, fidelity, ids, first_links: HashMap::new() }
+        Packer { archive, progress, fidelity, id_translation: ids, first_links: HashMap::new() }
     }
 
     /// Writes the subdirectory `directory` of a volume, under the name `name` in the archive.
@@ -72,40 +73,40 @@ impl<'a, W: Write> Packer<'a, W> {
             NodeKind::Dir => Kind::Dir,
             NodeKind::Symlink => Kind::Symlink,
             NodeKind::Fifo => Kind::Fifo,
-            NodeKind::CharDevice if self.fidelity.devices => Kind::CharDevice,
-            NodeKind::BlockDevice if self.fidelity.devices => Kind::BlockDevice,
+            NodeKind::CharDevice if self.fidelity.includes_devices => Kind::CharDevice,
+            NodeKind::BlockDevice if self.fidelity.includes_devices => Kind::BlockDevice,
             NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => return Ok(()),
         };
         let path: Vec<u8> = path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes();
         let mut entry = Entry {
             mode: attributes.mode,
-            uid: self.ids.guest_id(attributes.uid),
-            gid: self.ids.guest_id(attributes.gid),
+            uid: self.id_translation.guest_id(attributes.uid),
+            gid: self.id_translation.guest_id(attributes.gid),
             modified: attributes.modified,
             device: attributes.device,
             ..Entry::new(path.clone(), kind)
         };
-        if attributes.links > 1 && kind != Kind::Dir {
-            if let Some(first_path) = self.first_links.get(&attributes.identity) {
+        if attributes.link_count > 1 && kind != Kind::Dir {
+            if let Some(first_path) = self.first_links.get(&attributes.device_and_inode) {
                 let link = first_path.clone();
-                return self.archive.append_empty(&Entry { kind: Kind::HardLink, link, ..entry });
+                return self.archive.append_empty(&Entry { kind: Kind::HardLink, link_target: link, ..entry });
             }
-            self.first_links.insert(attributes.identity, path);
+            self.first_links.insert(attributes.device_and_inode, path);
         }
-        for name in node.xattrs()?.into_iter().filter(|name| (self.fidelity.xattr)(name.as_bytes())) {
+        for name in node.xattr_names()?.into_iter().filter(|name| (self.fidelity.includes_xattr)(name.as_bytes())) {
             if let Some(value) = node.xattr(&name)? {
                 let name = name.into_encoded_bytes();
-                let value = self.ids.translate_xattr(&name, value);
+                let value = self.id_translation.translate_xattr(&name, value);
                 entry.xattrs.push((name, value));
             }
         }
-        if self.fidelity.properties {
+        if self.fidelity.includes_flags_and_subvolumes {
             entry.xattrs.extend(Properties::read(node)?.encode());
         }
         match kind {
             Kind::File => self.pack_regular_file(&entry, node),
             Kind::Symlink => {
-                entry.link = node.link_target()?.into_os_string().into_encoded_bytes();
+                entry.link_target = node.link_target()?.into_os_string().into_encoded_bytes();
                 self.archive.append_empty(&entry)
             }
             Kind::Dir => {
@@ -120,7 +121,7 @@ impl<'a, W: Write> Packer<'a, W> {
         let attributes = node.attributes();
         // Open for reading only.
         let file = node.reopen(true, false, false)?;
-        let layout = if attributes.allocated >= attributes.size {
+        let layout = if attributes.allocated_bytes >= attributes.size {
             dense_layout(attributes.size)
         } else {
             sparse_layout(&file, attributes.size)?
@@ -132,7 +133,7 @@ impl<'a, W: Write> Packer<'a, W> {
     pub fn pack_file(&mut self, entry: &Entry, file: &File, layout: &Layout) -> io::Result<()> {
         let progress = self.progress;
         self.archive.append_file(entry, layout, &mut |out| {
-            layout.runs.iter().try_for_each(|(start, end)| copy_extent(file, *start, *end, out))?;
+            layout.data_extents.iter().try_for_each(|(start, end)| copy_extent(file, *start, *end, out))?;
             progress.add(layout.size);
             Ok(())
         })
@@ -141,7 +142,7 @@ impl<'a, W: Write> Packer<'a, W> {
 
 /// The layout of a file without holes.
 pub fn dense_layout(size: u64) -> Layout {
-    Layout { runs: if size == 0 { Vec::new() } else { vec![(0, size)] }, size }
+    Layout { data_extents: if size == 0 { Vec::new() } else { vec![(0, size)] }, size }
 }
 
 /// The layout of a file that may have holes.
@@ -152,7 +153,7 @@ pub fn sparse_layout(file: &File, size: u64) -> io::Result<Layout> {
         extents.push((start, end));
         offset = end;
     }
-    Ok(Layout { runs: merge_extents(extents, MAX_EXTENTS), size })
+    Ok(Layout { data_extents: merge_extents(extents, MAX_EXTENTS), size })
 }
 
 /// Merges extents (start and end offsets) across the smallest holes until `max_extents` remain.

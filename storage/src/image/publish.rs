@@ -96,7 +96,7 @@ fn pack(
     progress: &Progress,
     chunks: mpsc::Sender<bytes::Bytes>,
 ) -> io::Result<()> {
-    let volume = Tree::open(view.volume())?;
+    let volume = Tree::open(view.volume_directory())?;
     let out = Compressor::new(publication.compression, ChunkWriter::new(chunks))?;
     let mut archive = Archive::new(out);
     let metadata = render_metadata(&volume, publication)?;

@@ -42,7 +42,7 @@ const EXTENDED_TABLES: u64 = 1 << 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// Bytes that the guest sees.
-    pub(super) size: u64,
+    pub(super) virtual_size: u64,
 }
 
 impl Header {
@@ -90,7 +90,7 @@ impl Header {
         if size == 0 || size > MAX_SIZE {
             return Err("has an invalid size");
         }
-        Ok(Header { size })
+        Ok(Header { virtual_size: size })
     }
 }
 
@@ -126,8 +126,8 @@ pub(super) async fn unpack(
     let measurement: MeasureOutput = serde_json::from_slice(&output.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
     // The disk counts as one archive entry of that size.
-    rules.count_member(measurement.required).map_err(error::refusal_error)?;
-    match runner.run(convert_command(source, target, header.size)).await {
+    rules.count_entry(measurement.required).map_err(error::refusal_error)?;
+    match runner.run(convert_command(source, target, header.virtual_size)).await {
         Ok(_) => Ok(()),
         Err(error) => Err(classify_failure(source, "unpack disk", error).await),
     }
@@ -138,7 +138,7 @@ pub(super) async fn pack(runner: &dyn CommandRunner, source: &Path, target: &Pat
     let command = Invocation::new(PROGRAM)
         .args(["convert", "-c", "-f", "raw", "-O", "qcow2"])
         .args([source.to_string_lossy(), target.to_string_lossy()])
-        .deadline(PACK_DEADLINE);
+        .time_limit(PACK_DEADLINE);
     runner.run(command).await.map_err(|error| Error::exec("volume", "pack disk", error))?;
     Ok(())
 }
@@ -176,7 +176,7 @@ fn limited_command(deadline: Duration, max_output_bytes: u64) -> Invocation {
             format!("--fsize={max_output_bytes}"),
         ])
         .arg(PROGRAM)
-        .deadline(deadline)
+        .time_limit(deadline)
 }
 
 /// Exit code of `prlimit` if it does not find the program.
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn only_self_contained_disks() {
-        assert_eq!(Header::read(&header(&[]), 200), Ok(Header { size: 1 << 24 }));
+        assert_eq!(Header::read(&header(&[]), 200), Ok(Header { virtual_size: 1 << 24 }));
         assert!(Header::read(&header(&[(79, &[0b11001])]), 200).is_ok());
         assert!(Header::read(&header(&[(7, &[2]), (79, &[4])]), 200).is_ok(), "version 2 has no features");
         let bad: [(usize, &[u8]); 10] = [

@@ -35,7 +35,7 @@ impl Space {
     }
 
     /// Returns the bytes that can be written without using the reserve.
-    pub(crate) fn spare_bytes(self) -> u64 {
+    pub(crate) fn bytes_above_reserve(self) -> u64 {
         self.total.saturating_sub(self.used).saturating_sub(self.reserve())
     }
 
@@ -52,13 +52,13 @@ impl Space {
 }
 
 /// Returns the bytes that can be written to a directory without using the reserve. Blocks.
-pub(crate) fn spare_bytes_blocking(directory: &Path) -> io::Result<u64> {
-    measure(directory).map(Space::spare_bytes)
+pub(crate) fn bytes_above_reserve_blocking(directory: &Path) -> io::Result<u64> {
+    measure(directory).map(Space::bytes_above_reserve)
 }
 
 /// Returns the bytes that can be written to a directory without using the reserve.
-pub async fn spare_bytes(directory: &Path) -> Result<u64, Error> {
-    space(directory).await.map(Space::spare_bytes)
+pub async fn bytes_above_reserve(directory: &Path) -> Result<u64, Error> {
+    space(directory).await.map(Space::bytes_above_reserve)
 }
 
 /// Checks that `bytes` more can be written to a directory without using the reserve.
@@ -95,7 +95,7 @@ impl ReserveMeter {
     }
 
     /// Checks that the next `bytes` can be written.
-    pub async fn admit(&mut self, bytes: u64) -> Result<(), Error> {
+    pub async fn check_write(&mut self, bytes: u64) -> Result<(), Error> {
         self.unchecked_bytes = match self.unchecked_bytes.checked_sub(bytes) {
             Some(remaining_bytes) => remaining_bytes,
             None => check(&self.directory, bytes + CHECK_STEP_BYTES).await.map(|()| CHECK_STEP_BYTES)?,

@@ -50,7 +50,7 @@ pub enum Action {
     Symlink(PathBuf),
     HardLink {
         path: PathBuf,
-        existing: PathBuf,
+        existing_path: PathBuf,
     },
     Fifo(PathBuf),
     /// A device node outside `/dev`, which is not created. Nodes in `/dev` get `Skip` instead, because every guest has
@@ -76,9 +76,9 @@ impl Action {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("{} {why}", quote_path(.path))]
-    Member { path: Vec<u8>, why: &'static str },
+    BadEntry { path: Vec<u8>, why: &'static str },
     #[error("it contains more than {0} entries")]
-    TooMany(u64),
+    TooManyEntries(u64),
     #[error("it unpacks to more than {0} bytes, which is too much for an image of its size")]
     TooLarge(u64),
     #[error("it unpacks to more than the {0} bytes that are free, not counting the reserve")]
@@ -103,7 +103,7 @@ enum PathClass {
     EmptyDir,
     File,
     /// A symbolic link or a FIFO.
-    Other,
+    SymlinkOrFifo,
     /// A device node, which is not created.
     Device,
 }
@@ -112,8 +112,8 @@ enum PathClass {
 pub(crate) struct Rules {
     limits: Limits,
     allowed_bytes: u64,
-    entries: u64,
-    bytes: u64,
+    entry_count: u64,
+    counted_bytes: u64,
     /// Type of each path, by a keyed hash of the path, because the uploader controls the number and length of the
     /// names.
     path_classes: HashMap<u64, PathClass>,
@@ -124,7 +124,14 @@ impl Rules {
     /// `packed_bytes` is the total length of the image's archives.
     pub(crate) fn new(limits: Limits, packed_bytes: u64) -> Self {
         let allowed_bytes = limits.allowed_bytes(packed_bytes);
-        Rules { limits, allowed_bytes, entries: 0, bytes: 0, path_classes: HashMap::new(), hasher: RandomState::new() }
+        Rules {
+            limits,
+            allowed_bytes,
+            entry_count: 0,
+            counted_bytes: 0,
+            path_classes: HashMap::new(),
+            hasher: RandomState::new(),
+        }
     }
 
     /// Total bytes that the image may unpack to. A stream is cut off at this length, whatever its headers say.
@@ -135,7 +142,7 @@ impl Rules {
     /// The refusal for a stream that exceeds [`Rules::allowed_bytes`].
     pub(crate) fn size_refusal(&self) -> Refusal {
         // A pool lowers `limits.bytes` to its free space minus the reserve.
-        if self.allowed_bytes == self.limits.bytes {
+        if self.allowed_bytes == self.limits.max_bytes {
             Refusal::NoSpace(self.allowed_bytes)
         } else {
             Refusal::TooLarge(self.allowed_bytes)
@@ -143,19 +150,19 @@ impl Rules {
     }
 
     /// Counts a member and its bytes; for formats that other programs unpack, this is the only check.
-    pub(crate) fn count_member(&mut self, bytes: u64) -> Result<(), Refusal> {
-        self.entries += 1;
-        if self.entries > self.limits.entries {
-            return Err(Refusal::TooMany(self.limits.entries));
+    pub(crate) fn count_entry(&mut self, bytes: u64) -> Result<(), Refusal> {
+        self.entry_count += 1;
+        if self.entry_count > self.limits.max_entries {
+            return Err(Refusal::TooManyEntries(self.limits.max_entries));
         }
-        self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.allowed_bytes { Err(self.size_refusal()) } else { Ok(()) }
+        self.counted_bytes = self.counted_bytes.saturating_add(bytes);
+        if self.counted_bytes > self.allowed_bytes { Err(self.size_refusal()) } else { Ok(()) }
     }
 
     /// Checks one member.
-    pub(crate) fn admit(&mut self, part: ImagePart, member: &Member) -> Result<Action, Refusal> {
-        self.count_member(member.stored_bytes())?;
-        let refuse = |reason| Refusal::Member { path: member.path.clone(), why: reason };
+    pub(crate) fn check_entry(&mut self, part: ImagePart, member: &Member) -> Result<Action, Refusal> {
+        self.count_entry(member.stored_bytes())?;
+        let refuse = |reason| Refusal::BadEntry { path: member.path.clone(), why: reason };
         if i64::try_from(member.size).is_err() {
             return Err(refuse("is larger than the maximum file size"));
         }
@@ -211,14 +218,17 @@ impl Rules {
         match member.kind {
             MemberKind::Dir => self.record_path(&path, PathClass::EmptyDir).map(|()| Action::Dir(path)),
             MemberKind::File => self.record_path(&path, PathClass::File).map(|()| Action::File(path)),
-            MemberKind::Fifo => self.record_path(&path, PathClass::Other).map(|()| Action::Fifo(path)),
+            MemberKind::Fifo => self.record_path(&path, PathClass::SymlinkOrFifo).map(|()| Action::Fifo(path)),
             MemberKind::Symlink => {
-                if member.link.is_empty() || member.link.len() > self.limits.path_bytes || member.link.contains(&0) {
+                if member.link_target.is_empty()
+                    || member.link_target.len() > self.limits.max_path_bytes
+                    || member.link_target.contains(&0)
+                {
                     return Err("is a link with an invalid target");
                 }
-                self.record_path(&path, PathClass::Other).map(|()| Action::Symlink(path))
+                self.record_path(&path, PathClass::SymlinkOrFifo).map(|()| Action::Symlink(path))
             }
-            MemberKind::HardLink => self.admit_hard_link(path, part, &member.link),
+            MemberKind::HardLink => self.admit_hard_link(path, part, &member.link_target),
             MemberKind::Device => Err("is a device"),
         }
     }
@@ -235,9 +245,9 @@ impl Rules {
         }
         match self.path_classes.get(&self.path_hash(&link_target)) {
             // `tar` stores a file that it was given twice as a hard link to itself.
-            Some(PathClass::File | PathClass::Other) if link_target == path => Ok(Action::Skip),
-            Some(PathClass::File | PathClass::Other) => {
-                self.record_path(&path, PathClass::File).map(|()| Action::HardLink { path, existing: link_target })
+            Some(PathClass::File | PathClass::SymlinkOrFifo) if link_target == path => Ok(Action::Skip),
+            Some(PathClass::File | PathClass::SymlinkOrFifo) => {
+                self.record_path(&path, PathClass::File).map(|()| Action::HardLink { path, existing_path: link_target })
             }
             Some(PathClass::Device) => self.record_path(&path, PathClass::Device).map(|()| Action::Skip),
             Some(PathClass::Dir | PathClass::EmptyDir) => Err("is a hard link to a directory"),
@@ -256,7 +266,7 @@ impl Rules {
                         parent_entry.insert(PathClass::Dir);
                         return Ok(());
                     }
-                    PathClass::File | PathClass::Other | PathClass::Device => {
+                    PathClass::File | PathClass::SymlinkOrFifo | PathClass::Device => {
                         return Err("is below something that is not a directory");
                     }
                 },
@@ -270,10 +280,10 @@ impl Rules {
         let recorded_class = self.path_classes.entry(self.path_hash(path)).or_insert(class);
         match (*recorded_class, class) {
             (PathClass::Dir, PathClass::Dir | PathClass::EmptyDir) => Ok(()),
-            (PathClass::Dir, PathClass::File | PathClass::Other | PathClass::Device) => {
+            (PathClass::Dir, PathClass::File | PathClass::SymlinkOrFifo | PathClass::Device) => {
                 Err("replaces a directory that has content")
             }
-            (PathClass::EmptyDir | PathClass::File | PathClass::Other | PathClass::Device, _) => {
+            (PathClass::EmptyDir | PathClass::File | PathClass::SymlinkOrFifo | PathClass::Device, _) => {
                 *recorded_class = class;
                 Ok(())
             }
@@ -285,7 +295,7 @@ impl Rules {
     }
 
     fn split_path<'a>(&self, path: &'a [u8]) -> Result<Vec<&'a [u8]>, &'static str> {
-        if path.len() > self.limits.path_bytes {
+        if path.len() > self.limits.max_path_bytes {
             return Err("is too long");
         }
         let parts: Vec<_> = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".").collect();
@@ -295,7 +305,7 @@ impl Rules {
         if parts.iter().any(|part| part.len() > 255 || part.contains(&0)) {
             return Err("contains an invalid name");
         }
-        if parts.len() > self.limits.depth {
+        if parts.len() > self.limits.max_depth {
             return Err("is nested too deeply");
         }
         Ok(parts)

@@ -31,7 +31,7 @@ pub struct Data<'a> {
 impl Data<'_> {
     /// Calls `visit` with the file offset and the bytes of each chunk of data. Holes are skipped.
     pub(crate) fn for_each_extent(&mut self, visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
-        self.reader.data(self.member, visit)
+        self.reader.for_each_data_chunk(self.member, visit)
     }
 
     /// Reads the member's data and returns its first bytes, which hold the qcow2 header.
@@ -65,7 +65,7 @@ impl Data<'_> {
 pub(super) type MemberVisitor<'a> = dyn FnMut(&Action, &Member, &mut Data<'_>) -> Result<(), Error> + 'a;
 
 /// Reads one tarball to its end.
-pub(super) fn read(
+pub(super) fn read_tarball(
     path: &Path,
     part: ImagePart,
     rules: &mut Rules,
@@ -79,7 +79,7 @@ pub(super) fn read(
     let stream: Box<dyn Read + Send> = Box::new(BoundedReader { inner: stream, remaining: max_bytes });
     let mut reader = TarReader::new(stream);
     while let Some(member) = reader.next_member().map_err(|error| archive_read_error(ERROR_SUBJECT, &error))? {
-        let action = rules.admit(part, &member).map_err(refusal_error)?;
+        let action = rules.check_entry(part, &member).map_err(refusal_error)?;
         let mut data = Data { reader: &mut reader, member: &member };
         visit(&action, &member, &mut data)?;
     }
@@ -94,7 +94,7 @@ pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<ScanResu
     let mut parsed_metadata = None;
     let mut kind = None;
     let mut has_rootfs = false;
-    read(&files.metadata, part, &mut rules, &Progress::new(), &mut |action, member, data| {
+    read_tarball(&files.metadata, part, &mut rules, &Progress::new(), &mut |action, member, data| {
         has_rootfs |= action.path().is_some_and(|path| path.starts_with(super::rules::ROOTFS));
         match action {
             Action::Metadata => parsed_metadata = Some(data.parse_metadata()?),
@@ -128,7 +128,7 @@ fn root_kind(rootfs: &Path, rules: &mut Rules) -> Result<Kind, Error> {
         Format::Squashfs => squashfs::check(rootfs).map(|()| Kind::Container),
         Format::Tar(_) => {
             let mut member_count = 0u64;
-            read(rootfs, ImagePart::Root, rules, &Progress::new(), &mut |_, _, _| {
+            read_tarball(rootfs, ImagePart::Root, rules, &Progress::new(), &mut |_, _, _| {
                 member_count += 1;
                 Ok(())
             })?;

@@ -111,7 +111,7 @@ impl XattrSupport {
 }
 
 fn list_command(source: &Path) -> Invocation {
-    Invocation::new(PROGRAM).args(["-l", "-d", ""]).arg(source.to_string_lossy()).deadline(LIST_DEADLINE)
+    Invocation::new(PROGRAM).args(["-l", "-d", ""]).arg(source.to_string_lossy()).time_limit(LIST_DEADLINE)
 }
 
 fn unpack_command(source: &Path, target: &Path, xattr_support: XattrSupport) -> Invocation {
@@ -124,13 +124,13 @@ fn unpack_command(source: &Path, target: &Path, xattr_support: XattrSupport) -> 
         .args(["-no-progress", xattrs, "-d"])
         .arg(target.to_string_lossy())
         .arg(source.to_string_lossy())
-        .deadline(EXTRACT_DEADLINE)
+        .time_limit(EXTRACT_DEADLINE)
 }
 
 /// Counts the files against the limit on archive entries, each with a size of 0. A name with line breaks counts several
 /// times.
 fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
-    listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count_member(0))
+    listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count_entry(0))
 }
 
 fn remove_devices(root: &Path) -> Result<(), Error> {
@@ -169,9 +169,9 @@ mod tests {
 
     #[test]
     fn files_are_counted() {
-        let mut rules = Rules::new(Limits { entries: 3, ..Limits::default() }, 1);
+        let mut rules = Rules::new(Limits { max_entries: 3, ..Limits::default() }, 1);
         assert_eq!(check_listing(b"/a\n/a/b\n", &mut rules), Ok(()));
-        assert_eq!(check_listing(b"/c", &mut rules), Err(Refusal::TooMany(3)));
+        assert_eq!(check_listing(b"/c", &mut rules), Err(Refusal::TooManyEntries(3)));
     }
 
     #[test]

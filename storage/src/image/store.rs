@@ -63,20 +63,20 @@ struct Inner {
     /// Set once the directory exists and the leftovers of a crash have been removed.
     ready: OnceCell<()>,
     /// Number of imports started, which gives each temporary file a unique name.
-    imports: AtomicU64,
+    import_count: AtomicU64,
 }
 
 impl ImageStore {
     /// A store in `dir`, which is created on first use. Only one process at a time may use it.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        let inner = Inner { dir: dir.into(), ready: OnceCell::new(), imports: AtomicU64::new(0) };
+        let inner = Inner { dir: dir.into(), ready: OnceCell::new(), import_count: AtomicU64::new(0) };
         ImageStore { inner: Arc::new(inner) }
     }
 
     /// Starts an upload: metadata (or the unified file) first, then, after [`Import::start_rootfs`], the root.
     pub async fn begin_import(&self) -> Result<Import, Error> {
         self.prepare().await?;
-        let number = self.inner.imports.fetch_add(1, Ordering::Relaxed);
+        let number = self.inner.import_count.fetch_add(1, Ordering::Relaxed);
         let temp = self.inner.dir.join(format!("{IMPORT_PREFIX}{}-{number}", std::process::id()));
         let file = create_upload_file(&temp).await?;
         let metadata = TemporaryFile(temp);
@@ -84,7 +84,7 @@ impl ImageStore {
             store: self.clone(),
             hash: Sha256::new(),
             size: 0,
-            meter: reserve::ReserveMeter::new(self.directory()),
+            reserve_meter: reserve::ReserveMeter::new(self.directory()),
             file,
             metadata,
             rootfs: None,
@@ -154,7 +154,7 @@ pub struct Import {
     hash: Sha256,
     size: u64,
     /// Stops the upload before it uses the reserve of the file system.
-    meter: reserve::ReserveMeter,
+    reserve_meter: reserve::ReserveMeter,
     file: tokio::fs::File,
     /// The metadata tarball or unified image, which `finish` renames into place.
     metadata: TemporaryFile,
@@ -166,7 +166,7 @@ impl Import {
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.hash.update(bytes);
         self.size += bytes.len() as u64;
-        self.meter.admit(bytes.len() as u64).await?;
+        self.reserve_meter.check_write(bytes.len() as u64).await?;
         self.file.write_all(bytes).await.map_err(|error| io_error(&self.store.inner.dir, "write upload", error))
     }
 

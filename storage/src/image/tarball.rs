@@ -41,7 +41,7 @@ pub enum MemberKind {
 pub struct Member {
     pub path: Vec<u8>,
     /// Target of a symbolic link or hard link.
-    pub link: Vec<u8>,
+    pub link_target: Vec<u8>,
     pub kind: MemberKind,
     pub mode: u32,
     pub uid: u32,
@@ -82,7 +82,7 @@ pub struct TarReader<R> {
 #[derive(Default)]
 struct Extensions {
     path: Option<Vec<u8>>,
-    link: Option<Vec<u8>>,
+    link_target: Option<Vec<u8>>,
     pax: Records,
 }
 
@@ -108,7 +108,7 @@ impl<R: Read> TarReader<R> {
             let stored_bytes = entry_size(&header)?;
             match header.entry_type().as_byte() {
                 b'L' => extensions.path = Some(until_zero(self.read_extension(stored_bytes)?)),
-                b'K' => extensions.link = Some(until_zero(self.read_extension(stored_bytes)?)),
+                b'K' => extensions.link_target = Some(until_zero(self.read_extension(stored_bytes)?)),
                 b'x' | b'X' => extensions.pax = Records::parse(&self.read_extension(stored_bytes)?)?,
                 // Global records describe the archive, not its members.
                 b'g' if Records::parse(&self.read_extension(stored_bytes)?)?.get("GNU.volume.offset").is_some() => {
@@ -127,7 +127,11 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Calls `visit` with the file offset and the bytes of each chunk of the member's data. Holes are skipped.
-    pub fn data(&mut self, member: &Member, visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    pub fn for_each_data_chunk(
+        &mut self,
+        member: &Member,
+        visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let longest_segment = member.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
         let mut buffer = vec![0u8; usize::try_from(longest_segment).unwrap_or(usize::MAX).min(128 << 10)];
         for segment in &member.segments {
@@ -236,10 +240,10 @@ impl<R: Read> TarReader<R> {
         let name = pax.get("GNU.sparse.name").or(pax.get("path")).map(<[u8]>::to_vec);
         Ok(Member {
             path: name.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned()),
-            link: pax
+            link_target: pax
                 .get("linkpath")
                 .map(<[u8]>::to_vec)
-                .or(extensions.link)
+                .or(extensions.link_target)
                 .unwrap_or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default()),
             kind: if kind == MemberKind::File && is_old_style_dir(header) { MemberKind::Dir } else { kind },
             mode: zero_if_blank(&raw_fields.mode, || header.mode())? & 0o7777,

@@ -104,7 +104,7 @@ impl Tarballs {
             },
         ];
         for (path, part) in parts.into_iter().flatten() {
-            scan::read(&path, part, &mut self.rules, &self.progress, &mut |action, member, data| {
+            scan::read_tarball(&path, part, &mut self.rules, &self.progress, &mut |action, member, data| {
                 unpacker.create_member(action, member, data)
             })?;
         }
@@ -170,7 +170,7 @@ pub struct Unpacker<'a> {
     /// Directories whose final attributes are not set yet.
     directories: HashMap<PathBuf, DeferredAttributes>,
     /// Limits the number of Btrfs subvolumes that are created.
-    subvolumes: SubvolumeBudget,
+    subvolume_budget: SubvolumeBudget,
     /// Number of device nodes that were left out.
     skipped_devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
@@ -190,7 +190,7 @@ impl<'a> Unpacker<'a> {
             pool_name,
             fidelity,
             directories: HashMap::new(),
-            subvolumes: SubvolumeBudget::of(tree),
+            subvolume_budget: SubvolumeBudget::for_volume(tree),
             skipped_devices: 0,
             has_warned_of_loss: false,
             is_move: false,
@@ -208,7 +208,9 @@ impl<'a> Unpacker<'a> {
         match action {
             Action::Skip => Ok(()),
             Action::Device(path) => {
-                match member.device.filter(|(kind, number)| self.fidelity.devices && is_harmless_device(*kind, *number))
+                match member
+                    .device
+                    .filter(|(kind, number)| self.fidelity.includes_devices && is_harmless_device(*kind, *number))
                 {
                     Some((kind, number)) => {
                         self.create_entry(path, |tree| tree.mknod(path, kind, 0o600, number))?;
@@ -225,7 +227,7 @@ impl<'a> Unpacker<'a> {
             Action::File(path) => self.create_file(path, member, data),
             Action::Dir(path) => self.create_directory(path, member),
             Action::Symlink(path) => {
-                self.create_entry(path, |tree| tree.symlink(OsStr::from_bytes(&member.link), path))?;
+                self.create_entry(path, |tree| tree.symlink(OsStr::from_bytes(&member.link_target), path))?;
                 let node = self.with_context(path, self.tree.node(path))?;
                 self.with_context(path, node.chown(member.uid, member.gid))?;
                 // The kernel allows only some kinds of attributes on a link.
@@ -234,7 +236,7 @@ impl<'a> Unpacker<'a> {
                 })?;
                 self.with_context(path, node.set_modified(member.modified))
             }
-            Action::HardLink { path, existing } => self.create_entry(path, |tree| {
+            Action::HardLink { path, existing_path: existing } => self.create_entry(path, |tree| {
                 tree.node(existing)?.with_protection_suspended(|| tree.hard_link(existing, path))
             }),
             Action::Fifo(path) => {
@@ -295,7 +297,7 @@ impl<'a> Unpacker<'a> {
 
     /// The `chattr` flags and Btrfs subvolume status to restore for a member.
     fn properties(&self, member: &Member) -> Properties {
-        Properties::decode(if self.fidelity.properties { &member.xattrs } else { &[] })
+        Properties::decode(if self.fidelity.includes_flags_and_subvolumes { &member.xattrs } else { &[] })
     }
 
     fn create_directory(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
@@ -304,7 +306,7 @@ impl<'a> Unpacker<'a> {
             self.create_entry(path, |tree| tree.mkdir(path, 0o755))?;
         }
         let properties = self.properties(member);
-        if self.subvolumes.admit(properties) {
+        if self.subvolume_budget.allow_subvolume(properties) {
             self.with_context(path, properties::make_subvolume(self.tree, path))?;
         }
         let node = self.with_context(path, self.tree.node(path))?;
@@ -343,7 +345,7 @@ impl<'a> Unpacker<'a> {
         member: &Member,
         set_xattr: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
     ) -> Result<u32, Error> {
-        let is_wanted = self.fidelity.xattr;
+        let is_wanted = self.fidelity.includes_xattr;
         let mut mode = member.mode;
         if self.has_default_acls {
             self.with_context(path, self.tree.node(path).and_then(|node| node.remove_acls()))?;
@@ -352,7 +354,7 @@ impl<'a> Unpacker<'a> {
         for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted(name)) {
             match set_xattr(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
-                    mode &= acl::mode_limit(name, value);
+                    mode &= acl::safe_mode_mask(name, value);
                     self.handle_loss(path, Loss::Xattr(name))?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -402,8 +404,8 @@ impl<'a> Unpacker<'a> {
     }
 
     /// How many Btrfs subvolumes have become plain directories.
-    pub fn flattened(&self) -> u64 {
-        self.subvolumes.flattened
+    pub fn flattened_subvolume_count(&self) -> u64 {
+        self.subvolume_budget.flattened_count
     }
 
     /// Sets the final attributes of all remaining directories.

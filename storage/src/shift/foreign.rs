@@ -14,9 +14,9 @@ use crate::confined::{Node, NodeKind, Tree, Visit};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdRange {
     /// First id on disk.
-    pub disk: u32,
+    pub first_disk_id: u32,
     /// First id in the guest.
-    pub guest: u32,
+    pub first_guest_id: u32,
     /// Number of ids.
     pub count: u32,
 }
@@ -29,18 +29,18 @@ pub struct ForeignIdMap {
 }
 
 impl ForeignIdMap {
-    pub fn user(&self, id: u32) -> u32 {
+    pub fn guest_uid(&self, id: u32) -> u32 {
         guest_id(&self.users, id)
     }
 
-    pub fn group(&self, id: u32) -> u32 {
+    pub fn guest_gid(&self, id: u32) -> u32 {
         guest_id(&self.groups, id)
     }
 }
 
 fn guest_id(ranges: &[IdRange], id: u32) -> u32 {
-    let range = ranges.iter().find(|range| id >= range.disk && id - range.disk < range.count);
-    range.map_or(id, |range| range.guest.saturating_add(id - range.disk))
+    let range = ranges.iter().find(|range| id >= range.first_disk_id && id - range.first_disk_id < range.count);
+    range.map_or(id, |range| range.first_guest_id.saturating_add(id - range.first_disk_id))
 }
 
 /// Translates the owners of the tree at `root` from the map `ids` to the guest's own ids. Not crash-safe, so only for a
@@ -66,8 +66,8 @@ pub async fn translate(root: &Path, ids: &ForeignIdMap) -> Result<(), Error> {
 /// Translates the owner of one file. That clears set-uid bits and capabilities, so both are restored afterwards.
 fn translate_entry(node: &Node, ids: &ForeignIdMap) -> io::Result<()> {
     let attributes = node.attributes();
-    let uid = ids.user(attributes.uid);
-    let gid = ids.group(attributes.gid);
+    let uid = ids.guest_uid(attributes.uid);
+    let gid = ids.guest_gid(attributes.gid);
     if (uid, gid) == (attributes.uid, attributes.gid) {
         return Ok(());
     }
@@ -78,7 +78,7 @@ fn translate_entry(node: &Node, ids: &ForeignIdMap) -> io::Result<()> {
     }
     match capabilities {
         Some(capabilities) => {
-            node.set_xattr(capability::XATTR_NAME, &capability::remap(&capabilities, |id| ids.user(id)))
+            node.set_xattr(capability::XATTR_NAME, &capability::remap(&capabilities, |id| ids.guest_uid(id)))
         }
         None => Ok(()),
     }
@@ -100,7 +100,7 @@ mod tests {
         std::fs::write(&file, "x").unwrap();
         chown(&file, Some(100_005), Some(100_000)).unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o4755)).unwrap();
-        let range = IdRange { disk: 100_000, guest: 0, count: 65_536 };
+        let range = IdRange { first_disk_id: 100_000, first_guest_id: 0, count: 65_536 };
         translate(directory.path(), &ForeignIdMap { users: vec![range], groups: vec![range] }).await.unwrap();
         let found = std::fs::metadata(&file).unwrap();
         assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (5, 0, 0o4755));

@@ -49,7 +49,7 @@ fn show(root: &Path) -> Shown {
 }
 
 fn map(base: u32) -> IdMap {
-    IdMap { base, size: 65_536 }
+    IdMap { first_host_id: base, id_count: 65_536 }
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_larger_map_includes_the_ids_beyond_the_old_one() {
     };
     assert_eq!(owners(map(1_000_000)), (1_001_000, 200_000));
     for base in [1_000_000, 3_000_000] {
-        assert_eq!(owners(IdMap { base, size: 1_000_000 }), (base + 1000, base + 200_000));
+        assert_eq!(owners(IdMap { first_host_id: base, id_count: 1_000_000 }), (base + 1000, base + 200_000));
     }
     assert_eq!(owners(map(5_000_000)), (5_001_000, 200_000));
 }
@@ -102,7 +102,7 @@ fn resumes_after_a_crash_anywhere() {
     if !is_root() {
         return;
     }
-    let larger = |base| IdMap { base, size: 1_000_000 };
+    let larger = |base| IdMap { first_host_id: base, id_count: 1_000_000 };
     for to in [map(2_000_000), larger(2_000_000), larger(1_000_000)] {
         resumes_on_the_way_to(to);
     }
@@ -141,6 +141,6 @@ fn resumes_on_the_way_to(to: IdMap) {
 fn bad_maps_are_refused() {
     let (_dir, root) = volume();
     for (base, size) in [(0, 0), (1000, 65_536), (u32::MAX - 5, 10)] {
-        assert!(shift_to(&root, IdMap { base, size }, &mut || Ok(())).is_err());
+        assert!(shift_to(&root, IdMap { first_host_id: base, id_count: size }, &mut || Ok(())).is_err());
     }
 }

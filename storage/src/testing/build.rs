@@ -2,7 +2,7 @@
 //! current content. The first argument of `begin_state` says whether the previous state's content is kept.
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
-//! the names of these files. `ok` unwraps a result, `kind` returns the kind of an expected error, and `id` returns a
+//! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
 //! new volume id.
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::streams::{CURRENT_MARKER, check_snapshots, create_origin, is_empty};
-use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
+use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Build, BuildStart, Error, ErrorKind, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 
 pub(super) async fn suite(subject: &Subject) {
@@ -27,7 +27,7 @@ pub(super) async fn suite(subject: &Subject) {
 pub(super) async fn begin(store: &Store, target: &NewVolume, base: Option<SnapshotId>) -> Box<dyn Build> {
     match ok(store.streams.build(target, base).await) {
         BuildStart::New(build) => build,
-        BuildStart::Already(attached) => panic!("{attached:?} is complete already"),
+        BuildStart::AlreadyComplete(attached) => panic!("{attached:?} is complete already"),
     }
 }
 
@@ -38,7 +38,7 @@ fn foreign_guid() -> Guid {
 
 /// Asserts that the pool shows neither a complete volume nor snapshots with this id.
 pub(super) async fn assert_invisible(store: &Store, id: VolumeId) {
-    assert!(ok(store.volumes.find(id).await).is_none_or(|volume| !volume.complete));
+    assert!(ok(store.volumes.find(id).await).is_none_or(|volume| !volume.is_complete));
     assert_eq!(ok(store.volumes.open(id).await), None);
     assert!(ok(store.snapshots.list(id).await).is_empty());
 }
@@ -64,12 +64,12 @@ async fn builds_state_by_state(store: &Store) {
     let root = root_of(build.finish().await);
     assert_eq!(read_marker(&root.path), "now: only-now");
     let volume = ok(store.volumes.find(target.id).await).expect("the volume exists");
-    assert_eq!((volume.owner, volume.epoch, volume.complete), (target.owner, Epoch(4), true));
+    assert_eq!((volume.belongs_to, volume.epoch, volume.is_complete), (target.belongs_to, Epoch(4), true));
     check_snapshots(store, target.id, snapshot_ids).await;
     let guids = [(snapshot_ids[0], guid), (snapshot_ids[1], snapshot_ids[1].into())];
     assert_eq!(ok(store.snapshots.guids(target.id).await), guids, "they survive restores, too");
     match ok(store.streams.build(&target, None).await) {
-        BuildStart::Already(attached) => assert_eq!(Some(attached), ok(store.volumes.open(target.id).await)),
+        BuildStart::AlreadyComplete(attached) => assert_eq!(Some(attached), ok(store.volumes.open(target.id).await)),
         BuildStart::New(build) => panic!("{build:?} although the volume is complete"),
     }
     ok(store.volumes.destroy(target.id).await);
@@ -159,7 +159,7 @@ async fn refreshes(store: &Store) {
     ];
     assert_eq!(ok(store.snapshots.guids(id).await), guids, "it keeps its snapshots");
     let volume = ok(store.volumes.find(id).await).expect("the volume exists");
-    assert_eq!((volume.owner, volume.epoch, volume.complete), (target.owner, Epoch(1), true));
+    assert_eq!((volume.belongs_to, volume.epoch, volume.is_complete), (target.belongs_to, Epoch(1), true));
     for (snapshot, expected) in [
         (origin_snapshots[1], "b: only-a only-b"),
         (added_snapshot, "c: only-a only-c"),
@@ -207,22 +207,22 @@ async fn refusals(store: &Store) {
         let wrong_epoch_volume = NewVolume { epoch: Epoch(epoch), ..target };
         for base in [None, Some(origin_snapshots[0])] {
             let result = store.streams.build(&wrong_epoch_volume, base).await;
-            assert!(matches!(result, Err(Error::Epoch { found: Epoch(1), .. })), "{result:?}");
+            assert!(matches!(result, Err(Error::EpochMismatch { found: Epoch(1), .. })), "{result:?}");
         }
     }
-    assert_eq!(kind(store.streams.build(&target, Some(new_snapshot())).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(store.streams.build(&target, Some(new_snapshot())).await), ErrorKind::NotFound);
     assert_eq!(
-        kind(store.streams.build(&new_container_volume(id(), Epoch(1), None), Some(origin_snapshots[0])).await),
+        error_kind(store.streams.build(&new_container_volume(id(), Epoch(1), None), Some(origin_snapshots[0])).await),
         ErrorKind::NotFound
     );
     // A snapshot id is refused if the volume or the build already has it.
     let mut build = begin(store, &target, Some(origin_snapshots[0])).await;
-    assert_eq!(kind(build.snapshot(origin_snapshots[1], foreign_guid()).await), ErrorKind::Invalid);
+    assert_eq!(error_kind(build.snapshot(origin_snapshots[1], foreign_guid()).await), ErrorKind::Invalid);
     drop(build);
     let new_volume = new_container_volume(id(), Epoch(1), None);
     let mut build = begin(store, &new_volume, None).await;
     ok(build.snapshot(origin_snapshots[0], foreign_guid()).await);
-    assert_eq!(kind(build.snapshot(origin_snapshots[0], foreign_guid()).await), ErrorKind::Invalid);
+    assert_eq!(error_kind(build.snapshot(origin_snapshots[0], foreign_guid()).await), ErrorKind::Invalid);
     drop(build);
     ok(store.volumes.destroy(new_volume.id).await);
     assert_untouched(store, origin_id, origin_snapshots).await;
@@ -238,8 +238,10 @@ async fn copies_keep_guids(store: &Store) {
     for (from, source_snapshots, target) in
         [(from, origin_snapshots, first_copy), (first_copy.id, snapshot_ids, second_copy)]
     {
-        let selection =
-            Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(snapshot_ids).collect() };
+        let selection = Selection {
+            content_point: Point::Now,
+            snapshots: source_snapshots.into_iter().zip(snapshot_ids).collect(),
+        };
         ok(store.streams.copy(from, &selection, &target, &Progress::new()).await);
         assert_eq!(ok(store.snapshots.guids(target.id).await), guids);
     }

@@ -9,7 +9,7 @@ use basalt_model::Epoch;
 use super::build::begin;
 use super::snapshots::{new_snapshot, random_bytes};
 use super::transfer::{receive, send};
-use super::{Subject, expect_directory, id as new_volume_id, kind as error_kind, ok};
+use super::{Subject, error_kind, expect_directory, id as new_volume_id, ok};
 use crate::{
     Accounting, Attached, Content, Error, ErrorKind, InitialPermissions, NewVolume, Origin, Owner, Point, Progress,
     Selection, Store,
@@ -23,20 +23,23 @@ pub(super) async fn suite(subject: &Subject) {
 async fn top_directories(store: &Store) {
     let custom_permissions = InitialPermissions { uid: 7, gid: 8, mode: 0o2750 };
     for (initial, expected) in [(InitialPermissions::default(), (0, 0, 0o711)), (custom_permissions, (7, 8, 0o2750))] {
-        let volume = NewVolume { initial, ..NewVolume::custom(new_volume_id(), Epoch(2), Content::Files, None) };
+        let volume = NewVolume {
+            initial_permissions: initial,
+            ..NewVolume::custom(new_volume_id(), Epoch(2), Content::Files, None)
+        };
         let read_permissions = |attached: Result<Attached, Error>| {
             let metadata = std::fs::metadata(expect_directory(ok(attached)).path).expect("the root directory exists");
             (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777)
         };
         assert_eq!(read_permissions(store.volumes.ensure(&volume, Origin::Empty).await), expected);
         let volumes = ok(store.volumes.list().await);
-        assert_eq!((volumes.len(), volumes[0].owner, volumes[0].epoch), (1, Owner::Custom, Epoch(2)));
+        assert_eq!((volumes.len(), volumes[0].belongs_to, volumes[0].epoch), (1, Owner::Custom, Epoch(2)));
         // A restore and a refresh keep the permissions, and the volume remains a storage volume.
         let snapshot_id = new_snapshot();
         ok(store.snapshots.take(volume.id, snapshot_id).await);
         assert_eq!(read_permissions(store.snapshots.restore(volume.id, snapshot_id).await), expected);
         assert_eq!(read_permissions(begin(store, &volume, Some(snapshot_id)).await.finish().await), expected);
-        assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").owner, Owner::Custom);
+        assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").belongs_to, Owner::Custom);
         ok(store.volumes.destroy(volume.id).await);
         assert_eq!(
             read_permissions(begin(store, &volume, None).await.begin_state(false, None).await),
@@ -92,7 +95,7 @@ async fn iso_images(store: &Store) {
     let copy = new_iso(Some(ISO_BYTES as u64));
     let received_volume = new_iso(None);
     let progress = Progress::new();
-    let selection = Selection::of(Point::Snapshot(snapshot_id));
+    let selection = Selection::without_snapshots(Point::Snapshot(snapshot_id));
     assert!(read_iso(store.streams.copy(volume.id, &selection, &copy, &progress).await) == content);
     let states = ok(send(store, volume.id, &selection).await);
     assert!(read_iso(receive(store, &received_volume, &states).await) == content);

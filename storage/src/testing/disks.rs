@@ -1,5 +1,5 @@
 //! Conformance tests for [`Content::Block`]: disks of virtual machines. The `Subject` is the pool under test. `ok`
-//! unwraps a result, and `kind` returns the kind of an expected error.
+//! unwraps a result, and `error_kind` returns the kind of an expected error.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::build::begin;
 use super::snapshots::new_snapshot;
 use super::transfer::{receive, send};
-use super::{Subject, id, kind, new_container_volume, ok, used};
+use super::{Subject, error_kind, id, new_container_volume, ok, used};
 use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection};
 
 const GIB: u64 = 1 << 30;
@@ -23,14 +23,14 @@ const WRITE_OFFSET: u64 = 48 << 20;
 struct Disk {
     disk: PathBuf,
     /// Directory for the VM driver's small files.
-    state: PathBuf,
+    state_directory: PathBuf,
     size: u64,
 }
 
 impl Disk {
     fn of(attached: Result<Attached, Error>) -> Self {
         match ok(attached) {
-            Attached::Device { disk, state, size } => Disk { disk, state, size },
+            Attached::Device { disk, state_directory: state, size } => Disk { disk, state_directory: state, size },
             Attached::Directory(root) => panic!("{root:?} instead of a disk"),
         }
     }
@@ -39,7 +39,7 @@ impl Disk {
     fn write(&self, text: &str) {
         let disk = File::options().write(true).open(&self.disk).expect("a disk can be opened");
         disk.write_all_at(text.as_bytes(), WRITE_OFFSET).expect("a disk can be written");
-        std::fs::write(self.state.join("nvram"), text).expect("the engine can keep files");
+        std::fs::write(self.state_directory.join("nvram"), text).expect("the engine can keep files");
     }
 
     /// Returns the byte at `WRITE_OFFSET`, followed by the content of the NVRAM file.
@@ -47,7 +47,7 @@ impl Disk {
         let mut text = [0; 1];
         let disk = File::open(&self.disk).expect("a disk can be opened");
         disk.read_exact_at(&mut text, WRITE_OFFSET).expect("a disk can be read");
-        let nvram = std::fs::read_to_string(self.state.join("nvram")).expect("the engine's files exist");
+        let nvram = std::fs::read_to_string(self.state_directory.join("nvram")).expect("the engine's files exist");
         format!("{}{nvram}", char::from(text[0]))
     }
 }
@@ -79,7 +79,7 @@ async fn sizes(subject: &Subject) {
     let grown_disk = Disk::of(volumes.open(volume.id).await.map(|attached| attached.expect("the volume exists")));
     assert_eq!((grown_disk.size, grown_disk.read().as_str()), (11 * GIB, "aa"));
     assert_eq!(
-        kind(volumes.resize(volume.id, Some(10 * GIB), Accounting::default()).await),
+        error_kind(volumes.resize(volume.id, Some(10 * GIB), Accounting::default()).await),
         ErrorKind::Invalid,
         "no disk shrinks"
     );
@@ -126,17 +126,19 @@ async fn copies(subject: &Subject) {
     let (from, snapshot) = create_origin(subject, GIB).await;
     for (size, expected_size) in [(None, GIB), (Some(2 * GIB), 2 * GIB)] {
         let to = new_disk(size);
-        let copy =
-            Disk::of(store.streams.copy(from.id, &Selection::of(Point::Snapshot(snapshot)), &to, &progress).await);
+        let copy = Disk::of(
+            store.streams.copy(from.id, &Selection::without_snapshots(Point::Snapshot(snapshot)), &to, &progress).await,
+        );
         assert_eq!((copy.read().as_str(), copy.size), ("aa", expected_size));
         assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
         ok(store.volumes.destroy(to.id).await);
     }
     // Refused: a copy to a smaller disk, and one to a container.
     for wrong_target in [new_disk(Some(GIB / 2)), new_container_volume(id(), Epoch(1), None)] {
-        let result = store.streams.copy(from.id, &Selection::of(Point::Now), &wrong_target, &progress).await;
-        assert_eq!(kind(result), ErrorKind::Invalid);
-        assert!(ok(store.volumes.find(wrong_target.id).await).is_none_or(|volume| !volume.complete));
+        let result =
+            store.streams.copy(from.id, &Selection::without_snapshots(Point::Now), &wrong_target, &progress).await;
+        assert_eq!(error_kind(result), ErrorKind::Invalid);
+        assert!(ok(store.volumes.find(wrong_target.id).await).is_none_or(|volume| !volume.is_complete));
         ok(store.volumes.destroy(wrong_target.id).await);
     }
     ok(store.volumes.destroy(from.id).await);
@@ -145,16 +147,16 @@ async fn copies(subject: &Subject) {
 async fn transfers(subject: &Subject) {
     let store = &subject.store;
     // Some file systems find holes only by reading.
-    let size = if subject.quotas { 64 << 20 } else { 10 * GIB };
+    let size = if subject.supports_quotas { 64 << 20 } else { 10 * GIB };
     let (from, snapshot) = create_origin(subject, size).await;
     let to = new_disk(None);
     let new_snapshot_id = new_snapshot();
-    let selection = Selection { point: Point::Now, snapshots: vec![(snapshot, new_snapshot_id)] };
+    let selection = Selection { content_point: Point::Now, snapshots: vec![(snapshot, new_snapshot_id)] };
     let states = ok(send(store, from.id, &selection).await);
     let stream_bytes: usize = states.iter().map(|state| state.stream.len()).sum();
     assert!(stream_bytes < 1 << 20, "{stream_bytes} bytes: a stream contains no zeros");
     let wrong_target = new_container_volume(id(), Epoch(1), None);
-    assert_eq!(kind(receive(store, &wrong_target, &states).await), ErrorKind::Invalid);
+    assert_eq!(error_kind(receive(store, &wrong_target, &states).await), ErrorKind::Invalid);
     ok(store.volumes.destroy(wrong_target.id).await);
     let received_disk = Disk::of(receive(store, &to, &states).await);
     assert_eq!((received_disk.read().as_str(), received_disk.size), ("bb", size));
@@ -168,7 +170,7 @@ async fn transfers(subject: &Subject) {
 async fn native_streams(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
-    let Some(native) = &store.native else { return };
+    let Some(native) = &store.native_streams else { return };
     let (from, first_snapshot) = create_origin(subject, 64 << 20).await;
     let second_snapshot = new_snapshot();
     ok(store.snapshots.take(from.id, second_snapshot).await);

@@ -33,7 +33,7 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
         }
         drop(store);
         let store = ok(open().await);
-        assert!(ok(store.volumes.find(new_volume.id).await).is_none_or(|volume| !volume.complete));
+        assert!(ok(store.volumes.find(new_volume.id).await).is_none_or(|volume| !volume.is_complete));
         assert_untouched(&store, existing_id, snapshot_ids).await;
         // Simulate a kill directly after a successful refresh.
         write_marker(
@@ -74,7 +74,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     write_marker(&root, "a");
     ok(store.snapshots.take(source_id, first_snapshot).await);
     write_marker(&root, "now");
-    let current_content = Selection::of(Point::Now);
+    let current_content = Selection::without_snapshots(Point::Now);
     let sent_states = ok(send(store, source_id, &current_content).await);
     fill(store, &ok(make_container_volume(store, filler_id, Epoch(1), Origin::Empty, None).await)).await;
 
@@ -102,7 +102,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
                 assert!(write_result.is_err());
             }
         },
-        Ok(BuildStart::Already(attached)) => panic!("{attached:?} is complete already"),
+        Ok(BuildStart::AlreadyComplete(attached)) => panic!("{attached:?} is complete already"),
         Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
     }
     wait_until_space_is_released(store).await;
@@ -146,7 +146,7 @@ async fn failed_for_lack_of_space<T>(store: &Store, result: Result<T, Error>) ->
 
 /// Asserts that a complete volume exists unless its creation has failed, and then removes the volume.
 async fn check_outcome_and_destroy(has_failed: bool, store: &Store, id: VolumeId) {
-    assert_eq!(ok(store.volumes.find(id).await).is_some_and(|volume| volume.complete), !has_failed);
+    assert_eq!(ok(store.volumes.find(id).await).is_some_and(|volume| volume.is_complete), !has_failed);
     ok(store.volumes.destroy(id).await);
 }
 

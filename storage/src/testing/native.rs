@@ -6,15 +6,15 @@ use tokio::io::AsyncReadExt;
 use super::build::assert_invisible;
 use super::snapshots::{new_snapshot, random_bytes, read_marker};
 use super::streams::{check_snapshots, create_origin};
-use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
+use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
 
-/// Runs the tests on the pool of `subject`. `ok` unwraps a result, `kind` returns the kind of an expected error, and
+/// Runs the tests on the pool of `subject`. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and
 /// `id` returns a new random volume id.
 pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
-    let Some(native) = &store.native else { return };
+    let Some(native) = &store.native_streams else { return };
     // A volume with two snapshots, whose marker files say `a` and `b`. `read_marker` returns that text, followed by the
     // names of the `only-*` files, of which each snapshot adds one.
     let (from, source_snapshots) = create_origin(store).await;
@@ -30,7 +30,9 @@ pub(super) async fn suite(subject: &Subject) {
     for mut bad_stream in [&full_stream[..full_stream.len() / 2], &incremental_stream[..]] {
         let mut build = ok(native.build(&to, None).await);
         assert_eq!(
-            kind(build.receive(target_snapshots[0], source_snapshots[0].into(), &mut bad_stream, &progress).await),
+            error_kind(
+                build.receive(target_snapshots[0], source_snapshots[0].into(), &mut bad_stream, &progress).await
+            ),
             ErrorKind::Invalid
         );
         drop(build);
@@ -39,7 +41,9 @@ pub(super) async fn suite(subject: &Subject) {
     let mut build = ok(native.build(&to, None).await);
     let mut truncated_stream = &full_stream[..full_stream.len() / 2];
     assert_eq!(
-        kind(build.receive(target_snapshots[0], source_snapshots[0].into(), &mut truncated_stream, &progress).await),
+        error_kind(
+            build.receive(target_snapshots[0], source_snapshots[0].into(), &mut truncated_stream, &progress).await
+        ),
         ErrorKind::Invalid
     );
     match ok(build.resume_token().await) {
@@ -47,7 +51,7 @@ pub(super) async fn suite(subject: &Subject) {
         Some(token) => {
             let mut remaining_stream = Vec::new();
             let result = native.resume(from, None, source_snapshots[1], &token, &mut remaining_stream, &progress).await;
-            assert_eq!(kind(result), ErrorKind::Invalid);
+            assert_eq!(error_kind(result), ErrorKind::Invalid);
             ok(native.resume(from, None, source_snapshots[0], &token, &mut remaining_stream, &progress).await);
             ok(build
                 .receive(target_snapshots[0], source_snapshots[0].into(), &mut remaining_stream.as_slice(), &progress)
@@ -97,7 +101,9 @@ async fn replica_keeps_last_state(
     let mut truncated_stream = &incremental_stream[..incremental_stream.len() / 2];
     let mut build = ok(native.build(&to, Some(source_snapshots[0])).await);
     assert_eq!(
-        kind(build.receive(source_snapshots[1], source_snapshots[1].into(), &mut truncated_stream, &progress).await),
+        error_kind(
+            build.receive(source_snapshots[1], source_snapshots[1].into(), &mut truncated_stream, &progress).await
+        ),
         ErrorKind::Invalid
     );
     drop(build);

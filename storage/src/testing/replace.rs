@@ -5,8 +5,8 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::streams::{CURRENT_MARKER, check_snapshots, create_origin};
 use super::transfer::{receive, send, truncated};
-// `id` returns a new volume id, `ok` unwraps a success, and `kind` returns the kind of an expected error.
-use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
+// `id` returns a new volume id, `ok` unwraps a success, and `error_kind` returns the kind of an expected error.
+use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
 pub(super) async fn suite(subject: &Subject) {
@@ -24,24 +24,27 @@ pub(super) async fn suite(subject: &Subject) {
         |epoch| NewVolume { may_replace: true, ..new_container_volume(id, Epoch(epoch), None) };
     let select_all = |new_snapshot_ids: [SnapshotId; 2]| {
         let snapshots = source_snapshots.into_iter().zip(new_snapshot_ids).collect();
-        Selection { point: Point::Now, snapshots }
+        Selection { content_point: Point::Now, snapshots }
     };
 
     // A failed replacement leaves the old volume unchanged.
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let states = ok(send(store, from, &select_all(new_snapshot_ids)).await);
-    assert_eq!(kind(receive(store, &replacement_with_epoch(2), &truncated(&states, 1)).await), ErrorKind::Invalid);
+    assert_eq!(
+        error_kind(receive(store, &replacement_with_epoch(2), &truncated(&states, 1)).await),
+        ErrorKind::Invalid
+    );
     assert_untouched(store, id, old_snapshot).await;
     let mut invalid_selection = select_all(new_snapshot_ids);
     invalid_selection.snapshots.push((new_snapshot(), new_snapshot()));
     assert_eq!(
-        kind(streams.copy(from, &invalid_selection, &replacement_with_epoch(2), &progress).await),
+        error_kind(streams.copy(from, &invalid_selection, &replacement_with_epoch(2), &progress).await),
         ErrorKind::NotFound
     );
     assert_untouched(store, id, old_snapshot).await;
     // The image is not unpacked in the pool.
     let image = Origin::Image(&subject.image.0);
-    assert_eq!(kind(store.volumes.ensure(&replacement_with_epoch(2), image).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(store.volumes.ensure(&replacement_with_epoch(2), image).await), ErrorKind::NotFound);
     assert_untouched(store, id, old_snapshot).await;
 
     // The new volume has only its own snapshots, however it is created.
@@ -56,7 +59,7 @@ pub(super) async fn suite(subject: &Subject) {
     assert_eq!(std::fs::read_dir(&root.path).expect("a root can be listed").count(), 0);
     assert!(ok(store.snapshots.list(id).await).is_empty());
     let stale_result = store.volumes.ensure(&replacement_with_epoch(3), Origin::Empty).await;
-    assert!(matches!(stale_result, Err(Error::Epoch { found: Epoch(4), .. })), "{stale_result:?}");
+    assert!(matches!(stale_result, Err(Error::EpochMismatch { found: Epoch(4), .. })), "{stale_result:?}");
     for volume in [id, from] {
         ok(store.volumes.destroy(volume).await);
     }
@@ -64,7 +67,7 @@ pub(super) async fn suite(subject: &Subject) {
 
 async fn assert_untouched(store: &Store, id: VolumeId, old_snapshot: SnapshotId) {
     let volume = ok(store.volumes.find(id).await).expect("the volume exists");
-    assert_eq!((volume.epoch, volume.complete), (Epoch(1), true));
+    assert_eq!((volume.epoch, volume.is_complete), (Epoch(1), true));
     assert_eq!(read_marker(&ok(open_root(store, id).await).expect("the volume exists").path), "old: only-old");
     assert_eq!(ok(store.snapshots.list(id).await), [old_snapshot]);
     let root = root_of(store.snapshots.restore(id, old_snapshot).await);

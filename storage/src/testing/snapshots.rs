@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 // `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `kind` returns the kind
 // of an expected error.
-use super::{Subject, id, kind, make_container_volume, ok, open_root, root_of};
+use super::{Subject, error_kind, id, make_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Origin, Point, Root};
 
 pub(super) fn new_snapshot() -> SnapshotId {
@@ -45,17 +45,17 @@ async fn missing_objects(subject: &Subject) {
     let snapshots = &subject.store.snapshots;
     let id = id();
     let snapshot = new_snapshot();
-    assert_eq!(kind(snapshots.take(id, snapshot).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(snapshots.take(id, snapshot).await), ErrorKind::NotFound);
     assert!(ok(snapshots.list(id).await).is_empty());
-    assert_eq!(kind(snapshots.view(id, Point::Now).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(snapshots.view(id, Point::Now).await), ErrorKind::NotFound);
     ok(snapshots.remove(id, snapshot).await);
     ok(make_container_volume(&subject.store, id, Epoch(1), Origin::Empty, None).await);
     assert!(ok(snapshots.list(id).await).is_empty());
     for error_kind in [
-        kind(snapshots.restore(id, snapshot).await),
-        kind(snapshots.usage(id, snapshot).await),
-        kind(snapshots.size(id, snapshot).await),
-        kind(snapshots.view(id, Point::Snapshot(snapshot)).await),
+        error_kind(snapshots.restore(id, snapshot).await),
+        error_kind(snapshots.usage(id, snapshot).await),
+        error_kind(snapshots.size(id, snapshot).await),
+        error_kind(snapshots.view(id, Point::Snapshot(snapshot)).await),
     ] {
         assert_eq!(error_kind, ErrorKind::NotFound);
     }
@@ -67,7 +67,7 @@ async fn restores(subject: &Subject) {
     let store = &subject.store;
     let snapshots = &subject.store.snapshots;
     let id = id();
-    let size = subject.quotas.then_some(64 << 20);
+    let size = subject.supports_quotas.then_some(64 << 20);
     let root = ok(make_container_volume(store, id, Epoch(3), Origin::Empty, size).await);
     let snapshot_ids = [new_snapshot(), new_snapshot(), new_snapshot()];
     for (snapshot, text) in snapshot_ids.iter().zip(["a", "b", "c"]) {
@@ -95,7 +95,7 @@ async fn restores(subject: &Subject) {
         assert_eq!(ok(snapshots.list(id).await), snapshot_ids, "all snapshots remain (restore {step})");
         let volumes = ok(store.volumes.list().await);
         assert_eq!(
-            (volumes.len(), volumes[0].epoch, volumes[0].complete),
+            (volumes.len(), volumes[0].epoch, volumes[0].is_complete),
             (1, Epoch(3), true),
             "and so does the stamp"
         );
@@ -110,7 +110,7 @@ async fn restores(subject: &Subject) {
     for removed_snapshot in [snapshot_ids[0], snapshot_ids[1]] {
         ok(snapshots.remove(id, removed_snapshot).await);
         ok(snapshots.remove(id, removed_snapshot).await);
-        assert_eq!(kind(snapshots.restore(id, removed_snapshot).await), ErrorKind::NotFound);
+        assert_eq!(error_kind(snapshots.restore(id, removed_snapshot).await), ErrorKind::NotFound);
     }
     assert_eq!(ok(snapshots.list(id).await), [snapshot_ids[2], last_snapshot]);
     for (snapshot, expected_marker) in
@@ -119,19 +119,19 @@ async fn restores(subject: &Subject) {
         let root = root_of(snapshots.restore(id, snapshot).await);
         assert_eq!(read_marker(&root.path), expected_marker);
     }
-    if subject.quotas {
+    if subject.supports_quotas {
         let root = ok(open_root(store, id).await).expect("the volume exists");
         let write_result = std::fs::write(root.path.join("big"), random_bytes(96 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
-        // `subject.contents` is false for the fake pool.
-        assert!(write_result.is_err() || !subject.contents, "the limit outlives a restore");
+        // `subject.unpacks_image_content` is false for the fake pool.
+        assert!(write_result.is_err() || !subject.unpacks_image_content, "the limit outlives a restore");
     }
     ok(store.volumes.destroy(id).await);
     assert!(ok(snapshots.list(id).await).is_empty());
     // A new volume with the same id has nothing of the old one.
     ok(make_container_volume(store, id, Epoch(4), Origin::Empty, None).await);
     assert!(ok(snapshots.list(id).await).is_empty());
-    assert_eq!(kind(snapshots.restore(id, last_snapshot).await), ErrorKind::NotFound);
+    assert_eq!(error_kind(snapshots.restore(id, last_snapshot).await), ErrorKind::NotFound);
     ok(store.volumes.destroy(id).await);
 }
 
@@ -142,7 +142,7 @@ async fn views(subject: &Subject, id: VolumeId, first_snapshot: SnapshotId) {
     let first_view = ok(snapshots.view(id, Point::Snapshot(first_snapshot)).await);
     let second_view = ok(snapshots.view(id, Point::Snapshot(first_snapshot)).await);
     assert_eq!(read_marker(&first_view.root()), "a: only-a");
-    assert!(first_view.root().starts_with(first_view.volume()));
+    assert!(first_view.root().starts_with(first_view.volume_directory()));
     drop(first_view);
     ok(snapshots.view(id, Point::Now).await);
     assert_eq!(read_marker(&second_view.root()), "a: only-a", "dropping one view does not affect another");
@@ -166,8 +166,8 @@ async fn image_volumes(subject: &Subject) {
     assert!(!ok(store.images.has(fingerprint).await));
     let root = root_of(snapshots.restore(id, snapshot_ids[1]).await);
     assert_eq!(read_marker(&root.path), "b: only-a only-b", "snapshots outlive the image");
-    // `subject.contents` says whether volumes get the content of their image.
-    if subject.contents {
+    // `subject.unpacks_image_content` says whether volumes get the content of their image.
+    if subject.unpacks_image_content {
         assert!(root.path.join(super::SAMPLE_FILE.0).exists());
     }
     ok(store.volumes.destroy(id).await);

@@ -1,7 +1,7 @@
 //! Conformance tests for [`crate::Streams`]: copies of volumes within a pool, and transfers between pools.
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
-//! the names of these files. `ok` unwraps a result, `kind` returns the kind of an expected error, and `id` returns a
+//! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
 //! new volume id.
 
 use std::path::Path;
@@ -10,7 +10,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 
 use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::transfer::{receive, send, truncated};
-use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
+use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
 /// What `read_marker` returns for the current content of a volume from `create_origin`.
@@ -53,20 +53,21 @@ async fn copies(subject: &Subject) {
         (Point::Snapshot(source_snapshots[1]), "b: only-a only-b"),
     ] {
         let to = new_target(7);
-        let root = root_of(streams.copy(from, &Selection::of(point), &to, &Progress::new()).await);
+        let root = root_of(streams.copy(from, &Selection::without_snapshots(point), &to, &Progress::new()).await);
         assert_eq!(read_marker(&root.path), expected);
         write_marker(&root, "changed");
         // A repeated copy keeps the complete volume, even if it selects other content.
-        let repeated_root = root_of(streams.copy(from, &Selection::of(Point::Now), &to, &Progress::new()).await);
+        let repeated_root =
+            root_of(streams.copy(from, &Selection::without_snapshots(Point::Now), &to, &Progress::new()).await);
         assert_eq!(repeated_root, root);
         assert!(read_marker(&root.path).starts_with("changed"));
         let volume = ok(store.volumes.find(to.id).await).expect("the copy exists");
-        assert_eq!((volume.epoch, volume.complete), (Epoch(7), true));
+        assert_eq!((volume.epoch, volume.is_complete), (Epoch(7), true));
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
         let wrong_epoch_volume = NewVolume { epoch: Epoch(8), ..to };
         assert!(matches!(
-            streams.copy(from, &Selection::of(point), &wrong_epoch_volume, &Progress::new()).await,
-            Err(Error::Epoch { found: Epoch(7), wanted: Epoch(8), .. })
+            streams.copy(from, &Selection::without_snapshots(point), &wrong_epoch_volume, &Progress::new()).await,
+            Err(Error::EpochMismatch { found: Epoch(7), wanted: Epoch(8), .. })
         ));
         ok(store.volumes.destroy(to.id).await);
     }
@@ -81,8 +82,10 @@ async fn copies_with_snapshots(subject: &Subject) {
     let (from, source_snapshots) = create_origin(store).await;
     let to = new_target(1);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
-    let selection =
-        Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect() };
+    let selection = Selection {
+        content_point: Point::Now,
+        snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect(),
+    };
     let root = root_of(streams.copy(from, &selection, &to, &Progress::new()).await);
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     check_snapshots(store, to.id, new_snapshot_ids).await;
@@ -90,7 +93,7 @@ async fn copies_with_snapshots(subject: &Subject) {
     let second_copy = new_target(1);
     let only_snapshot = new_snapshot();
     let selection = Selection {
-        point: Point::Snapshot(new_snapshot_ids[0]),
+        content_point: Point::Snapshot(new_snapshot_ids[0]),
         snapshots: vec![(new_snapshot_ids[1], only_snapshot)],
     };
     let root = root_of(streams.copy(to.id, &selection, &second_copy, &Progress::new()).await);
@@ -120,7 +123,7 @@ async fn copies_outlive_their_source(subject: &Subject) {
     for (to, point) in
         copies.iter().zip([Point::Now, Point::Snapshot(source_snapshots[0]), Point::Snapshot(source_snapshots[0])])
     {
-        ok(streams.copy(from, &Selection::of(point), to, &Progress::new()).await);
+        ok(streams.copy(from, &Selection::without_snapshots(point), to, &Progress::new()).await);
     }
     // A snapshot that was copied can be removed, and so can its volume.
     ok(store.snapshots.remove(from, source_snapshots[0]).await);
@@ -146,25 +149,26 @@ async fn refusals(subject: &Subject) {
     let to = new_target(1);
     let unknown_snapshot = new_snapshot();
     let invalid_selection = Selection {
-        point: Point::Now,
+        content_point: Point::Now,
         snapshots: vec![(source_snapshots[0], new_snapshot()), (unknown_snapshot, new_snapshot())],
     };
     for (from, selection) in [
-        (id(), Selection::of(Point::Now)),
-        (from, Selection::of(Point::Snapshot(unknown_snapshot))),
+        (id(), Selection::without_snapshots(Point::Now)),
+        (from, Selection::without_snapshots(Point::Snapshot(unknown_snapshot))),
         (from, invalid_selection),
     ] {
-        assert_eq!(kind(streams.copy(from, &selection, &to, &Progress::new()).await), ErrorKind::NotFound);
-        assert_eq!(kind(send(store, from, &selection).await), ErrorKind::NotFound);
-        assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.complete));
+        assert_eq!(error_kind(streams.copy(from, &selection, &to, &Progress::new()).await), ErrorKind::NotFound);
+        assert_eq!(error_kind(send(store, from, &selection).await), ErrorKind::NotFound);
+        assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.is_complete));
     }
     ok(make_container_volume(store, to.id, to.epoch, Origin::Empty, None).await);
     assert!(ok(store.snapshots.list(to.id).await).is_empty(), "nothing is left of a rejected copy");
     ok(store.volumes.destroy(to.id).await);
-    if !subject.quotas {
+    if !subject.supports_quotas {
         let sized_volume = NewVolume { size: Some(1 << 20), ..to };
-        let result = streams.copy(from, &Selection::of(Point::Now), &sized_volume, &Progress::new()).await;
-        assert_eq!(kind(result), ErrorKind::Unsupported);
+        let result =
+            streams.copy(from, &Selection::without_snapshots(Point::Now), &sized_volume, &Progress::new()).await;
+        assert_eq!(error_kind(result), ErrorKind::Unsupported);
     }
     ok(store.volumes.destroy(from).await);
 }
@@ -174,13 +178,15 @@ pub async fn transfer_between(source_store: &Store, target_store: &Store) {
     let (from, source_snapshots) = create_origin(source_store).await;
     let to = new_target(9);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
-    let selection =
-        Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect() };
+    let selection = Selection {
+        content_point: Point::Now,
+        snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect(),
+    };
     let states = ok(send(source_store, from, &selection).await);
     let root = root_of(receive(target_store, &to, &states).await);
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     let volume = ok(target_store.volumes.find(to.id).await).expect("the volume exists");
-    assert_eq!((volume.epoch, volume.complete), (Epoch(9), true));
+    assert_eq!((volume.epoch, volume.is_complete), (Epoch(9), true));
     assert_eq!(root_of(receive(target_store, &to, &[]).await), root, "a complete volume is kept");
     check_snapshots(target_store, to.id, new_snapshot_ids).await;
     ok(target_store.volumes.destroy(to.id).await);
@@ -190,12 +196,12 @@ pub async fn transfer_between(source_store: &Store, target_store: &Store) {
 async fn broken_streams(subject: &Subject) {
     let store = &subject.store;
     let (from, source_snapshots) = create_origin(store).await;
-    let selection = Selection { point: Point::Now, snapshots: vec![(source_snapshots[0], new_snapshot())] };
+    let selection = Selection { content_point: Point::Now, snapshots: vec![(source_snapshots[0], new_snapshot())] };
     let states = ok(send(store, from, &selection).await);
     let to = new_target(1);
     for index in 0..states.len() {
-        assert_eq!(kind(receive(store, &to, &truncated(&states, index)).await), ErrorKind::Invalid);
-        assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.complete), "all or nothing");
+        assert_eq!(error_kind(receive(store, &to, &truncated(&states, index)).await), ErrorKind::Invalid);
+        assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.is_complete), "all or nothing");
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
     }
     // After these failures, the intact stream is accepted.
@@ -204,7 +210,7 @@ async fn broken_streams(subject: &Subject) {
     assert_eq!(ok(store.snapshots.list(to.id).await).len(), 1);
     ok(store.volumes.destroy(to.id).await);
     // A broken stream, then an empty volume with the same id.
-    assert_eq!(kind(receive(store, &to, &truncated(&states, 0)).await), ErrorKind::Invalid);
+    assert_eq!(error_kind(receive(store, &to, &truncated(&states, 0)).await), ErrorKind::Invalid);
     let root = ok(make_container_volume(store, to.id, Epoch(2), Origin::Empty, None).await);
     assert!(is_empty(&root.path), "nothing is left of it");
     ok(store.volumes.destroy(to.id).await);

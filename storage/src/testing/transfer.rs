@@ -22,7 +22,7 @@ pub struct SentState {
 pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Result<Vec<SentState>, Error> {
     let snapshots = selection.snapshots.iter().map(|(old_id, new_id)| (Point::Snapshot(*old_id), Some(*new_id)));
     let mut states = Vec::new();
-    for (point, snapshot) in snapshots.chain([(selection.point, None)]) {
+    for (point, snapshot) in snapshots.chain([(selection.content_point, None)]) {
         let view = Arc::new(store.snapshots.view(from, point).await?);
         let state = State { view, is_live: point == Point::Now };
         let disk_size = delta::disk_size(state.clone()).await?;
@@ -36,7 +36,7 @@ pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Resul
 /// Builds a volume from the states that [`send`] has returned.
 pub async fn receive(store: &Store, to: &NewVolume, states: &[SentState]) -> Result<Attached, Error> {
     let mut build = match store.streams.build(to, None).await? {
-        BuildStart::Already(attached) => return Ok(attached),
+        BuildStart::AlreadyComplete(attached) => return Ok(attached),
         BuildStart::New(build) => build,
     };
     for state in states {

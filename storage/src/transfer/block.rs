@@ -122,7 +122,7 @@ fn payload_length(header: &[u8]) -> io::Result<usize> {
 
 /// Converts a payload position from [`Reader::skip`]. Returns its offset in the stream, and the number of bytes from
 /// there to the end of its block.
-pub(super) fn locate(position: u64) -> (u64, u64) {
+pub(super) fn locate_in_stream(position: u64) -> (u64, u64) {
     let block_number = position / MAX_PAYLOAD_BYTES as u64;
     let offset_in_block = position % MAX_PAYLOAD_BYTES as u64;
     (
@@ -155,12 +155,12 @@ impl Writer {
 
     /// Creates a writer that buffers its blocks until [`release`](Self::release) is called, or [`MAX_HELD_BLOCKS`]
     /// blocks are buffered.
-    pub(super) fn holding(out: mpsc::Sender<io::Result<Block>>) -> Self {
+    pub(super) fn new_held_back(out: mpsc::Sender<io::Result<Block>>) -> Self {
         Writer { held_blocks: Some(Vec::new()), ..Writer::new(out) }
     }
 
     /// Whether the output is still held back, so that nothing would be sent if the stream ended now.
-    pub(super) fn is_holding(&self) -> bool {
+    pub(super) fn is_held_back(&self) -> bool {
         self.held_blocks.is_some()
     }
 
@@ -220,7 +220,7 @@ impl Writer {
 
     /// Sends the remaining data and the end marker. Sends nothing if the output is still held back.
     pub(super) fn end(mut self) -> io::Result<()> {
-        if self.is_holding() {
+        if self.is_held_back() {
             return Ok(());
         }
         if self.block.len() > BLOCK_HEADER_BYTES {
@@ -357,7 +357,7 @@ impl Reader {
     pub(super) fn skip(&mut self, length: u64) -> io::Result<u64> {
         let position = self.payload_bytes - (self.block.len() - self.block_offset) as u64;
         self.for_each_part(length, &mut |_| io::Result::Ok(()))?;
-        // `locate` relies on the writer, which fills every block but the last.
+        // `locate_in_stream` relies on the writer, which fills every block but the last.
         let are_earlier_blocks_full = self.payload_bytes - (self.block.len() - BLOCK_HEADER_BYTES) as u64
             == (self.block_number - 1) * MAX_PAYLOAD_BYTES as u64;
         if are_earlier_blocks_full { Ok(position) } else { Err(malformed_error("contains a block that is too short")) }

@@ -57,9 +57,9 @@ struct Extent {
     start: u64,
     end: u64,
     /// Index of the stream that holds the data.
-    stream: usize,
+    stream_index: usize,
     /// Position of the extent's first byte in the payload of the stream.
-    position: u64,
+    payload_position: u64,
 }
 
 /// Consecutive bytes of a file.
@@ -71,7 +71,7 @@ pub enum Segment {
     /// Streams are numbered from 0, in the order in which they were applied. `offset` is in the stream, not in the
     /// file.
     Data {
-        stream: usize,
+        stream_index: usize,
         offset: u64,
         length: u64,
     },
@@ -81,10 +81,10 @@ impl Layout {
     /// Returns the segment that starts at `offset`; `None` at the end of the file.
     pub fn segment(&self, offset: u64) -> Option<Segment> {
         (offset < self.size).then(|| match self.extents_in(offset..self.size).next() {
-            Some(Extent { start, end, stream, position }) if start == offset => {
+            Some(Extent { start, end, stream_index: stream, payload_position: position }) if start == offset => {
                 // The payload is stored in blocks, so a segment ends with its block at the latest.
-                let (offset, length) = block::locate(position);
-                Segment::Data { stream, offset, length: length.min(end - start) }
+                let (offset, length) = block::locate_in_stream(position);
+                Segment::Data { stream_index: stream, offset, length: length.min(end - start) }
             }
             next_extent => {
                 Segment::Hole { length: next_extent.map_or(self.size, |next_extent| next_extent.start) - offset }
@@ -98,7 +98,12 @@ impl Layout {
         self.extents[first_index..].iter().map_while(move |extent| {
             let start = extent.start.max(range.start);
             let end = extent.end.min(range.end);
-            (start < end).then(|| Extent { start, end, position: extent.position + (start - extent.start), ..*extent })
+            (start < end).then(|| Extent {
+                start,
+                end,
+                payload_position: extent.payload_position + (start - extent.start),
+                ..*extent
+            })
         })
     }
 }
@@ -107,17 +112,17 @@ impl Layout {
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// The entries of the volume's own directory, such as `rootfs`.
-    top: Entries,
+    top_entries: Entries,
     /// Number of streams that have been applied.
-    streams: usize,
+    stream_count: usize,
 }
 
 impl Catalog {
     /// Reads the next change stream of the chain to its end.
     pub async fn apply(self, error_context: &str, input: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Self, Error> {
         let (blocks, block_receiver) = block::channel();
-        let scan = Scan { input: Reader::new(block_receiver), stream: self.streams, memory: 0 };
-        let scan_task = spawn_blocking("catalog changes", move || scan.read_tree(&self.top));
+        let scan = Scan { input: Reader::new(block_receiver), stream_index: self.stream_count, memory_bytes: 0 };
+        let scan_task = spawn_blocking("catalog changes", move || scan.read_tree(&self.top_entries));
         let ignored_progress = Progress::new();
         tokio::select! {
             result = scan_task => result?.map_err(|error| stream_read_error(error_context, error)),
@@ -127,7 +132,7 @@ impl Catalog {
 
     /// Returns the directory that is the guest's `/`. A disk has none.
     pub fn root(&self) -> Option<Arc<Entry>> {
-        self.top.get(crate::ROOTFS.as_bytes()).cloned()
+        self.top_entries.get(crate::ROOTFS.as_bytes()).cloned()
     }
 }
 
@@ -154,9 +159,9 @@ struct OpenDirectory<'a> {
 struct Scan {
     input: Reader,
     /// Index of this stream in the chain.
-    stream: usize,
+    stream_index: usize,
     /// Estimated bytes of memory that the new entries use.
-    memory: usize,
+    memory_bytes: usize,
 }
 
 impl Scan {
@@ -177,7 +182,7 @@ impl Scan {
                     ));
                     continue;
                 }
-                Record::Up => {
+                Record::EndOfDirectory => {
                     let finished_directory = std::mem::replace(
                         &mut current,
                         parents.pop().ok_or_else(|| malformed_error("leaves its tree"))?,
@@ -198,16 +203,16 @@ impl Scan {
                     let unchanged_entry = find_old_entry(&name).cloned().ok_or_else(missing_file_error)?;
                     (name, unchanged_entry)
                 }
-                Record::HardLink { name, existing } => (
+                Record::HardLink { name, existing_path: existing } => (
                     name,
                     find_link_target(parents.iter().chain([&current]), &existing).ok_or_else(missing_file_error)?,
                 ),
-                Record::Mark(_) => continue,
-                Record::End { .. } if parents.is_empty() => {
+                Record::UnchangedBytes(_) => continue,
+                Record::EndOfTree { .. } if parents.is_empty() => {
                     unpack::check_end(self.input)?;
-                    return Ok(Catalog { top: current.entries, streams: self.stream + 1 });
+                    return Ok(Catalog { top_entries: current.entries, stream_count: self.stream_index + 1 });
                 }
-                Record::Dir(_) | Record::Disk(_) | Record::End { .. } | Record::Last => {
+                Record::Dir(_) | Record::Disk(_) | Record::EndOfTree { .. } | Record::EndOfStream => {
                     return Err(malformed_error("is not a valid tree of files"));
                 }
             };
@@ -231,7 +236,12 @@ impl Scan {
             extents.extend(old_layout.extents_in(offset..run.offset));
             if run_kind == RunKind::Data {
                 let position = self.input.skip(run.length)?;
-                extents.push(Extent { start: run.offset, end, stream: self.stream, position });
+                extents.push(Extent {
+                    start: run.offset,
+                    end,
+                    stream_index: self.stream_index,
+                    payload_position: position,
+                });
             }
             offset = end;
         }
@@ -241,8 +251,8 @@ impl Scan {
     }
 
     fn account_memory(&mut self, bytes: usize) -> io::Result<()> {
-        self.memory += bytes;
-        if self.memory <= MEMORY_LIMIT {
+        self.memory_bytes += bytes;
+        if self.memory_bytes <= MEMORY_LIMIT {
             Ok(())
         } else {
             Err(malformed_error("is too large to be listed: restore all of it instead"))

@@ -66,7 +66,7 @@ pub enum ReceiverContent<'a> {
     Described(&'a mut (dyn AsyncRead + Send + Unpin)),
     /// A description of the original that the compared state was restored from. Labels, flags and subvolumes are not
     /// compared, because they depend on the pool and the host.
-    Original(&'a mut (dyn AsyncRead + Send + Unpin)),
+    DescribedOriginal(&'a mut (dyn AsyncRead + Send + Unpin)),
 }
 
 impl Debug for ReceiverContent<'_> {
@@ -75,7 +75,7 @@ impl Debug for ReceiverContent<'_> {
             ReceiverContent::Nothing => "Nothing",
             ReceiverContent::Tree(_) => "Tree",
             ReceiverContent::Described(_) => "Described",
-            ReceiverContent::Original(_) => "Original",
+            ReceiverContent::DescribedOriginal(_) => "Original",
         })
     }
 }
@@ -99,7 +99,7 @@ pub async fn send_described_changes(
 ) -> Result<(), Error> {
     let (blocks, block_receiver) = block::channel();
     let ignored_progress = Progress::new();
-    let own_checksums = ChecksumCache::current(block::Reader::new(block_receiver));
+    let own_checksums = ChecksumCache::from_current_description(block::Reader::new(block_receiver));
     tokio::select! {
         result = send_changes_with(ReceiverContent::Described(receiver_description), state, Some(own_checksums), out) => result,
         never = block::read(blocks, description, &ignored_progress) => match never {},
@@ -116,16 +116,16 @@ async fn send_changes_with(
 ) -> Result<(), Error> {
     let (blocks, block_receiver) = block::channel();
     let new_state = new_state.clone();
-    let error_context = new_state.view.volume().display().to_string();
+    let error_context = new_state.view.volume_directory().display().to_string();
     let ignored_progress = Progress::new();
-    let is_original = matches!(receiver_content, ReceiverContent::Original(_));
+    let is_original = matches!(receiver_content, ReceiverContent::DescribedOriginal(_));
     let (receiver_state, description_input) = match receiver_content {
         ReceiverContent::Nothing => (Ok(ReceiverState::Nothing), None),
         ReceiverContent::Tree(state) => (BaseTree::open(&state, &new_state).map(ReceiverState::Tree), None),
-        ReceiverContent::Described(input) | ReceiverContent::Original(input) => {
+        ReceiverContent::Described(input) | ReceiverContent::DescribedOriginal(input) => {
             let (sender, description) = block::channel();
             let mut description = Description::new(block::Reader::new(description));
-            description.is_original = is_original;
+            description.describes_restore_original = is_original;
             (Ok(ReceiverState::Described(Box::new(description))), Some((sender, input)))
         }
     };
@@ -198,7 +198,7 @@ pub async fn describe_and_send(
     let (blocks, block_receiver) = block::channel();
     let mut earlier_map = tokio::io::empty();
     let ignored_progress = Progress::new();
-    let error_context = state.view.volume().display().to_string();
+    let error_context = state.view.volume_directory().display().to_string();
     let describe = describe_snapshot(state, &mut earlier_map, map, Some(block::Writer::new(blocks)), out);
     let (describe_result, write_result) =
         tokio::join!(describe, block::write(block_receiver, changes, &ignored_progress));
@@ -216,7 +216,7 @@ async fn describe_snapshot(
     let (old_blocks, old_receiver) = block::channel();
     let (new_blocks, new_receiver) = block::channel();
     let ignored_progress = Progress::new();
-    let error_context = state.view.volume().display().to_string();
+    let error_context = state.view.volume_directory().display().to_string();
     let maps =
         if state.is_live { None } else { Some((block::Reader::new(old_receiver), block::Writer::new(new_blocks))) };
     let describe = describe_with(state, Options { cache_update: None, extent_maps: maps, full_stream }, out, pending());
@@ -239,8 +239,8 @@ pub async fn cache_checksums(state: State) -> Result<(), Error> {
 /// Like [`cache_checksums`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all
 /// files.
 pub async fn cache_checksums_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
-    let volume = state.view.volume().to_owned();
-    let error_context = state.view.volume().display().to_string();
+    let volume = state.view.volume_directory().to_owned();
+    let error_context = state.view.volume_directory().display().to_string();
     let directory = volume.clone();
     let new_cache = spawn_blocking("open checksums", move || NewCache::begin(&directory)).await?;
     let NewCache { old_cache, reliable_before, file } =
@@ -265,7 +265,7 @@ async fn describe_with(
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let (blocks, block_receiver) = block::channel();
-    let error_context = state.view.volume().display().to_string();
+    let error_context = state.view.volume_directory().display().to_string();
     let ignored_progress = Progress::new();
     let describe =
         spawn_blocking("describe volume", move || describe::describe(&state, options, block::Writer::new(blocks)));
@@ -284,7 +284,7 @@ async fn describe_with(
 
 /// Whether two states of this pool are the same.
 pub async fn is_same(first_state: State, second_state: State) -> Result<bool, Error> {
-    let error_context = second_state.view.volume().display().to_string();
+    let error_context = second_state.view.volume_directory().display().to_string();
     let compare = move || -> io::Result<bool> {
         // The channel has no receiver, so the first change ends the comparison.
         let (blocks, _) = block::channel();
@@ -304,7 +304,7 @@ pub async fn is_same(first_state: State, second_state: State) -> Result<bool, Er
 
 /// Returns the approximate number of bytes in a state, and the size of its disk or ISO image.
 pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
-    let error_context = state.view.volume().display().to_string();
+    let error_context = state.view.volume_directory().display().to_string();
     let result = spawn_blocking("measure volume", move || compare::measure(&state.view)).await?;
     result.map_err(|error| Error::io(error_context, "measure volume", error))
 }
@@ -312,7 +312,7 @@ pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
 /// Estimates the bytes needed to send a state, reading only samples of large files. A dropped call stops reading, and
 /// releases `lock_guard` once it has closed all files.
 pub async fn estimate(baseline: Baseline, state: State, lock_guard: impl Send + 'static) -> Result<u64, Error> {
-    let error_context = state.view.volume().display().to_string();
+    let error_context = state.view.volume_directory().display().to_string();
     let cancellation = Cancellation::default();
     let _guard = cancellation.cancel_on_drop();
     let estimate = move || {
@@ -326,8 +326,8 @@ pub async fn estimate(baseline: Baseline, state: State, lock_guard: impl Send + 
 
 /// The size of the disk or ISO image in a state.
 pub async fn disk_size(state: State) -> Result<Option<u64>, Error> {
-    let error_context = state.view.volume().display().to_string();
-    let result = spawn_blocking("find disk", move || disk::image(&state.view)).await?;
+    let error_context = state.view.volume_directory().display().to_string();
+    let result = spawn_blocking("find disk", move || disk::path_and_length(&state.view)).await?;
     result.map(|image| image.map(|(_, size)| size)).map_err(|error| Error::io(error_context, "find disk", error))
 }
 

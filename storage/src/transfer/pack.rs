@@ -23,11 +23,11 @@ static ZEROS: [u8; ZERO_SCAN_BYTES] = [0; ZERO_SCAN_BYTES];
 pub(super) struct Packer<'a> {
     pub(super) out: &'a mut Writer,
     /// Translates the host's user and group ids to those of the guest.
-    pub(super) ids: Unshift,
+    pub(super) id_translation: Unshift,
     /// The first path that was written for each file with several hard links, by device and inode number.
-    pub(super) linked: HashMap<(u64, u64), Vec<u8>>,
+    pub(super) first_links: HashMap<(u64, u64), Vec<u8>>,
     /// Number of entries so far.
-    pub(super) entries: u64,
+    pub(super) entry_count: u64,
     /// Whether the files cannot change, so that a short read is an error.
     pub(super) must_be_complete: bool,
 }
@@ -35,13 +35,13 @@ pub(super) struct Packer<'a> {
 impl Packer<'_> {
     /// Returns a hard link record if the file was already written under another name.
     pub(super) fn hard_link_record(&mut self, path: &Path, attributes: &Attributes) -> Option<Record> {
-        if attributes.links < 2 || attributes.kind == NodeKind::Dir {
+        if attributes.link_count < 2 || attributes.kind == NodeKind::Dir {
             return None;
         }
-        if let Some(first_path) = self.linked.get(&attributes.identity) {
-            return Some(Record::HardLink { name: name_of(path), existing: first_path.clone() });
+        if let Some(first_path) = self.first_links.get(&attributes.device_and_inode) {
+            return Some(Record::HardLink { name: name_of(path), existing_path: first_path.clone() });
         }
-        self.linked.insert(attributes.identity, record::path_bytes(path));
+        self.first_links.insert(attributes.device_and_inode, record::path_bytes(path));
         None
     }
 
@@ -53,7 +53,7 @@ impl Packer<'_> {
             self.write_content(
                 &node.reopen(true, false, false)?,
                 attributes.size,
-                attributes.allocated >= attributes.size,
+                attributes.allocated_bytes >= attributes.size,
             )?;
         }
         Run::END.write(self.out)
@@ -111,7 +111,7 @@ impl Packer<'_> {
 pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Record> {
     let attributes = node.attributes();
     let mut xattrs = Vec::new();
-    for name in node.xattrs()?.into_iter().filter(|name| super::is_sent_xattr(name.as_bytes())) {
+    for name in node.xattr_names()?.into_iter().filter(|name| super::is_sent_xattr(name.as_bytes())) {
         if let Some(value) = node.xattr(&name)? {
             let name = name.into_encoded_bytes();
             let value = ids.translate_xattr(&name, value);

@@ -51,21 +51,21 @@ pub(super) struct Meta {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     /// The end of the tree, with the number of its entries.
-    End { entries: u64 },
+    EndOfTree { entry_count: u64 },
     /// The end of the stream.
-    Last,
+    EndOfStream,
     /// The start of a directory. Its entries follow.
     Dir(Meta),
     /// The end of the current directory.
-    Up,
+    EndOfDirectory,
     /// A file and its size in bytes. Its data follows as runs.
     File(Meta, u64),
     /// A symbolic link and its target.
     Symlink(Meta, Vec<u8>),
     /// A FIFO, socket or device node, and its device number.
     Special(Meta, NodeKind, u64),
-    /// A hard link to the earlier entry with the path `existing`.
-    HardLink { name: Vec<u8>, existing: Vec<u8> },
+    /// A hard link to the earlier entry with the path `existing_path`.
+    HardLink { name: Vec<u8>, existing_path: Vec<u8> },
     /// The name of an entry that is unchanged.
     Keep(Vec<u8>),
     /// An existing file and its new size in bytes. Its changed parts follow as runs.
@@ -73,7 +73,7 @@ pub(super) enum Record {
     /// The size of the disk in bytes. Its changed parts follow as runs.
     Disk(u64),
     /// A number of unchanged bytes, for progress reporting.
-    Mark(u64),
+    UnchangedBytes(u64),
 }
 
 /// A byte range of a file. `Run::END`, which is empty, ends the file's data.
@@ -143,10 +143,10 @@ impl Run {
 impl Record {
     pub(super) fn write(&self, out: &mut Writer) -> io::Result<()> {
         match self {
-            Record::End { entries } => write_tagged_number(b'E', *entries, out),
-            Record::Last => out.put(b"Z"),
+            Record::EndOfTree { entry_count: entries } => write_tagged_number(b'E', *entries, out),
+            Record::EndOfStream => out.put(b"Z"),
             Record::Dir(meta) => meta.write(b'D', out),
-            Record::Up => out.put(b"U"),
+            Record::EndOfDirectory => out.put(b"U"),
             Record::File(meta, size) => {
                 meta.write(b'F', out)?;
                 out.put(&size.to_le_bytes())
@@ -160,7 +160,7 @@ impl Record {
                 out.put(&[special_code(*kind).ok_or_else(|| malformed_error("cannot represent this entry type"))?])?;
                 out.put(&device.to_le_bytes())
             }
-            Record::HardLink { name, existing } => {
+            Record::HardLink { name, existing_path: existing } => {
                 out.put(b"H")?;
                 write_text(out, name, MAX_NAME)?;
                 write_text(out, existing, MAX_PATH)
@@ -174,16 +174,16 @@ impl Record {
                 out.put(&size.to_le_bytes())
             }
             Record::Disk(size) => write_tagged_number(b'B', *size, out),
-            Record::Mark(bytes) => write_tagged_number(b'M', *bytes, out),
+            Record::UnchangedBytes(bytes) => write_tagged_number(b'M', *bytes, out),
         }
     }
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
         Ok(match read_byte(input)? {
-            b'E' => Record::End { entries: read_u64(input)? },
-            b'Z' => Record::Last,
+            b'E' => Record::EndOfTree { entry_count: read_u64(input)? },
+            b'Z' => Record::EndOfStream,
             b'D' => Record::Dir(Meta::read(input)?),
-            b'U' => Record::Up,
+            b'U' => Record::EndOfDirectory,
             b'F' => Record::File(Meta::read(input)?, read_u64(input)?),
             b'L' => {
                 let meta = Meta::read(input)?;
@@ -207,7 +207,7 @@ impl Record {
                 let name = read_name(input)?;
                 let existing = read_text(input, MAX_PATH)?;
                 if existing.split(|byte| *byte == b'/').all(is_name) {
-                    Record::HardLink { name, existing }
+                    Record::HardLink { name, existing_path: existing }
                 } else {
                     return Err(malformed_error("contains a hard link out of its tree"));
                 }
@@ -215,7 +215,7 @@ impl Record {
             b'K' => Record::Keep(read_name(input)?),
             b'P' => Record::Patch(Meta::read(input)?, read_u64(input)?),
             b'B' => Record::Disk(read_u64(input)?),
-            b'M' => Record::Mark(read_u64(input)?),
+            b'M' => Record::UnchangedBytes(read_u64(input)?),
             _ => return Err(malformed_error("contains a record of an unknown type")),
         })
     }

@@ -34,7 +34,7 @@ async fn packed(volume: &Path, map: Option<IdMap>) -> Vec<u8> {
 
 async fn unpacked(mut stream: &[u8], volume: &Path) -> Result<(), Error> {
     std::fs::create_dir(volume).unwrap();
-    let into = Attached::Directory(Root { path: volume.join("rootfs"), idmap_mounts: false });
+    let into = Attached::Directory(Root { path: volume.join("rootfs"), supports_idmap_mounts: false });
     receive_changes("test", &into, &mut stream, &Progress::new()).await?;
     assert!(stream.is_empty(), "a stream is read to its end");
     Ok(())
@@ -99,10 +99,11 @@ pub(super) fn shown(base: &Path) -> Vec<String> {
             NodeKind::Symlink => format!("{:?}", node.link_target()?),
             _ => String::new(),
         };
-        let mut xattrs: Vec<_> = node.xattrs()?.into_iter().map(|name| (node.xattr(&name).unwrap(), name)).collect();
+        let mut xattrs: Vec<_> =
+            node.xattr_names()?.into_iter().map(|name| (node.xattr(&name).unwrap(), name)).collect();
         xattrs.sort();
         let size = if found.kind == NodeKind::File { found.size } else { 0 };
-        let links = if found.kind == NodeKind::Dir { 0 } else { found.links };
+        let links = if found.kind == NodeKind::Dir { 0 } else { found.link_count };
         shown.push(format!(
             "{path:?} {:?} {:o} {}:{} {:?} {size} {links} {} {content} {xattrs:?}",
             found.kind, found.mode, found.uid, found.gid, found.modified, found.device
@@ -233,19 +234,23 @@ fn hostile_names() -> Vec<Attack> {
         }),
         ("our id map", |out| Record::Symlink(meta(b"idmap.json"), b"/etc/passwd".to_vec()).write(out)),
         ("our stamp as a link", |out| {
-            Record::HardLink { name: b"volume.json".to_vec(), existing: b"file".to_vec() }.write(out)
+            Record::HardLink { name: b"volume.json".to_vec(), existing_path: b"file".to_vec() }.write(out)
         }),
-        ("hard link out", |out| Record::HardLink { name: b"x".to_vec(), existing: b"../outside".to_vec() }.write(out)),
+        ("hard link out", |out| {
+            Record::HardLink { name: b"x".to_vec(), existing_path: b"../outside".to_vec() }.write(out)
+        }),
         ("hard link to the root", |out| {
-            Record::HardLink { name: b"x".to_vec(), existing: b"/etc/passwd".to_vec() }.write(out)
+            Record::HardLink { name: b"x".to_vec(), existing_path: b"/etc/passwd".to_vec() }.write(out)
         }),
         ("hard link through a link", |out| {
             Record::Symlink(meta(b"up"), b"..".to_vec()).write(out)?;
-            Record::HardLink { name: b"x".to_vec(), existing: b"up/outside".to_vec() }.write(out)
+            Record::HardLink { name: b"x".to_vec(), existing_path: b"up/outside".to_vec() }.write(out)
         }),
-        ("hard link to nothing", |out| Record::HardLink { name: b"x".to_vec(), existing: b"none".to_vec() }.write(out)),
+        ("hard link to nothing", |out| {
+            Record::HardLink { name: b"x".to_vec(), existing_path: b"none".to_vec() }.write(out)
+        }),
         ("hard link to a directory", |out| {
-            Record::HardLink { name: b"x".to_vec(), existing: b"dir".to_vec() }.write(out)
+            Record::HardLink { name: b"x".to_vec(), existing_path: b"dir".to_vec() }.write(out)
         }),
         ("a directory that is a link", |out| {
             Record::Symlink(meta(b"down"), b"..".to_vec()).write(out)?;
@@ -264,7 +269,7 @@ fn hostile_names() -> Vec<Attack> {
 
 fn hostile_contents() -> Vec<Attack> {
     vec![
-        ("up and out", |out| Record::Up.write(out)),
+        ("up and out", |out| Record::EndOfDirectory.write(out)),
         ("an open directory", |out| Record::Dir(meta(b"open")).write(out)),
         ("data beyond the file", |out| {
             Record::File(meta(b"f"), 4).write(out)?;
@@ -304,11 +309,11 @@ fn hostile_contents() -> Vec<Attack> {
         ("a broken ACL", |out| {
             let xattrs = vec![(b"system.posix_acl_access".to_vec(), b"x".to_vec())];
             Record::Dir(Meta { xattrs, ..meta(b"d") }).write(out)?;
-            Record::Up.write(out)
+            Record::EndOfDirectory.write(out)
         }),
         ("deep directories", |out| (0..600).try_for_each(|_| Record::Dir(meta(b"d")).write(out))),
         ("an unknown record", |out| out.put(b"?")),
-        ("the end inside", |out| Record::Last.write(out)),
+        ("the end inside", |out| Record::EndOfStream.write(out)),
     ]
 }
 
@@ -320,12 +325,12 @@ async fn hostile_records_are_refused() {
         std::fs::write(dir.path().join("outside"), b"secret").unwrap();
         let stream = forged(move |out| {
             Record::Dir(meta(b"dir")).write(out)?;
-            Record::Up.write(out)?;
+            Record::EndOfDirectory.write(out)?;
             Record::File(meta(b"file"), 0).write(out)?;
             Run::END.write(out)?;
             attack(out)?;
-            Record::End { entries: 3 }.write(out)?;
-            Record::Last.write(out)
+            Record::EndOfTree { entry_count: 3 }.write(out)?;
+            Record::EndOfStream.write(out)
         })
         .await;
         let error = unpacked(&stream, &dir.path().join("to")).await.expect_err(what);
@@ -341,20 +346,20 @@ async fn hostile_records_are_refused() {
 async fn hostile_streams_are_refused() {
     let attacks: &[Attack] = &[
         ("nothing", |_| Ok(())),
-        ("no tree", |out| Record::Last.write(out)),
+        ("no tree", |out| Record::EndOfStream.write(out)),
         ("two trees", |out| {
             for _ in 0..2 {
-                Record::End { entries: 0 }.write(out)?;
+                Record::EndOfTree { entry_count: 0 }.write(out)?;
             }
-            Record::Last.write(out)
+            Record::EndOfStream.write(out)
         }),
         ("a wrong count", |out| {
-            Record::End { entries: 1 }.write(out)?;
-            Record::Last.write(out)
+            Record::EndOfTree { entry_count: 1 }.write(out)?;
+            Record::EndOfStream.write(out)
         }),
         ("more behind the end", |out| {
-            Record::End { entries: 0 }.write(out)?;
-            Record::Last.write(out)?;
+            Record::EndOfTree { entry_count: 0 }.write(out)?;
+            Record::EndOfStream.write(out)?;
             out.put(b"more")
         }),
     ];

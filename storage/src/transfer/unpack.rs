@@ -29,7 +29,7 @@ use former::clear_attributes;
 /// Checks that nothing follows the tree.
 pub(super) fn check_end(mut input: Reader) -> io::Result<()> {
     match Record::read(&mut input)? {
-        Record::Last => input.end(),
+        Record::EndOfStream => input.end(),
         _ => Err(malformed_error("continues after the volume")),
     }
 }
@@ -43,7 +43,7 @@ pub(super) fn apply_changes(
 ) -> Result<(), Error> {
     let io_error = |error| Error::io(error_context, "open directory", error);
     // Removals also clear the immutable and append-only flags, which a privileged guest can set.
-    let root = Tree::open(target.volume()).map_err(io_error)?.clearing_protection();
+    let root = Tree::open(target.volume_directory()).map_err(io_error)?.clearing_protection();
     let mut unvisited = entry_names(&root).map_err(io_error)?;
     unvisited.retain(|name| !STAMPS.iter().chain(&IMAGE_FILES).any(|excluded_name| name == excluded_name));
     let disk = match target {
@@ -73,16 +73,16 @@ struct Unpacker<'a> {
     unvisited: BTreeSet<OsString>,
     /// The directories from the root to the current one.
     open_directories: Vec<OpenDirectory>,
-    /// Number of tree entries so far, which must match the number in the `End` record. `Up`, `Disk` and `Mark` records
+    /// Number of tree entries so far, which must match the number in the `EndOfTree` record. `EndOfDirectory`, `Disk` and `UnchangedBytes` records
     /// are not entries.
-    entries: u64,
+    entry_count: u64,
     /// Whether the file system has refused an extended attribute or a flag. Only the first refusal is logged.
     xattr_refused: bool,
     /// Device and inode numbers of the hard-linked files that a `Keep` record has named. A second `Keep` record for the
     /// same inode gets a separate copy.
     kept_inodes: HashSet<(u64, u64)>,
     /// Limits the number of Btrfs subvolumes that are created.
-    subvolumes: SubvolumeBudget,
+    subvolume_budget: SubvolumeBudget,
     /// Path of the volume's disk or ISO image, and its size in bytes.
     disk: Option<(&'a Path, u64)>,
     progress: &'a Progress,
@@ -96,16 +96,16 @@ impl<'a> Unpacker<'a> {
         disk: Option<(&'a Path, u64)>,
         progress: &'a Progress,
     ) -> Self {
-        let subvolumes = SubvolumeBudget::of(root);
+        let subvolumes = SubvolumeBudget::for_volume(root);
         Unpacker {
             error_context,
             root,
             unvisited,
             open_directories: Vec::new(),
-            entries: 0,
+            entry_count: 0,
             xattr_refused: false,
             kept_inodes: HashSet::new(),
-            subvolumes,
+            subvolume_budget: subvolumes,
             disk,
             progress,
         }
@@ -115,7 +115,7 @@ impl<'a> Unpacker<'a> {
     fn apply_all(mut self, input: &mut Reader) -> Result<(), Error> {
         loop {
             match self.stream_context(Record::read(input))? {
-                Record::End { entries } => return self.end(entries),
+                Record::EndOfTree { entry_count: entries } => return self.end(entries),
                 record => self.apply_record(record, input)?,
             }
         }
@@ -136,12 +136,12 @@ impl<'a> Unpacker<'a> {
     }
 
     fn apply_record(&mut self, record: Record, input: &mut Reader) -> Result<(), Error> {
-        self.entries += 1;
+        self.entry_count += 1;
         match record {
             Record::Dir(meta) => self.enter_directory(meta),
             // The end of the current directory.
-            Record::Up => {
-                self.entries -= 1;
+            Record::EndOfDirectory => {
+                self.entry_count -= 1;
                 self.leave_directory()
             }
             Record::File(meta, size) => {
@@ -156,33 +156,35 @@ impl<'a> Unpacker<'a> {
                 self.create_entry(&meta.name, |tree, name| tree.mknod(name, kind, 0o600, device))?;
                 self.set_attributes(&meta, kind)
             }
-            Record::HardLink { name, existing } => self.create_hard_link(&name, &existing),
+            Record::HardLink { name, existing_path: existing } => self.create_hard_link(&name, &existing),
             Record::Keep(name) => self.keep_entry(&name),
             Record::Patch(meta, size) => {
                 let file = self.open_for_patch(&meta.name)?;
                 self.write_file(&meta, Target { file: &file, size, is_new: false }, input)
             }
             Record::Disk(size) => {
-                self.entries -= 1;
+                self.entry_count -= 1;
                 self.write_disk(size, input)
             }
             // A number of unchanged bytes, for the progress report.
-            Record::Mark(bytes) => {
-                self.entries -= 1;
+            Record::UnchangedBytes(bytes) => {
+                self.entry_count -= 1;
                 self.progress.add(bytes);
                 Ok(())
             }
-            Record::Last | Record::End { .. } => self.stream_context(Err(malformed_error("ends a tree too early"))),
+            Record::EndOfStream | Record::EndOfTree { .. } => {
+                self.stream_context(Err(malformed_error("ends a tree too early")))
+            }
         }
     }
 
     /// Finishes the tree. `entries` is the number of entries that the sender has counted.
     fn end(self, entries: u64) -> Result<(), Error> {
-        if !self.open_directories.is_empty() || self.entries != entries {
+        if !self.open_directories.is_empty() || self.entry_count != entries {
             return self.stream_context(Err(malformed_error("is missing entries of a tree")));
         }
         // Report how many Btrfs subvolumes have become plain directories.
-        self.progress.record_flattened(self.subvolumes.flattened);
+        self.progress.record_flattened_subvolumes(self.subvolume_budget.flattened_count);
         self.remove_unvisited(self.root, &self.unvisited)
     }
 
@@ -199,7 +201,7 @@ impl<'a> Unpacker<'a> {
         }
         self.check_not_stamp(&meta.name)?;
         let has_existed = self.take_unvisited(&meta.name);
-        let is_subvolume = self.subvolumes.admit(Properties::decode(&meta.xattrs));
+        let is_subvolume = self.subvolume_budget.allow_subvolume(Properties::decode(&meta.xattrs));
         let directory = self.current_directory();
         let name = OsStr::from_bytes(&meta.name);
         let enter = || -> io::Result<(Tree, BTreeSet<OsString>)> {
@@ -243,7 +245,7 @@ impl<'a> Unpacker<'a> {
             return self.stream_context(Err(malformed_error("contains a hard link to a stamp")));
         }
         if self.take_unvisited(name) {
-            let identity_of = |path: &Path| Ok::<_, io::Error>(self.root.stat(path)?.identity);
+            let identity_of = |path: &Path| Ok::<_, io::Error>(self.root.stat(path)?.device_and_inode);
             if self.entry_context(name, identity_of(&link_path))?
                 == self.entry_context(name, identity_of(target_path))?
             {
@@ -325,7 +327,7 @@ impl<'a> Unpacker<'a> {
             match set_xattr(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
                     self.handle_loss(meta, Loss::Xattr(name))?;
-                    mode &= acl::mode_limit(name, value);
+                    mode &= acl::safe_mode_mask(name, value);
                 }
                 other => self.entry_context(&meta.name, other)?,
             }

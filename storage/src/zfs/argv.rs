@@ -20,11 +20,11 @@ const STREAM_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) type Property<'a> = (&'a str, &'a str);
 
 fn zfs(verb: &str) -> Invocation {
-    Invocation::new("zfs").arg(verb).deadline(QUICK_DEADLINE)
+    Invocation::new("zfs").arg(verb).time_limit(QUICK_DEADLINE)
 }
 
 fn zpool(verb: &str) -> Invocation {
-    Invocation::new("zpool").arg(verb).deadline(POOL_DEADLINE)
+    Invocation::new("zpool").arg(verb).time_limit(POOL_DEADLINE)
 }
 
 fn with_properties(invocation: Invocation, flag: &str, properties: &[Property<'_>]) -> Invocation {
@@ -40,11 +40,11 @@ pub(super) fn must_run_alone(command: &Invocation) -> bool {
 
 /// Tests whether ZFS answers.
 pub(super) fn ping() -> Invocation {
-    Invocation::new("zpool").args(["list", "-H", "-o", "name"]).deadline(Duration::from_secs(20))
+    Invocation::new("zpool").args(["list", "-H", "-o", "name"]).time_limit(Duration::from_secs(20))
 }
 
 pub(super) fn health(pool: &str) -> Invocation {
-    Invocation::new("zpool").args(["list", "-H", "-o", "health", pool]).deadline(QUICK_DEADLINE)
+    Invocation::new("zpool").args(["list", "-H", "-o", "health", pool]).time_limit(QUICK_DEADLINE)
 }
 
 /// Creates a zpool. `stamps` are the user properties that mark it as belonging to this member and pool.
@@ -112,7 +112,7 @@ pub(super) fn get(dataset: &str, scope: Scope, properties: &[&str]) -> Invocatio
 }
 
 /// A dataset that only contains others.
-pub(super) fn create_directory(dataset: &str, properties: &[Property<'_>]) -> Invocation {
+pub(super) fn create_parent_dataset(dataset: &str, properties: &[Property<'_>]) -> Invocation {
     with_properties(zfs("create").args(["-o", "canmount=off", "-o", "mountpoint=none"]), "-o", properties).arg(dataset)
 }
 
@@ -145,7 +145,7 @@ pub(super) fn clone_disk(snapshot: &str, name: &str) -> Invocation {
 }
 
 fn with_mount_point(command: Invocation, dataset: &Dataset, properties: &[Property<'_>]) -> Invocation {
-    let mount_point = path_text(&dataset.mount);
+    let mount_point = path_text(&dataset.mount_point);
     let command = with_properties(command, "-o", &[("canmount", "noauto"), ("mountpoint", &mount_point)]);
     with_properties(command, "-o", properties)
 }
@@ -169,7 +169,7 @@ pub(super) fn snapshot_with(snapshot: &str, property: Property<'_>) -> Invocatio
 
 /// Rolls the dataset back to its newest snapshot.
 pub(super) fn rollback(snapshot: &str) -> Invocation {
-    zfs("rollback").arg(snapshot).deadline(DESTROY_DEADLINE)
+    zfs("rollback").arg(snapshot).time_limit(DESTROY_DEADLINE)
 }
 
 /// Renames a dataset with its descendants, or a snapshot together with the zvol's snapshot of the same name.
@@ -188,13 +188,13 @@ pub(super) fn unmount(dataset: &str) -> Invocation {
 
 /// Destroys the dataset with its snapshots and everything below it, but never with clones of them.
 pub(super) fn destroy(dataset: &str) -> Invocation {
-    zfs("destroy").args(["-r", dataset]).deadline(DESTROY_DEADLINE)
+    zfs("destroy").args(["-r", dataset]).time_limit(DESTROY_DEADLINE)
 }
 
 /// Sends a snapshot, or the changes since the snapshot `base`. Data stays compressed. An encrypted dataset is sent
 /// decrypted, because the receiver has another key.
 pub(super) fn send(base: Option<&str>, snapshot: &str) -> Invocation {
-    let command = zfs("send").arg("-c").deadline(STREAM_DEADLINE);
+    let command = zfs("send").arg("-c").time_limit(STREAM_DEADLINE);
     match base {
         Some(base) => command.args(["-i", base, snapshot]),
         None => command.arg(snapshot),
@@ -204,12 +204,12 @@ pub(super) fn send(base: Option<&str>, snapshot: &str) -> Invocation {
 /// Sends the changes since the snapshot `base` without optional stream features, so that the stream has the fewest
 /// record types.
 pub(super) fn send_plain(base: &str, snapshot: &str) -> Invocation {
-    zfs("send").args(["-i", base, snapshot]).deadline(STREAM_DEADLINE)
+    zfs("send").args(["-i", base, snapshot]).time_limit(STREAM_DEADLINE)
 }
 
 /// Sends the rest of a stream that was cut off.
 pub(super) fn resume_send(token: &str) -> Invocation {
-    zfs("send").args(["-t", token]).deadline(STREAM_DEADLINE)
+    zfs("send").args(["-t", token]).time_limit(STREAM_DEADLINE)
 }
 
 /// Prints the contents of a resume token.
@@ -225,7 +225,7 @@ pub(super) fn receive(
     properties: &[Property<'_>],
     excluded: &[&str],
 ) -> Invocation {
-    let command = with_properties(zfs("receive").args(["-s", "-u"]), "-o", properties).deadline(STREAM_DEADLINE);
+    let command = with_properties(zfs("receive").args(["-s", "-u"]), "-o", properties).time_limit(STREAM_DEADLINE);
     let command = excluded.iter().fold(command, |command, property| command.args(["-x", property]));
     match origin {
         Some(origin) => command.arg("-o").arg(format!("origin={origin}")),
@@ -262,7 +262,7 @@ mod tests {
     /// One command a line. `BASALT_BLESS=1` rewrites the file.
     #[test]
     fn golden() {
-        let volume = Dataset { name: "p/instances/i".into(), mount: "/s/instances/i".into() };
+        let volume = Dataset { name: "p/instances/i".into(), mount_point: "/s/instances/i".into() };
         let stamps = [("basalt:member", "n1"), ("basalt:pool", "default")];
         let image = Path::new("/s/disks/default.img");
         let all = [
@@ -278,7 +278,7 @@ mod tests {
             get("p/instances/i", Scope::One, &["mounted", "basalt:epoch"]),
             get("p/instances", Scope::Children, &["used"]),
             get("p", Scope::All, &["used"]),
-            create_directory("p/images", &[("volmode", "dev")]),
+            create_parent_dataset("p/images", &[("volmode", "dev")]),
             create(&volume, &[("refquota", "1024")]),
             clone("p/images/f@readonly", &volume, &[("basalt:epoch", "3")]),
             clone_unmounted("p/instances/i@snap-s", "p/branches/i.next", &[("basalt:epoch", "3")]),
@@ -304,7 +304,7 @@ mod tests {
             receive("p/views/v@snap-t", Some("p/instances/i@snap-s"), &[], &[]),
             abort_receive("p/instances/i"),
         ];
-        let found: String = all.iter().map(|command| format!("{} {:?}\n", command, command.deadline)).collect();
+        let found: String = all.iter().map(|command| format!("{} {:?}\n", command, command.time_limit)).collect();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/zfs/argv.golden");
         if std::env::var_os("BASALT_BLESS").is_some() {
             std::fs::write(path, &found).unwrap();
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn clones_wait_for_other_mounts() {
-        let view = Dataset { name: "p/views/v".into(), mount: "/pool/views/v".into() };
+        let view = Dataset { name: "p/views/v".into(), mount_point: "/pool/views/v".into() };
         assert!(must_run_alone(&clone("p/instances/i@snap-s", &view, &[])) && must_run_alone(&destroy(&view.name)));
     }
 }

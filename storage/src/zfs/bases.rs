@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_runtime::{chain, spawn_blocking};
+use basalt_runtime::{error_chain, spawn_blocking};
 
 use super::branches::UserSnapshot;
 use super::cut::StreamPart;
@@ -35,11 +35,11 @@ const MIN_FREE_DIVISOR: u64 = 10;
 struct BackupBase {
     name: String,
     /// Id of the backup series that the snapshot is the base of.
-    series: Option<VolumeId>,
+    series_id: Option<VolumeId>,
     /// Creation time, as a transaction number of the pool.
-    transaction: u64,
+    creation_transaction: u64,
     /// Bytes that only this snapshot references.
-    used: u64,
+    used_bytes: u64,
 }
 
 impl ZfsStore {
@@ -52,13 +52,13 @@ impl ZfsStore {
         let bases = snapshots.filter_map(|(name, properties)| {
             // `BASE` is the property `basalt:base`. Only a value that is set on the snapshot itself counts, not an
             // inherited one.
-            let series = properties.local(BASE)?.parse().ok();
+            let series = properties.local_value(BASE)?.parse().ok();
             let transaction = properties.number("createtxg")?;
             Some(BackupBase {
                 name: name.clone(),
-                series,
-                transaction,
-                used: used_bytes_of(name) + used_bytes_of(&names::disk(name)),
+                series_id: series,
+                creation_transaction: transaction,
+                used_bytes: used_bytes_of(name) + used_bytes_of(&names::zvol_of(name)),
             })
         });
         Ok(bases.collect())
@@ -66,18 +66,18 @@ impl ZfsStore {
 
     async fn list_volume_bases(&self, id: VolumeId) -> Result<Vec<BackupBase>, Error> {
         // The flag is set while the pool is known to have no bases, which saves listing its snapshots.
-        let lacks_bases = self.lacks_bases.try_lock().is_ok_and(|flag| *flag);
-        if lacks_bases { Ok(Vec::new()) } else { self.list_bases(&self.names.volume(id).name).await }
+        let lacks_bases = self.has_no_backup_bases.try_lock().is_ok_and(|flag| *flag);
+        if lacks_bases { Ok(Vec::new()) } else { self.list_bases(&self.dataset_names.volume(id).name).await }
     }
 
     /// Returns the bytes that a volume's hidden bases use, which do not count as the volume's usage.
-    pub(super) async fn used_by_bases(&self, id: VolumeId) -> Result<u64, Error> {
+    pub(super) async fn backup_base_bytes(&self, id: VolumeId) -> Result<u64, Error> {
         Ok(self
             .list_volume_bases(id)
             .await?
             .iter()
             .filter(|base| names::is_hidden(&base.name))
-            .map(|base| base.used)
+            .map(|base| base.used_bytes)
             .sum())
     }
 
@@ -96,19 +96,25 @@ impl ZfsStore {
         let snapshot_guid = self.zfs_guid(&snapshot_name).await?;
         let bases = self.list_bases(&user_snapshot.dataset).await?.into_iter();
         let base = bases
-            .filter(|base| base.series == Some(series) && base.transaction < user_snapshot.transaction)
-            .max_by_key(|base| base.transaction);
+            .filter(|base| {
+                base.series_id == Some(series) && base.creation_transaction < user_snapshot.creation_transaction
+            })
+            .max_by_key(|base| base.creation_transaction);
         let comparison = async {
             let Some(base) = base.map(|base| part.dataset_name(&base.name)) else { return Ok(None) };
             let base_guid = self.zfs_guid(&base).await?;
             let changed_pieces = self
-                .read_changed_pieces(&base, &snapshot_name, Increment { from: base_guid, to: snapshot_guid, object })
+                .read_changed_pieces(
+                    &base,
+                    &snapshot_name,
+                    Increment { base_guid, snapshot_guid, object_number: object },
+                )
                 .await?;
             // The checksums from the base are valid only if its disk was the same ZFS object, and had the same size.
             Ok::<_, Error>(Some(([base_guid, object, size], changed_pieces)))
         };
         let changes_since_base = comparison.await.unwrap_or_else(|error| {
-            tracing::warn!(volume = %id, error = chain(&error), "cannot tell what has changed; reading the whole disk");
+            tracing::warn!(volume = %id, error = error_chain(&error), "cannot tell what has changed; reading the whole disk");
             None
         });
         Ok(Some(ChangedBlocks::new([snapshot_guid, object, size], changes_since_base)))
@@ -117,7 +123,7 @@ impl ZfsStore {
     /// The ZFS object number of the disk in `view`, and its size in bytes.
     async fn disk_object(&self, view: &TreeView) -> Result<Option<(u64, u64)>, Error> {
         let device = view.device().map(Path::to_owned);
-        let file = view.volume().join(disk::DISK_FILE);
+        let file = view.volume_directory().join(disk::DISK_FILE);
         let inspect = move || match device {
             Some(device) => disk::length(&device).map(|size| Some((ZVOL_OBJECT, size))),
             None => match file.symlink_metadata() {
@@ -159,12 +165,12 @@ impl ZfsStore {
     /// Makes `snapshot` the base of the series, and releases its earlier bases.
     pub(super) async fn replace_base(&self, snapshot: &UserSnapshot, series: VolumeId) -> Result<(), Error> {
         let name = snapshot.name();
-        let mut lacks_bases = self.lacks_bases.lock().await;
+        let mut lacks_bases = self.has_no_backup_bases.lock().await;
         *lacks_bases = false;
         self.zfs.run("keep base", argv::set(&name, (BASE, &series.to_string()))).await?;
         drop(lacks_bases);
         for base in self.list_bases(&snapshot.dataset).await? {
-            if base.series == Some(series) && base.name != name {
+            if base.series_id == Some(series) && base.name != name {
                 self.release_base(&base).await?;
             }
         }
@@ -173,16 +179,16 @@ impl ZfsStore {
 
     /// Releases all bases, except those of the pairs of volume id and series id in `except`.
     pub(super) async fn release_other_bases(&self, except: &BTreeSet<(VolumeId, VolumeId)>) -> Result<(), Error> {
-        let mut lacks_bases = self.lacks_bases.lock().await;
+        let mut lacks_bases = self.has_no_backup_bases.lock().await;
         if *lacks_bases {
             return Ok(());
         }
         let is_wanted = |base: &BackupBase| {
             let dataset = base.name.split('@').next();
             let volume: Option<VolumeId> = dataset.and_then(|dataset| dataset.rsplit('/').next()?.parse().ok());
-            volume.zip(base.series).is_some_and(|key| except.contains(&key))
+            volume.zip(base.series_id).is_some_and(|key| except.contains(&key))
         };
-        let bases = self.list_bases(&self.names.directory("instances")).await?;
+        let bases = self.list_bases(&self.dataset_names.directory("instances")).await?;
         for base in bases.iter().filter(|base| !is_wanted(base)) {
             self.release_base(base).await?;
         }

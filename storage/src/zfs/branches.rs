@@ -22,15 +22,15 @@ pub(super) struct UserSnapshot {
     pub(super) id: SnapshotId,
     pub(super) dataset: String,
     /// Creation time, as a transaction number of the pool.
-    pub(super) transaction: u64,
+    pub(super) creation_transaction: u64,
     /// Bytes that only this snapshot references.
-    pub(super) used: u64,
+    pub(super) used_bytes: u64,
     /// Whether this is the newest snapshot of the volume's current dataset.
     pub(super) is_newest: bool,
     /// Whether the snapshot includes a zvol.
     pub(super) has_zvol: bool,
     /// Whether the snapshot is kept as a [backup base](super::bases) when it is removed.
-    pub(super) is_base: bool,
+    pub(super) is_backup_base: bool,
     pub(super) guid: Guid,
 }
 
@@ -78,12 +78,12 @@ impl ZfsStore {
         if !is_unfinished() {
             return Ok(());
         }
-        let has_volume = self.zfs.exists(&self.names.volume(id).name).await?;
-        let has_next_branch = self.zfs.exists(&self.names.next_branch(id).name).await?;
+        let has_volume = self.zfs.exists(&self.dataset_names.volume(id).name).await?;
+        let has_next_branch = self.zfs.exists(&self.dataset_names.next_branch(id).name).await?;
         match (has_volume, has_next_branch) {
             // The old volume was moved away, and the new one has not taken its place yet.
             (false, true) => self.install_next_branch(id).await?,
-            (true, true) => self.remove(&self.names.next_branch(id)).await?,
+            (true, true) => self.remove(&self.dataset_names.next_branch(id)).await?,
             (true | false, false) => {}
         }
         if has_volume || has_next_branch {
@@ -94,12 +94,12 @@ impl ZfsStore {
 
     /// Turns the next branch into the volume.
     pub(super) async fn install_next_branch(&self, id: VolumeId) -> Result<(), Error> {
-        self.move_into_place(&self.names.next_branch(id), &self.names.volume(id)).await
+        self.move_into_place(&self.dataset_names.next_branch(id), &self.dataset_names.volume(id)).await
     }
 
     /// Gives an unmounted dataset the name and the mount point of `target`, which must not exist.
     pub(super) async fn move_into_place(&self, dataset: &Dataset, target: &Dataset) -> Result<(), Error> {
-        let mount_point = names::path_text(&target.mount);
+        let mount_point = names::path_text(&target.mount_point);
         self.zfs.run("name mount point", argv::set(&dataset.name, ("mountpoint", &mount_point))).await?;
         // zfs-fuse may have mounted the dataset when its mount point was set.
         self.zfs.unmount_only(&dataset.name).await?;
@@ -116,7 +116,7 @@ impl ZfsStore {
                 }
                 // A failure only wastes space, so it does not keep the pool from opening.
                 Some(number) => {
-                    if let Err(error) = self.shrink_branch(id, &self.names.branch(id, number)).await {
+                    if let Err(error) = self.shrink_branch(id, &self.dataset_names.branch(id, number)).await {
                         tracing::warn!(volume = %id, %error, "cannot remove the volume's old content");
                     }
                 }
@@ -127,7 +127,7 @@ impl ZfsStore {
 
     /// The volume id and the number of each branch, newest first. The next branch has no number.
     async fn all_branches(&self) -> Result<Vec<(VolumeId, Option<u64>)>, Error> {
-        let directory = self.names.directory("branches");
+        let directory = self.dataset_names.directory("branches");
         let datasets = self.zfs.get_children(&directory, &["used"]).await?;
         let mut branches: Vec<_> =
             parse::children(&datasets, &directory).filter_map(|(name, _)| names::parse_branch(name)).collect();
@@ -139,8 +139,8 @@ impl ZfsStore {
     pub(super) async fn list_branches(&self, id: VolumeId) -> Result<Vec<Dataset>, Error> {
         let volume_branches = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
         let to_dataset = |(_, number): (VolumeId, Option<u64>)| match number {
-            Some(number) => self.names.branch(id, number),
-            None => self.names.next_branch(id),
+            Some(number) => self.dataset_names.branch(id, number),
+            None => self.dataset_names.next_branch(id),
         };
         Ok(volume_branches.map(to_dataset).collect())
     }
@@ -154,7 +154,7 @@ impl ZfsStore {
     /// All snapshots that users have taken of a volume, oldest first.
     pub(super) async fn user_snapshots(&self, id: VolumeId) -> Result<Vec<UserSnapshot>, Error> {
         const PROPERTIES: [&str; 5] = ["createtxg", "used", EPOCH, GUID, BASE];
-        let volume = self.names.volume(id).name;
+        let volume = self.dataset_names.volume(id).name;
         let mut datasets = self.zfs.get_all(&volume, &PROPERTIES).await?;
         let creation_txg = |properties: &Properties| properties.number("createtxg").unwrap_or(0);
         let newest_txg = datasets
@@ -162,9 +162,9 @@ impl ZfsStore {
             .filter(|(name, _)| name.contains('@'))
             .map(|(_, properties)| creation_txg(properties))
             .max();
-        datasets.extend(self.zfs.get_all(&self.names.directory("branches"), &PROPERTIES).await?);
-        let branch_prefix = format!("{}/{id}.", self.names.directory("branches"));
-        let epoch_of = |dataset: &str| datasets.get(dataset).and_then(|properties| properties.local(EPOCH));
+        datasets.extend(self.zfs.get_all(&self.dataset_names.directory("branches"), &PROPERTIES).await?);
+        let branch_prefix = format!("{}/{id}.", self.dataset_names.directory("branches"));
+        let epoch_of = |dataset: &str| datasets.get(dataset).and_then(|properties| properties.local_value(EPOCH));
         let mut snapshots: Vec<_> = datasets
             .iter()
             .filter_map(|(name, properties)| {
@@ -172,7 +172,7 @@ impl ZfsStore {
                 let is_on_volume = name.starts_with(&format!("{volume}@"));
                 let is_newest = is_on_volume && Some(creation_txg(properties)) == newest_txg;
                 // The same snapshot of the volume's zvol, if it has one.
-                let disk = datasets.get(&names::disk(name));
+                let disk = datasets.get(&names::zvol_of(name));
                 let used_bytes: u64 = [Some(properties), disk]
                     .into_iter()
                     .flatten()
@@ -182,23 +182,23 @@ impl ZfsStore {
                 let belongs_to_volume =
                     is_on_volume || (name.starts_with(&branch_prefix) && epoch_of(&dataset) == epoch_of(&volume));
                 let id = names::parse_user_snapshot(name)?;
-                if names::is_disk(name) {
+                if names::is_zvol(name) {
                     return None;
                 }
-                let guid: Guid = properties.local(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
+                let guid: Guid = properties.local_value(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
                 belongs_to_volume.then_some(UserSnapshot {
                     id,
                     dataset,
-                    transaction: creation_txg(properties),
-                    used: used_bytes,
+                    creation_transaction: creation_txg(properties),
+                    used_bytes,
                     is_newest,
                     has_zvol: disk.is_some(),
-                    is_base: is_on_volume && properties.local(BASE).is_some(),
+                    is_backup_base: is_on_volume && properties.local_value(BASE).is_some(),
                     guid,
                 })
             })
             .collect();
-        snapshots.sort_by_key(|snapshot| (snapshot.transaction, snapshot.id));
+        snapshots.sort_by_key(|snapshot| (snapshot.creation_transaction, snapshot.id));
         Ok(snapshots)
     }
 
@@ -212,12 +212,12 @@ impl ZfsStore {
     /// Removes the volume's dataset and its branches. Datasets that clones of other volumes need are moved to
     /// `deleted`, for a later garbage collection. Returns whether any dataset was moved.
     pub(super) async fn remove_datasets(&self, id: VolumeId) -> Result<bool, Error> {
-        let volume = self.names.volume(id);
+        let volume = self.dataset_names.volume(id);
         let mut has_deferred = false;
         self.zfs.unmount(&volume).await?;
         let branches = self.list_branches(id).await?;
         let (next_branches, old_branches): (Vec<_>, Vec<_>) =
-            branches.into_iter().partition(|branch| *branch == self.names.next_branch(id));
+            branches.into_iter().partition(|branch| *branch == self.dataset_names.next_branch(id));
         for dataset in &next_branches {
             self.zfs.unmount(dataset).await?;
         }
@@ -234,7 +234,7 @@ impl ZfsStore {
             Err(error) if is_missing(&error) => Ok(false),
             Err(error) if has_clones(error.stderr()) => {
                 self.release_reservations(&dataset.name).await?;
-                self.zfs.rename("move volume to deleted", &dataset.name, &self.names.new_deleted()).await?;
+                self.zfs.rename("move volume to deleted", &dataset.name, &self.dataset_names.new_deleted()).await?;
                 Ok(true)
             }
             Err(error) => Err(self.zfs.command_error("destroy", error)),
@@ -247,10 +247,10 @@ impl ZfsStore {
     pub(super) async fn collect_garbage(&self) -> Result<(), Error> {
         let _guard = self.origins_lock.write().await;
         loop {
-            let mut datasets = self.zfs.get_all(&self.names.root, &["origin", EPOCH, BASE]).await?;
+            let mut datasets = self.zfs.get_all(&self.dataset_names.root_dataset, &["origin", EPOCH, BASE]).await?;
             // Ignore zvols, which are cloned and destroyed together with their volumes.
-            datasets.retain(|name, _| !names::is_disk(name));
-            let garbage = Garbage::find(&datasets, &self.names.root);
+            datasets.retain(|name, _| !names::is_zvol(name));
+            let garbage = Garbage::find(&datasets, &self.dataset_names.root_dataset);
             if garbage.datasets.is_empty() && garbage.snapshots.is_empty() {
                 return Ok(());
             }
@@ -287,7 +287,7 @@ impl Garbage {
             .collect();
         // While a volume is restored or replaced, the next branch counts as the volume too. Branches with another epoch
         // belong to a volume that was replaced or was never completed.
-        let epoch_of = |name: &str| all_datasets.get(name).map(|properties| properties.local(EPOCH));
+        let epoch_of = |name: &str| all_datasets.get(name).map(|properties| properties.local_value(EPOCH));
         let has_volume = |branch: &str, id: VolumeId| {
             [format!("{root}/instances/{id}"), format!("{root}/branches/{id}.next")]
                 .iter()
@@ -312,7 +312,8 @@ impl Garbage {
                 && !name.ends_with(&names::image_snapshot(""));
             let is_cloned = origins.contains(name.as_str());
             let is_in_garbage = datasets.iter().any(|dataset| dataset == parent_dataset);
-            let is_base = name.starts_with(&format!("{root}/instances/")) && all_datasets[*name].local(BASE).is_some();
+            let is_base =
+                name.starts_with(&format!("{root}/instances/")) && all_datasets[*name].local_value(BASE).is_some();
             name.contains('@')
                 && (names::is_hidden(name) || is_of_deleted_dataset)
                 && !is_cloned

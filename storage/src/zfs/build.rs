@@ -34,12 +34,12 @@ pub(super) struct ZfsBuild {
     /// Whether the volume's disk will be a zvol.
     pub(super) makes_zvol: bool,
     /// Whether the size limit is already set on the dataset.
-    pub(super) is_limited: bool,
+    pub(super) has_size_limit: bool,
     /// Where the last `zfs send` stream was interrupted, if it was.
     pub(super) interruption: Option<Interruption>,
     /// A guard that has the dataset destroyed after it is dropped, unless the dataset has become the volume. It is
     /// unrelated to a member's lease.
-    pub(super) lease: Lease,
+    pub(super) cleanup_guard: Lease,
 }
 
 impl ZfsStore {
@@ -49,7 +49,7 @@ impl ZfsStore {
         base: Option<SnapshotId>,
     ) -> Result<BuildStart, Error> {
         match self.prepare_build(new_volume, base).await? {
-            PreparedBuild::Already(attached) => Ok(BuildStart::Already(attached)),
+            PreparedBuild::AlreadyComplete(attached) => Ok(BuildStart::AlreadyComplete(attached)),
             PreparedBuild::New(mut build) => {
                 build.ensure_dataset().await?;
                 Ok(BuildStart::New(build))
@@ -70,23 +70,27 @@ impl ZfsStore {
             Some(base) => {
                 let existing_epoch = self.require_volume(new_volume.id).await?.epoch;
                 if existing_epoch != new_volume.epoch {
-                    return Err(Error::Epoch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
+                    return Err(Error::EpochMismatch {
+                        id: new_volume.id,
+                        found: existing_epoch,
+                        wanted: new_volume.epoch,
+                    });
                 }
                 Some(self.find_snapshot(new_volume.id, base).await?)
             }
             None => match self.prepare_destination(new_volume).await? {
-                Destination::Taken(attached) => return Ok(PreparedBuild::Already(attached)),
+                Destination::AlreadyComplete(attached) => return Ok(PreparedBuild::AlreadyComplete(attached)),
                 Destination::Free(_) => None,
             },
         };
-        let dataset = self.names.new_view();
-        let lease = self.lease(dataset.clone());
+        let dataset = self.dataset_names.new_view();
+        let lease = self.cleanup_guard(dataset.clone());
         // If the base's disk is a file and not a zvol, it stays a file.
         let makes_zvol = self.makes_zvol(new_volume.content) && base.as_ref().is_none_or(|base| base.has_zvol);
         let store = self.clone();
         let mut new_volume = *new_volume;
         // A refreshed volume keeps its existing reservation.
-        new_volume.accounting.reserves_space &= base.is_none();
+        new_volume.size_accounting.reserves_space &= base.is_none();
         let build = ZfsBuild {
             store,
             new_volume,
@@ -94,9 +98,9 @@ impl ZfsStore {
             base,
             has_dataset: false,
             makes_zvol,
-            is_limited: true,
+            has_size_limit: true,
             interruption: None,
-            lease,
+            cleanup_guard: lease,
         };
         Ok(PreparedBuild::New(Box::new(build).in_place_if_replica().await?))
     }
@@ -105,7 +109,7 @@ impl ZfsStore {
 /// See [`ZfsStore::prepare_build`].
 pub(super) enum PreparedBuild {
     /// The volume already exists and is complete.
-    Already(Attached),
+    AlreadyComplete(Attached),
     New(Box<ZfsBuild>),
 }
 
@@ -155,14 +159,14 @@ impl ZfsBuild {
     /// Validates the current state, and moves a disk that is still a file into its zvol.
     async fn validate_state(&self) -> Result<(), Error> {
         self.store.zfs.mount(&self.dataset).await?;
-        let directory = self.dataset.mount.clone();
+        let directory = self.dataset.mount_point.clone();
         spawn_blocking("check state", move || disk::refuse_links(&directory, ORIGIN_IN_ERRORS)).await??;
         if self.makes_zvol {
             self.store.move_to_zvol(&self.dataset, None, self.new_volume.block_size).await?;
         }
         if !self.store.has_zvol(&self.dataset).await? {
             let content = self.new_volume.content;
-            let directory = self.dataset.mount.clone();
+            let directory = self.dataset.mount_point.clone();
             return spawn_blocking("check state", move || disk::check_directory(&directory, content, ORIGIN_IN_ERRORS))
                 .await?
                 .map(drop);
@@ -177,9 +181,9 @@ impl ZfsBuild {
         let store = &self.store;
         let new_volume = &self.new_volume;
         store.check_and_resize(&self.dataset, new_volume, 0, ORIGIN_IN_ERRORS).await?;
-        if !self.is_limited && new_volume.content == Content::Files {
+        if !self.has_size_limit && new_volume.content == Content::Files {
             let limits =
-                Quotas::of_files(new_volume.size, Accounting { reserves_space: false, ..new_volume.accounting });
+                Quotas::of_files(new_volume.size, Accounting { reserves_space: false, ..new_volume.size_accounting });
             store.set_quotas(&self.dataset.name, Quotas::default(), limits).await?;
         }
         store.sync(&self.dataset).await?;
@@ -187,14 +191,14 @@ impl ZfsBuild {
         store.unmount_when_idle(&self.dataset).await?;
         if self.base.is_some() {
             store.refresh(new_volume.id, &self.dataset).await?;
-            self.lease.keep_dataset();
-            return store.attach(&store.names.volume(new_volume.id)).await;
+            self.cleanup_guard.keep_dataset();
+            return store.attach(&store.dataset_names.volume(new_volume.id)).await;
         }
         match store.prepare_destination(new_volume).await? {
-            Destination::Taken(attached) => Ok(attached),
+            Destination::AlreadyComplete(attached) => Ok(attached),
             Destination::Free(target) => {
                 store.move_into_place(&self.dataset, &target).await?;
-                self.lease.keep_dataset();
+                self.cleanup_guard.keep_dataset();
                 store.activate(new_volume, &target).await
             }
         }
@@ -207,7 +211,7 @@ impl Build for ZfsBuild {
         self.ensure_dataset().await?;
         self.store.zfs.mount(&self.dataset).await?;
         let new_volume = self.new_volume;
-        let directory = self.dataset.mount.clone();
+        let directory = self.dataset.mount_point.clone();
         let error_context = self.store.zfs.error_context.clone();
         let prepare_state = move || -> Result<(), Error> {
             if keep_content {

@@ -4,10 +4,10 @@
 use super::names;
 use basalt_model::SnapshotId;
 
-/// A stream that was interrupted while this part of the snapshot `point` was being received.
+/// A stream that was interrupted while this part of the snapshot `snapshot` was being received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interruption {
-    pub(super) point: SnapshotId,
+    pub(super) snapshot: SnapshotId,
     pub(super) part: StreamPart,
 }
 
@@ -33,7 +33,7 @@ impl StreamPart {
     pub(super) fn dataset_name(self, name: &str) -> String {
         match self {
             StreamPart::Volume => name.to_owned(),
-            StreamPart::Disk => names::disk(name),
+            StreamPart::Disk => names::zvol_of(name),
         }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
             if !fs::exists("/dev/fuse") {
                 return Err("neither /dev/zfs nor /dev/fuse exists".to_owned());
             }
-            match runner.run(Invocation::new(DAEMON).arg("--help").deadline(START_TIMEOUT)).await {
+            match runner.run(Invocation::new(DAEMON).arg("--help").time_limit(START_TIMEOUT)).await {
                 Err(error @ ExecError::NotFound { .. }) => Err(error.to_string()),
                 // The program can be run; its output does not matter.
                 Ok(_) | Err(ExecError::Failed { .. }) => Ok(format!("{ZFS_FUSE} (started when first used)")),
@@ -86,7 +86,7 @@ pub(super) async fn ensure_running(
     remove_stale_pid_file(Path::new(PID_FILE))
         .map_err(|error| Error::io(error_context, "remove the pid file of a dead zfs-fuse", error))?;
     let start_result =
-        runner.run(Invocation::new(DAEMON).args(["--no-kstat-mount", "-p", PID_FILE]).deadline(START_TIMEOUT)).await;
+        runner.run(Invocation::new(DAEMON).args(["--no-kstat-mount", "-p", PID_FILE]).time_limit(START_TIMEOUT)).await;
     let started_at = Instant::now();
     loop {
         match runner.run(argv::ping()).await {

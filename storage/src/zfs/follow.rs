@@ -19,25 +19,25 @@ impl ZfsBuild {
     /// Switches to receiving in place, if the volume is a replica and the base is a snapshot of its current dataset.
     pub(super) async fn in_place_if_replica(mut self: Box<Self>) -> Result<Box<Self>, Error> {
         let store = self.store.clone();
-        let volume = self.store.names.volume(self.new_volume.id);
+        let volume = self.store.dataset_names.volume(self.new_volume.id);
         let base = self.base.clone().filter(|base| self.new_volume.is_replica && base.dataset == volume.name);
         let Some(base) = base else { return Ok(self) };
         store.unmount_when_idle(&volume).await?;
-        for dataset in [volume.name.clone(), names::disk(&volume.name)] {
+        for dataset in [volume.name.clone(), names::zvol_of(&volume.name)] {
             // Fails harmlessly if there is no interrupted receive.
             let _ = store.zfs.try_run(argv::abort_receive(&dataset)).await;
         }
         let datasets = store.zfs.get_all(&volume.name, &["createtxg"]).await?;
         let is_newer_than_base =
-            |properties: &Properties| properties.number("createtxg").is_some_and(|txg| txg > base.transaction);
-        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
+            |properties: &Properties| properties.number("createtxg").is_some_and(|txg| txg > base.creation_transaction);
+        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@') && !names::is_zvol(name));
         for (snapshot_name, _) in snapshots.filter(|(_, properties)| is_newer_than_base(properties)) {
             store.zfs.destroy("destroy later state", snapshot_name).await?;
         }
         // Free the data that the dataset holds beyond its snapshots.
         store.shrink_branch(self.new_volume.id, &volume).await?;
-        // `lease` is a guard that would destroy the build's dataset when it is dropped. Cancel that.
-        self.lease.keep_dataset();
+        // `cleanup_guard` is a guard that would destroy the build's dataset when it is dropped. Cancel that.
+        self.cleanup_guard.keep_dataset();
         self.dataset = volume;
         self.base = None;
         self.has_dataset = true;
@@ -46,6 +46,6 @@ impl ZfsBuild {
 
     /// Whether snapshots are received directly into the volume's dataset.
     pub(super) fn is_in_place(&self) -> bool {
-        self.dataset == self.store.names.volume(self.new_volume.id)
+        self.dataset == self.store.dataset_names.volume(self.new_volume.id)
     }
 }

@@ -14,7 +14,7 @@ use crate::{Content, Error, Images, Progress};
 #[async_trait]
 impl Images for ZfsStore {
     async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error> {
-        self.zfs.exists(&self.names.image(fingerprint).image_snapshot()).await
+        self.zfs.exists(&self.dataset_names.image(fingerprint).image_snapshot()).await
     }
 
     async fn ensure(&self, fingerprint: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
@@ -22,8 +22,8 @@ impl Images for ZfsStore {
         if self.has(fingerprint).await? {
             return Ok(());
         }
-        let image = self.names.image(fingerprint);
-        let deleted_name = self.names.deleted_image(fingerprint);
+        let image = self.dataset_names.image(fingerprint);
+        let deleted_name = self.dataset_names.deleted_image(fingerprint);
         self.remove(&image).await?;
         // An image that was deleted while it had clones is still in `deleted`, and need not be unpacked again.
         if self.zfs.exists(&names::image_snapshot(&deleted_name)).await? {
@@ -44,20 +44,23 @@ impl Images for ZfsStore {
     async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
         let _guard = self.unpack_lock.lock().await;
         let _origins_guard = self.origins_lock.write().await;
-        let image = self.names.image(fingerprint);
+        let image = self.dataset_names.image(fingerprint);
         if !self.zfs.exists(&image.name).await? {
             return Ok(());
         }
-        let datasets = self.zfs.get_all(&self.names.root, &["origin"]).await?;
+        let datasets = self.zfs.get_all(&self.dataset_names.root_dataset, &["origin"]).await?;
         let snapshot = image.image_snapshot();
         if datasets.values().any(|properties| properties.get("origin") == Some(&snapshot)) {
-            return self.zfs.rename("move image to deleted", &image.name, &self.names.deleted_image(fingerprint)).await;
+            return self
+                .zfs
+                .rename("move image to deleted", &image.name, &self.dataset_names.deleted_image(fingerprint))
+                .await;
         }
         self.remove(&image).await
     }
 
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
-        let directory = self.names.directory("images");
+        let directory = self.dataset_names.directory("images");
         let datasets = self.zfs.get_all(&directory, &["used"]).await?;
         let complete_images = parse::children(&datasets, &directory)
             .filter(|(name, _)| datasets.contains_key(&names::image_snapshot(&format!("{directory}/{name}"))));
@@ -75,7 +78,7 @@ impl ZfsStore {
         content: Content,
     ) -> Result<(), Error> {
         let _origins_guard = self.origins_lock.read().await;
-        let snapshot = self.names.image(fingerprint).image_snapshot();
+        let snapshot = self.dataset_names.image(fingerprint).image_snapshot();
         match self.zfs.try_run(argv::clone(&snapshot, dataset, properties)).await {
             Err(error) if is_missing(&error) => {
                 Err(Error::not_found(format!("image {fingerprint} in {}", self.zfs.error_context)))
@@ -92,17 +95,23 @@ impl ZfsStore {
         files: &ImageFiles,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let image = self.names.image(fingerprint);
+        let image = self.dataset_names.image(fingerprint);
         self.zfs.run("create image", argv::create(&image, &[])).await?;
         self.zfs.mount(&image).await?;
-        let mount_point = image.mount.clone();
+        let mount_point = image.mount_point.clone();
         let prepare_result = spawn_blocking("prepare image", move || make_private(&mount_point)).await?;
         prepare_result.map_err(|error| self.io_error("prepare image", error))?;
         // Use the pool's space: a dataset reports little more than the free space as its size, so its reserve would
         // shrink as the pool fills.
-        let limits = Limits { bytes: crate::Volumes::space(self).await?.spare_bytes(), ..Limits::default() };
-        let job =
-            image::UnpackJob { error_context: &self.zfs.error_context, files, target: &image.mount, limits, progress };
+        let limits =
+            Limits { max_bytes: crate::Volumes::space(self).await?.bytes_above_reserve(), ..Limits::default() };
+        let job = image::UnpackJob {
+            error_context: &self.zfs.error_context,
+            files,
+            target: &image.mount_point,
+            limits,
+            progress,
+        };
         unpack::unpack(&*self.zfs.runner, job).await?;
         if self.makes_zvol(Content::Block) {
             self.move_to_zvol(&image, None, None).await?;
@@ -116,11 +125,13 @@ impl ZfsStore {
 
     /// Removes images that a crash left incomplete. Only call this while no image is being unpacked.
     pub(super) async fn sweep_images(&self) -> Result<(), Error> {
-        let directory = self.names.directory("images");
+        let directory = self.dataset_names.directory("images");
         let datasets = self.zfs.get_all(&directory, &["used"]).await?;
         for (name, _) in parse::children(&datasets, &directory) {
-            let dataset =
-                Dataset { name: format!("{directory}/{name}"), mount: self.names.mounts.join("images").join(name) };
+            let dataset = Dataset {
+                name: format!("{directory}/{name}"),
+                mount_point: self.dataset_names.mount_directory.join("images").join(name),
+            };
             if !datasets.contains_key(&dataset.image_snapshot()) {
                 tracing::info!(dataset = dataset.name, "removing an incomplete image");
                 self.remove(&dataset).await?;

@@ -41,13 +41,13 @@ impl Record {
     }
 }
 
-/// The expected stream: the ZFS GUIDs of its base (`from`) and target (`to`) snapshots, and the number of the ZFS
+/// The expected stream: the ZFS GUIDs of its base (`from`) and target (`snapshot_guid`) snapshots, and the number of the ZFS
 /// object whose changes are collected.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Increment {
-    pub(super) from: u64,
-    pub(super) to: u64,
-    pub(super) object: u64,
+    pub(super) base_guid: u64,
+    pub(super) snapshot_guid: u64,
+    pub(super) object_number: u64,
 }
 
 impl Increment {
@@ -78,7 +78,7 @@ impl Increment {
             Err(invalid_stream_error("has an unknown header"))
         } else if version & !KNOWN_FEATURES != SINGLE_STREAM_VERSION || flags & !KNOWN_FLAGS != 0 {
             Err(invalid_stream_error(&format!("has unknown features ({version:#x}) or flags ({flags:#x})")))
-        } else if (record.u64_at(40), record.u64_at(48)) == (self.to, self.from) {
+        } else if (record.u64_at(40), record.u64_at(48)) == (self.snapshot_guid, self.base_guid) {
             Ok(())
         } else {
             Err(invalid_stream_error("is of other snapshots"))
@@ -94,7 +94,7 @@ impl Increment {
         // correctly.
         let (guid_offset, payload_bytes) = match kind {
             OBJECT => (40, u64::from(record.u32_at(28)).next_multiple_of(8)),
-            FREE_OBJECTS if (object..object.saturating_add(record.u64_at(16))).contains(&self.object) => {
+            FREE_OBJECTS if (object..object.saturating_add(record.u64_at(16))).contains(&self.object_number) => {
                 return Err(invalid_stream_error("removes the disk"));
             }
             FREE_OBJECTS => (24, 0),
@@ -105,12 +105,12 @@ impl Increment {
             SPILL => (24, record.u64_at(16)),
             _ => return Err(invalid_stream_error(&format!("has an unknown record of type {kind}"))),
         };
-        if record.u64_at(guid_offset) != self.to {
+        if record.u64_at(guid_offset) != self.snapshot_guid {
             return Err(invalid_stream_error("has a record of another snapshot"));
         }
         match kind {
-            WRITE if object == self.object => changed_pieces.written.add(record.u64_at(24), payload_bytes),
-            FREE if object == self.object => changed_pieces.freed.add(record.u64_at(16), record.u64_at(24)),
+            WRITE if object == self.object_number => changed_pieces.written.add(record.u64_at(24), payload_bytes),
+            FREE if object == self.object_number => changed_pieces.freed.add(record.u64_at(16), record.u64_at(24)),
             _ => {}
         }
         Ok(payload_bytes)
@@ -125,7 +125,7 @@ fn invalid_stream_error(reason: &str) -> io::Error {
 mod tests {
     use super::*;
 
-    const INCREMENT: Increment = Increment { from: 77, to: 88, object: 1 };
+    const INCREMENT: Increment = Increment { base_guid: 77, snapshot_guid: 88, object_number: 1 };
     const MIB: u64 = 1 << 20;
 
     fn record(kind: u32, fields: &[u64], data: usize) -> Vec<u8> {

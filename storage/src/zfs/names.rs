@@ -44,21 +44,21 @@ const INCOMING: &str = "coming";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Names {
     /// The dataset that contains all datasets of the pool.
-    pub(super) root: String,
+    pub(super) root_dataset: String,
     /// The directory that volumes and images are mounted below.
-    pub(super) mounts: PathBuf,
+    pub(super) mount_directory: PathBuf,
 }
 
 /// A dataset and where it is mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Dataset {
     pub(super) name: String,
-    pub(super) mount: PathBuf,
+    pub(super) mount_point: PathBuf,
 }
 
 impl Names {
     pub(super) fn directory(&self, directory: &str) -> String {
-        format!("{}/{directory}", self.root)
+        format!("{}/{directory}", self.root_dataset)
     }
 
     pub(super) fn volume(&self, id: VolumeId) -> Dataset {
@@ -80,12 +80,15 @@ impl Names {
 
     /// The branch that is about to become the volume. While it is being filled, it is mounted beside the volume.
     pub(super) fn next_branch(&self, id: VolumeId) -> Dataset {
-        let mount = self.mounts.join("views").join(format!("{id}.{NEXT}"));
-        Dataset { mount, ..self.branch_named(id, NEXT) }
+        let mount = self.mount_directory.join("views").join(format!("{id}.{NEXT}"));
+        Dataset { mount_point: mount, ..self.branch_named(id, NEXT) }
     }
 
     fn branch_named(&self, id: VolumeId, name: &str) -> Dataset {
-        Dataset { name: format!("{}/{id}.{name}", self.directory("branches")), mount: self.volume(id).mount }
+        Dataset {
+            name: format!("{}/{id}.{name}", self.directory("branches")),
+            mount_point: self.volume(id).mount_point,
+        }
     }
 
     /// A new, unique name for a view.
@@ -104,7 +107,10 @@ impl Names {
     }
 
     fn dataset(&self, directory: &str, name: &str) -> Dataset {
-        Dataset { name: format!("{}/{name}", self.directory(directory)), mount: self.mounts.join(directory).join(name) }
+        Dataset {
+            name: format!("{}/{name}", self.directory(directory)),
+            mount_point: self.mount_directory.join(directory).join(name),
+        }
     }
 }
 
@@ -115,12 +121,12 @@ impl Dataset {
 
     /// The directory inside that becomes `/`.
     pub(super) fn rootfs(&self) -> PathBuf {
-        self.mount.join("rootfs")
+        self.mount_point.join("rootfs")
     }
 }
 
 /// The name of the zvol of a volume's dataset, or of the zvol's snapshot if `name` is a snapshot.
-pub(super) fn disk(name: &str) -> String {
+pub(super) fn zvol_of(name: &str) -> String {
     match name.split_once('@') {
         Some((dataset, snapshot)) => format!("{dataset}/{DISK}@{snapshot}"),
         None => format!("{name}/{DISK}"),
@@ -128,7 +134,7 @@ pub(super) fn disk(name: &str) -> String {
 }
 
 /// Whether `name` is the zvol of a volume, or a snapshot of such a zvol.
-pub(super) fn is_disk(name: &str) -> bool {
+pub(super) fn is_zvol(name: &str) -> bool {
     name.split('@')
         .next()
         .and_then(|dataset| dataset.rsplit_once('/'))
@@ -192,8 +198,8 @@ mod tests {
     #[test]
     fn disks_follow_their_volumes() {
         for (volume, of) in [("p/disk/i", "p/disk/i/disk"), ("p/i@snap-s", "p/i/disk@snap-s")] {
-            assert_eq!(disk(volume), of);
-            assert!(is_disk(of) && !is_disk(volume));
+            assert_eq!(zvol_of(volume), of);
+            assert!(is_zvol(of) && !is_zvol(volume));
         }
     }
 }

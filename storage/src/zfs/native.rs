@@ -49,7 +49,7 @@ impl Native for ZfsStore {
         progress: &Progress,
     ) -> Result<(), Error> {
         let request = self.find_send_snapshots(id, base, point).await?;
-        self.send_parts(&request, None, Output { out, progress, in_pieces: request.point.has_zvol }).await
+        self.send_parts(&request, None, Output { out, progress, is_framed: request.snapshot.has_zvol }).await
     }
 
     async fn resume(
@@ -70,15 +70,15 @@ impl Native for ZfsStore {
         };
         // Remove the one-character prefix that names the part; the rest is the token of ZFS.
         let token = &token[1..];
-        self.check_token(token, &part.dataset_name(&request.point.name())).await?;
-        let out = Output { out, progress, in_pieces: request.point.has_zvol };
+        self.check_token(token, &part.dataset_name(&request.snapshot.name())).await?;
+        let out = Output { out, progress, is_framed: request.snapshot.has_zvol };
         self.send_parts(&request, Some((part, token)), out).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         match self.prepare_build(to, base).await? {
             PreparedBuild::New(build) => Ok(build),
-            PreparedBuild::Already(_) => Err(Error::invalid(format!("volume {}", to.id), "exists already")),
+            PreparedBuild::AlreadyComplete(_) => Err(Error::invalid(format!("volume {}", to.id), "exists already")),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Native for ZfsStore {
 /// The snapshot to send (`point`), and the base snapshot if the stream is incremental.
 struct SendRequest {
     base: Option<UserSnapshot>,
-    point: UserSnapshot,
+    snapshot: UserSnapshot,
 }
 
 impl ZfsStore {
@@ -108,7 +108,7 @@ impl ZfsStore {
                 "the disk was a file in one of the snapshots, and is a zvol in the other",
             ))
         } else {
-            Ok(SendRequest { base, point })
+            Ok(SendRequest { base, snapshot: point })
         }
     }
 
@@ -120,10 +120,10 @@ impl ZfsStore {
         mut out: Output<'_>,
     ) -> Result<(), Error> {
         let parts =
-            if request.point.has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
+            if request.snapshot.has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
         let base = request.base.as_ref().map(UserSnapshot::name);
-        let point = request.point.name();
-        if request.point.has_zvol {
+        let point = request.snapshot.name();
+        if request.snapshot.has_zvol {
             out.write(&ZVOL_STREAM_MAGIC).await.map_err(|error| self.io_error("write stream", error))?;
         }
         for part in parts {
@@ -168,7 +168,7 @@ impl ZfsStore {
         let output = result.map_err(|error| token_error(error.stderr().trim().to_owned()))?;
         let properties = self.zfs.get(snapshot, &["guid"]).await?;
         let expected_guid = properties.and_then(|properties| properties.number("guid"));
-        if expected_guid.is_some() && expected_guid == target_guid(&(output.text() + &output.stderr_tail)) {
+        if expected_guid.is_some() && expected_guid == target_guid(&(output.stdout_text() + &output.stderr_tail)) {
             Ok(())
         } else {
             Err(token_error("belongs to another snapshot".to_owned()))
@@ -194,7 +194,7 @@ impl NativeBuild for ZfsBuild {
         let resumed_part = self
             .interruption
             .take()
-            .filter(|interruption| interruption.point == point)
+            .filter(|interruption| interruption.snapshot == point)
             .map(|interruption| interruption.part);
         if resumed_part.is_none() {
             self.check_snapshot_unused(point).await?;
@@ -206,7 +206,7 @@ impl NativeBuild for ZfsBuild {
         input.read_exact(&mut head).await.map_err(|error| self.stream_read_error(error))?;
         progress.add(head.len() as u64);
         let has_zvol = head == ZVOL_STREAM_MAGIC;
-        let mut input = Input { from: input, progress, in_pieces: has_zvol, remaining_in_piece: 0 };
+        let mut input = Input { from: input, progress, is_framed: has_zvol, remaining_in_piece: 0 };
         let name = names::user_snapshot(&self.dataset.name, point);
         // In place means directly into the volume's dataset. The snapshot then gets its name only once it is complete.
         let receive_name = if self.is_in_place() { names::incoming_snapshot(&self.dataset.name) } else { name.clone() };
@@ -221,7 +221,7 @@ impl NativeBuild for ZfsBuild {
             }
             let command = self.receive_command(*part, &receive_name, resumed_part == Some(*part));
             if let Err(error) = self.receive_part(command, head, &mut input).await {
-                self.interruption = Some(Interruption { point, part: *part });
+                self.interruption = Some(Interruption { snapshot: point, part: *part });
                 return Err(error);
             }
         }
@@ -231,7 +231,7 @@ impl NativeBuild for ZfsBuild {
         // The disk stays a zvol or a file, as on the sender.
         self.makes_zvol = has_zvol;
         // A dataset that this stream has just created has no size limit yet.
-        self.is_limited = self.has_dataset && self.is_limited;
+        self.has_size_limit = self.has_dataset && self.has_size_limit;
         self.has_dataset = true;
         let guid = guid.to_string();
         self.store.zfs.run("name state", argv::set(&name, (GUID, &guid))).await
@@ -256,7 +256,7 @@ impl ZfsBuild {
         }
         let base = self.base.as_ref().map(|base| part.dataset_name(&base.name()));
         let stamps = self.store.new_stamps(&self.new_volume);
-        let mount_point = names::path_text(&self.dataset.mount);
+        let mount_point = names::path_text(&self.dataset.mount_point);
         let properties: Vec<argv::Property<'_>> = match part {
             // The size limit is set when the volume is complete, because an earlier snapshot may be larger.
             StreamPart::Volume => stamps

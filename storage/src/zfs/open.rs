@@ -20,7 +20,7 @@ use crate::memory::LocationRecord;
 use crate::{Error, StorageHost, state_id};
 
 pub(crate) use grow::grow;
-pub(crate) use take::take;
+pub(crate) use take::take_over;
 
 /// Properties that all volumes inherit from the pool's container datasets, whatever their parent has. ZFS applies the
 /// `volmode` of a new zvol only after it has exposed the partitions, so that property must be inherited.
@@ -57,7 +57,7 @@ struct PoolSetup {
     storage: PoolStorage,
     owner: Owner,
     /// The record in the state directory of where the pool was created.
-    location: LocationRecord,
+    location_record: LocationRecord,
 }
 
 /// See [`super::open`].
@@ -69,7 +69,7 @@ pub(super) async fn open(
     let setup = PoolSetup::start(host, name, config).await?;
     if !setup.find_or_import().await? {
         // Refuse to create an empty pool where one was created before.
-        setup.location.check_not_lost()?;
+        setup.location_record.check_not_lost()?;
         setup.create_zpool().await?;
     }
     setup.take_ownership().await?;
@@ -107,7 +107,7 @@ pub(crate) async fn remove(
     if setup.find_or_import().await? && setup.is_ours().await? {
         setup.destroy().await?;
     }
-    setup.location.forget()?;
+    setup.location_record.forget()?;
     setup.storage.remove().map_err(|error| setup.io_error("remove files", error))?;
     for directory in ["instances", "images", "views", ""] {
         setup.zfs.remove_directory(&host.pool_dir(name).join(directory)).await?;
@@ -122,12 +122,15 @@ impl PoolSetup {
         let flavour = Flavour::detect();
         let error_context = format!("pool {name}");
         daemon::ensure_running(&*host.runner, flavour, &error_context).await?;
-        let owner =
-            Owner { member: host.member.to_string(), state_dir: path_text(&host.state_dir), pool: name.to_string() };
-        let names = Names { root: storage.root_dataset().to_owned(), mounts: host.pool_dir(name) };
+        let owner = Owner {
+            member: host.member_name.to_string(),
+            state_dir: path_text(&host.state_dir),
+            pool: name.to_string(),
+        };
+        let names = Names { root_dataset: storage.root_dataset().to_owned(), mount_directory: host.pool_dir(name) };
         let location = LocationRecord::new(host, name, storage.vdev().unwrap_or(Path::new(storage.root_dataset())));
-        let zfs = Zfs { flavour, runner: host.runner.clone(), names, error_context };
-        Ok(PoolSetup { zfs, storage, owner, location })
+        let zfs = Zfs { flavour, runner: host.runner.clone(), dataset_names: names, error_context };
+        Ok(PoolSetup { zfs, storage, owner, location_record: location })
     }
 
     fn io_error(&self, step: &str, error: std::io::Error) -> Error {
@@ -155,7 +158,7 @@ impl PoolSetup {
         if !fs::try_exists(vdev).map_err(|error| self.io_error("look for source", error))? {
             return match self.storage.source {
                 Source::File { .. } => Ok(false),
-                Source::Device(_) | Source::Existing(_) => Err(Error::not_found(path_text(vdev))),
+                Source::Device(_) | Source::ExistingDataset(_) => Err(Error::not_found(path_text(vdev))),
             };
         }
         self.storage.prepare_import_directory(vdev).map_err(|error| self.io_error("prepare import", error))?;
@@ -178,7 +181,7 @@ impl PoolSetup {
             Ok(false)
         } else if stderr.contains("in use from another system") {
             Err(Error::Host {
-                place: self.zfs.error_context.clone(),
+                location: self.zfs.error_context.clone(),
                 step: format!("zpool {zpool} was last used by another system"),
                 source: format!("if no other host uses it now, run `{}` and try again", import_command(true)).into(),
             })
@@ -190,17 +193,19 @@ impl PoolSetup {
     /// The current path of the vdev, because disks can change their names at boot. A pool that has not been created yet
     /// always uses the configured path.
     fn current_vdev_path(&self, vdev: &Path) -> Result<PathBuf, Error> {
-        let was_created =
-            self.location.was_created().map_err(|error| self.io_error("look for its previous location", error))?;
+        let was_created = self
+            .location_record
+            .was_created()
+            .map_err(|error| self.io_error("look for its previous location", error))?;
         Ok(was_created.then(|| self.storage.remembered_disk()).flatten().unwrap_or_else(|| vdev.to_owned()))
     }
 
     async fn is_imported(&self) -> Result<bool, Error> {
         match self.zfs.runner.run(argv::health(&self.storage.zpool)).await {
-            Ok(output) => match output.text().trim() {
+            Ok(output) => match output.stdout_text().trim() {
                 "ONLINE" | "DEGRADED" => Ok(true),
                 health => Err(Error::Host {
-                    place: self.zfs.error_context.clone(),
+                    location: self.zfs.error_context.clone(),
                     step: format!("zpool {} is {health}", self.storage.zpool),
                     source: "see `zpool status`".into(),
                 }),
@@ -218,7 +223,7 @@ impl PoolSetup {
         let length = match &self.storage.source {
             Source::File { path, .. } => fs::metadata(path).map_or(0, |metadata| metadata.len()),
             // `zpool create` itself refuses a device that holds data.
-            Source::Device(_) | Source::Existing(_) => 0,
+            Source::Device(_) | Source::ExistingDataset(_) => 0,
         };
         if length > 0 && !was_creation_started {
             return Err(self.invalid_error(format!(
@@ -251,15 +256,15 @@ impl PoolSetup {
     fn ownership(&self, properties: &parse::Properties) -> Result<Ownership, Error> {
         let owner = &self.owner;
         // The `POOL` stamp is set last. If it is missing, the dataset was never stamped, or stamping was interrupted.
-        // `local` ignores inherited values.
-        let Some(pool) = properties.local(POOL) else {
+        // `local_value` ignores inherited values.
+        let Some(pool) = properties.local_value(POOL) else {
             let differs = |(name, value): &argv::Property<'_>| {
-                properties.local(name).is_some_and(|stamped_value| stamped_value != *value)
+                properties.local_value(name).is_some_and(|stamped_value| stamped_value != *value)
             };
             return Ok(if owner.stamps().iter().any(differs) { Ownership::Theirs } else { Ownership::Unstamped });
         };
-        let member = properties.local(MEMBER);
-        let state_dir = properties.local(STATE_DIR).unwrap_or_default();
+        let member = properties.local_value(MEMBER);
+        let state_dir = properties.local_value(STATE_DIR).unwrap_or_default();
         // A loop file inside the state directory belongs to this member, even if it is stamped with another member
         // name.
         let is_same_member = member == Some(&owner.member) || self.storage.is_in_state_dir();
@@ -287,17 +292,17 @@ impl PoolSetup {
             Ownership::Moved => self.write_stamps().await?,
             Ownership::Theirs => return Err(self.invalid_error(self.foreign_owner_message(&properties))),
             Ownership::Unstamped => {
-                let Source::Existing(root) = &self.storage.source else {
+                let Source::ExistingDataset(root) = &self.storage.source else {
                     return Err(self.invalid_error(format!("zpool {} is not a Basalt pool", self.storage.zpool)));
                 };
                 if parse::children(&self.zfs.get_children(root, &["used"]).await?, root).next().is_some() {
                     return Err(self.invalid_error(format!("dataset {root} is not empty")));
                 }
-                self.location.check_not_lost()?;
+                self.location_record.check_not_lost()?;
                 self.write_stamps().await?;
             }
         }
-        self.location.save()?;
+        self.location_record.save()?;
         self.storage.remove_creation_mark().map_err(|error| self.io_error("remove mark", error))
     }
 
@@ -309,7 +314,7 @@ impl PoolSetup {
     }
 
     fn foreign_owner_message(&self, properties: &parse::Properties) -> String {
-        let stamp_value = |name| properties.local(name).unwrap_or("?");
+        let stamp_value = |name| properties.local_value(name).unwrap_or("?");
         format!(
             "{} belongs to pool {} of member {} in {}; choose another with zfs.pool_name or source",
             self.storage.root_dataset(),
@@ -327,11 +332,11 @@ impl PoolSetup {
         let datasets = self.zfs.get_children(root, &names).await?;
         for directory in DIRECTORIES.map(|directory| format!("{root}/{directory}")) {
             let Some(properties) = datasets.get(&directory) else {
-                self.zfs.run("lay out", argv::create_directory(&directory, inherited_properties)).await?;
+                self.zfs.run("lay out", argv::create_parent_dataset(&directory, inherited_properties)).await?;
                 continue;
             };
             // Earlier releases did not set these properties. A pool that is too full to set them must still open.
-            for property in inherited_properties.iter().filter(|(name, _)| properties.local(name).is_none()) {
+            for property in inherited_properties.iter().filter(|(name, _)| properties.local_value(name).is_none()) {
                 if let Err(error) = self.zfs.try_run(argv::set(&directory, *property)).await {
                     tracing::warn!(dataset = directory, %error, "cannot set a property that volumes inherit");
                 }
@@ -345,20 +350,20 @@ impl PoolSetup {
         let instances = format!("{root}/instances");
         let datasets = self.zfs.get_all(root, &["used"]).await?;
         if parse::children(&datasets, &instances).next().is_some() {
-            return Err(Error::Busy { what: self.zfs.error_context.clone(), why: "it holds volumes".into() });
+            return Err(Error::Busy { object: self.zfs.error_context.clone(), why: "it holds volumes".into() });
         }
         // A zpool that Basalt created is destroyed entirely, so it must contain no foreign datasets.
         let foreign_dataset = parse::children(&datasets, root).find(|(name, _)| !DIRECTORIES.contains(name));
         if let (Some((name, _)), Some(_)) = (foreign_dataset, self.storage.vdev()) {
             let reason = format!("dataset {root}/{name} is not part of it: move that elsewhere first");
-            return Err(Error::Busy { what: self.zfs.error_context.clone(), why: reason });
+            return Err(Error::Busy { object: self.zfs.error_context.clone(), why: reason });
         }
-        self.location.forget()?;
+        self.location_record.forget()?;
         match &self.storage.source {
             Source::File { .. } | Source::Device(_) => {
                 self.zfs.run("destroy zpool", argv::destroy_pool(&self.storage.zpool)).await
             }
-            Source::Existing(_) => {
+            Source::ExistingDataset(_) => {
                 // Destroy the temporary clones in `views` first, as they keep the other datasets in use. `views` itself
                 // is needed until the end, because a stalled zfs-fuse is woken by creating a dataset in it.
                 let views = format!("{root}/views");

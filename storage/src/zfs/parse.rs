@@ -20,7 +20,7 @@ impl Properties {
     }
 
     /// A user property that was set on this dataset, not inherited.
-    pub(super) fn local(&self, name: &str) -> Option<&str> {
+    pub(super) fn local_value(&self, name: &str) -> Option<&str> {
         self.0.get(name).filter(|value| value.is_local).map(|value| value.text.as_str())
     }
 
@@ -75,8 +75,8 @@ p/images/g\torigin\tp/images/f@readonly\t-\n";
     fn reads_properties() {
         let all = properties(OUTPUT).unwrap();
         assert_eq!(all["p"].number("used"), Some(700_416));
-        assert_eq!(all["p"].local("basalt:pool"), Some("default"));
-        assert_eq!(all["p/images"].local("basalt:pool"), None);
+        assert_eq!(all["p"].local_value("basalt:pool"), Some("default"));
+        assert_eq!(all["p/images"].local_value("basalt:pool"), None);
         assert_eq!(all["p/images"].get("basalt:pool"), Some("default"));
         assert_eq!(all["p/images/f"].get("origin"), None);
         let names: Vec<_> = children(&all, "p/images").map(|(name, _)| name).collect();

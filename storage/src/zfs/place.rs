@@ -19,7 +19,7 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Where a new volume is to be created.
 pub(super) enum Destination {
     /// The volume already exists and is complete.
-    Taken(Attached),
+    AlreadyComplete(Attached),
     /// The volume has to be created as this dataset.
     Free(Dataset),
 }
@@ -30,20 +30,20 @@ impl ZfsStore {
     pub(super) async fn prepare_destination(&self, new_volume: &NewVolume) -> Result<Destination, Error> {
         let id = new_volume.id;
         let epoch = new_volume.epoch;
-        let volume = self.names.volume(new_volume.id);
+        let volume = self.dataset_names.volume(new_volume.id);
         match self.read_stamp(id).await? {
-            Some(existing_volume) if existing_volume.complete && existing_volume.epoch == epoch => {
-                return self.attach(&volume).await.map(Destination::Taken);
+            Some(existing_volume) if existing_volume.is_complete && existing_volume.epoch == epoch => {
+                return self.attach(&volume).await.map(Destination::AlreadyComplete);
             }
             Some(existing_volume)
-                if existing_volume.complete && new_volume.may_replace && existing_volume.epoch < epoch =>
+                if existing_volume.is_complete && new_volume.may_replace && existing_volume.epoch < epoch =>
             {
-                let next_branch = self.names.next_branch(id);
+                let next_branch = self.dataset_names.next_branch(id);
                 self.abandon_next_branch(&next_branch).await?;
                 return Ok(Destination::Free(next_branch));
             }
-            Some(existing_volume) if existing_volume.complete => {
-                return Err(Error::Epoch { id, found: existing_volume.epoch, wanted: epoch });
+            Some(existing_volume) if existing_volume.is_complete => {
+                return Err(Error::EpochMismatch { id, found: existing_volume.epoch, wanted: epoch });
             }
             Some(_) => self.remove_datasets(id).await?,
             None if self.unfinished_volumes.lock().contains(&id) => self.remove_datasets(id).await?,
@@ -56,21 +56,21 @@ impl ZfsStore {
     /// Marks a new volume as complete, once its space is reserved.
     pub(super) async fn mark_complete(&self, volume: &NewVolume, new_dataset: &Dataset) -> Result<(), Error> {
         if !volume.may_replace {
-            self.reserve(volume, new_dataset).await?;
+            self.reserve_space(volume, new_dataset).await?;
         }
         self.zfs.run("stamp volume", argv::set(&new_dataset.name, (READY, "yes"))).await
     }
 
     /// Attaches a complete new volume, after it has replaced the old one if there is one.
     pub(super) async fn activate(&self, volume: &NewVolume, new_dataset: &Dataset) -> Result<Attached, Error> {
-        let target = self.names.volume(volume.id);
+        let target = self.dataset_names.volume(volume.id);
         if *new_dataset != target {
             self.replace(volume.id, new_dataset).await?;
         }
         // Reserve only now, so that the pool does not need space for both volumes. A failure is only logged, as the old
         // volume is already gone.
         if volume.may_replace
-            && let Err(error) = self.reserve(volume, &target).await
+            && let Err(error) = self.reserve_space(volume, &target).await
         {
             tracing::warn!(volume = %volume.id, %error, "no space is reserved for the volume");
         }
@@ -78,8 +78,8 @@ impl ZfsStore {
     }
 
     async fn replace(&self, id: VolumeId, next_branch: &Dataset) -> Result<(), Error> {
-        let volume = self.names.volume(id);
-        let old_dataset = Dataset { name: self.names.new_deleted(), ..volume.clone() };
+        let volume = self.dataset_names.volume(id);
+        let old_dataset = Dataset { name: self.dataset_names.new_deleted(), ..volume.clone() };
         self.unmount_when_idle(next_branch).await?;
         self.unmount_when_idle(&volume).await?;
         self.release_reservations(&volume.name).await?;
@@ -112,7 +112,7 @@ impl ZfsStore {
     /// Removes an incomplete volume after an error. A failure is only logged, so that the caller can return the
     /// original error. Leftovers are removed by the next call for the volume, or when the pool is opened.
     pub(super) async fn remove_incomplete(&self, id: VolumeId, new_dataset: &Dataset) {
-        let result = if *new_dataset == self.names.volume(id) {
+        let result = if *new_dataset == self.dataset_names.volume(id) {
             self.remove_datasets(id).await.map(|_| ())
         } else {
             self.abandon_next_branch(new_dataset).await
@@ -145,8 +145,13 @@ mod tests {
     async fn a_change_in_progress_is_not_reverted() {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs"], Answer::fail(1, "dataset does not exist"));
-        let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-        let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool p".into() };
+        let names = Names { root_dataset: "p".into(), mount_directory: "/nonexistent".into() };
+        let zfs = Zfs {
+            flavour: Flavour::Kernel,
+            runner: runner.clone(),
+            dataset_names: names,
+            error_context: "pool p".into(),
+        };
         let store = ZfsStore::new(zfs, None);
         let id = VolumeId(uuid::Uuid::nil());
         let change = store.begin_exchange(id).await;

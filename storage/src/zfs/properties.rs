@@ -15,7 +15,7 @@ pub(super) struct Stamps {
     volume: String,
     epoch: String,
     /// `instance` for a root volume, `custom` for a storage volume.
-    owner: &'static str,
+    volume_kind: &'static str,
     /// Name and value of each quota property.
     limits: Vec<(&'static str, String)>,
     /// The value of `recordsize`.
@@ -27,7 +27,8 @@ impl Stamps {
     /// snapshots get just those two.
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
         // The property `INSTANCE` holds the id of any volume, also of a storage volume.
-        let stamps: [argv::Property<'_>; 3] = [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.owner)];
+        let stamps: [argv::Property<'_>; 3] =
+            [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.volume_kind)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));
         stamps.into_iter().chain(limits).chain(self.record_size.as_deref().map(|size| ("recordsize", size))).collect()
     }
@@ -48,12 +49,18 @@ impl ZfsStore {
     pub(super) fn new_stamps(&self, volume: &NewVolume) -> Stamps {
         // A disk is limited by its own size.
         let size = if volume.content == Content::Files { volume.size } else { None };
-        let limits = Quotas::of_files(size, volume.accounting).limit_properties();
-        let owner = match volume.owner {
+        let limits = Quotas::of_files(size, volume.size_accounting).limit_properties();
+        let owner = match volume.belongs_to {
             Owner::Instance(_) => "instance",
             Owner::Custom => CUSTOM,
         };
         let record_size = self.block_size(volume.content, volume.block_size).map(|size| size.to_string());
-        Stamps { volume: volume.id.to_string(), epoch: volume.epoch.to_string(), owner, limits, record_size }
+        Stamps {
+            volume: volume.id.to_string(),
+            epoch: volume.epoch.to_string(),
+            volume_kind: owner,
+            limits,
+            record_size,
+        }
     }
 }

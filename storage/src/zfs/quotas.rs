@@ -80,9 +80,9 @@ impl Quotas {
 
 impl ZfsStore {
     /// Reserves space for a mounted new volume, if its accounting settings ask for that.
-    pub(super) async fn reserve(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
-        if volume.accounting.reserves_space {
-            self.apply_quotas(dataset, Quotas::default(), volume.size, volume.accounting).await
+    pub(super) async fn reserve_space(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
+        if volume.size_accounting.reserves_space {
+            self.apply_quotas(dataset, Quotas::default(), volume.size, volume.size_accounting).await
         } else {
             Ok(())
         }
@@ -99,7 +99,7 @@ impl ZfsStore {
         let new_quotas = match self.attach(dataset).await? {
             Attached::Directory(_) => Quotas::of_files(size, accounting),
             // A disk inside the mounted dataset is a file. Any other disk is a zvol.
-            Attached::Device { disk, size, .. } if disk.starts_with(&dataset.mount) => {
+            Attached::Device { disk, size, .. } if disk.starts_with(&dataset.mount_point) => {
                 Quotas::of_disk(size, accounting)
             }
             Attached::Device { .. } => return self.reserve_zvol(dataset, accounting.reserves_space).await,
@@ -138,7 +138,7 @@ impl ZfsStore {
 
     /// Reserves the full size of a zvol, or removes its reservation.
     async fn reserve_zvol(&self, dataset: &Dataset, should_reserve: bool) -> Result<(), Error> {
-        let disk = names::disk(&dataset.name);
+        let disk = names::zvol_of(&dataset.name);
         let properties = self.zfs.get(&disk, &RESERVATION_PROPERTIES).await?;
         if properties.is_some_and(|properties| Quotas::read(&properties) != Quotas::default()) == should_reserve {
             return Ok(());
@@ -152,7 +152,7 @@ impl ZfsStore {
         if !self.has_zvol(dataset).await? {
             return Ok(0);
         }
-        let properties = self.zfs.get(&names::disk(&dataset.name), &[UNWRITTEN_PROPERTY]).await?;
+        let properties = self.zfs.get(&names::zvol_of(&dataset.name), &[UNWRITTEN_PROPERTY]).await?;
         Ok(properties.and_then(|properties| properties.number(UNWRITTEN_PROPERTY)).unwrap_or(0))
     }
 
@@ -175,8 +175,8 @@ impl ZfsStore {
                 }
                 self.zfs.run("release space", argv::set(old_name, (name, "none"))).await?;
                 let Some(successor) = successor else { continue };
-                let (new_name, value) = if names::is_disk(old_name) {
-                    (names::disk(&successor.name), "auto".to_owned())
+                let (new_name, value) = if names::is_zvol(old_name) {
+                    (names::zvol_of(&successor.name), "auto".to_owned())
                 } else {
                     (successor.name.clone(), bytes.to_string())
                 };
@@ -230,8 +230,13 @@ mod tests {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs", "set", refused], Answer::fail(1, why));
         runner.on_prefix(&["zfs", "set"], Answer::ok(""));
-        let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-        let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool p".into() };
+        let names = Names { root_dataset: "p".into(), mount_directory: "/nonexistent".into() };
+        let zfs = Zfs {
+            flavour: Flavour::Kernel,
+            runner: runner.clone(),
+            dataset_names: names,
+            error_context: "pool p".into(),
+        };
         (ZfsStore::new(zfs, None), runner)
     }
 

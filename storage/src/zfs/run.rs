@@ -29,7 +29,7 @@ pub(super) struct Zfs {
     pub(super) flavour: Flavour,
     pub(super) runner: Arc<dyn CommandRunner>,
     /// The names of the pool's datasets.
-    pub(super) names: Names,
+    pub(super) dataset_names: Names,
     /// `pool NAME`, for errors.
     pub(super) error_context: String,
 }
@@ -51,7 +51,7 @@ impl Zfs {
             }
             Flavour::Kernel => None,
         };
-        Ok(self.runner.run(command).await?.text())
+        Ok(self.runner.run(command).await?.stdout_text())
     }
 
     pub(super) fn command_error(&self, step: &str, error: ExecError) -> Error {
@@ -65,17 +65,21 @@ impl Zfs {
     /// The error for a pool whose zpool has been exported or destroyed.
     pub(super) fn pool_gone_error(&self) -> Error {
         Error::Host {
-            place: self.error_context.clone(),
-            step: format!("{} is gone", self.names.root),
+            location: self.error_context.clone(),
+            step: format!("{} is gone", self.dataset_names.root_dataset),
             source: "another program has exported or destroyed it; basaltd imports it again at startup".into(),
         }
     }
 
     /// Checks that the pool still exists. Call it after a dataset in the pool was not found.
     pub(super) async fn check_pool(&self) -> Result<(), Error> {
-        let zpool = self.names.root.split('/').next().unwrap_or_default();
+        let zpool = self.dataset_names.root_dataset.split('/').next().unwrap_or_default();
         let is_imported = self.flavour == Flavour::Kernel && fs::exists(Path::new(ZPOOL_STATS_DIRECTORY).join(zpool));
-        if is_imported || self.exists(&self.names.root).await? { Ok(()) } else { Err(self.pool_gone_error()) }
+        if is_imported || self.exists(&self.dataset_names.root_dataset).await? {
+            Ok(())
+        } else {
+            Err(self.pool_gone_error())
+        }
     }
 
     /// Classifies the failure of a clone. If the clone's limit is below the snapshot's size, ZFS only reports that
@@ -199,7 +203,7 @@ impl Zfs {
     /// release an unmounted file system, and a new mount wakes them. The dataset is created below `views`, so that any
     /// leftover is removed when the pool is opened.
     async fn wake_daemon(&self) {
-        let temporary_dataset = self.names.new_view();
+        let temporary_dataset = self.dataset_names.new_view();
         for command in [argv::create(&temporary_dataset, &[]), argv::mount(&temporary_dataset.name)] {
             if let Err(error) = self.try_run(command).await {
                 tracing::debug!(%error, "zfs-fuse was not woken");
@@ -222,14 +226,14 @@ impl Zfs {
     /// Mounts a dataset unless it is mounted. Checks that the mount is visible to this process, because zfs-fuse mounts
     /// in its daemon's mount namespace.
     pub(super) async fn mount(&self, dataset: &Dataset) -> Result<(), Error> {
-        if self.is_mounted(&dataset.mount).await? {
+        if self.is_mounted(&dataset.mount_point).await? {
             return Ok(());
         }
         match self.try_run(argv::mount(&dataset.name)).await {
             Err(error) if !error.stderr().contains("already mounted") => return Err(self.command_error("mount", error)),
             Ok(()) | Err(_) => {}
         }
-        if self.is_mounted(&dataset.mount).await? {
+        if self.is_mounted(&dataset.mount_point).await? {
             return Ok(());
         }
         let reason = format!(
@@ -246,7 +250,7 @@ impl Zfs {
     /// Unmounts a dataset if it is mounted, and removes the directory that it was mounted on.
     pub(super) async fn unmount(&self, dataset: &Dataset) -> Result<(), Error> {
         self.unmount_only(&dataset.name).await?;
-        self.remove_directory(&dataset.mount).await
+        self.remove_directory(&dataset.mount_point).await
     }
 
     /// Unmounts a dataset if it is mounted.
@@ -293,8 +297,8 @@ mod tests {
     use super::*;
 
     fn zfs(runner: Arc<ScriptedRunner>) -> Zfs {
-        let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-        Zfs { flavour: Flavour::Kernel, runner, names, error_context: "pool p".into() }
+        let names = Names { root_dataset: "p".into(), mount_directory: "/nonexistent".into() };
+        Zfs { flavour: Flavour::Kernel, runner, dataset_names: names, error_context: "pool p".into() }
     }
 
     #[tokio::test]
@@ -333,7 +337,7 @@ mod tests {
         runner.on_prefix(&["zfs", "create"], Answer::fail(1, "cannot create 'p/instances/i': no such pool 'p'"));
         let zfs = zfs(runner);
         let listed = zfs.get_children("p/instances", &["used"]).await.unwrap_err();
-        let made = zfs.run("create volume", argv::create_directory("p/instances/i", &[])).await.unwrap_err();
+        let made = zfs.run("create volume", argv::create_parent_dataset("p/instances/i", &[])).await.unwrap_err();
         for error in [listed, made] {
             assert_eq!(error.to_string(), "pool p: p is gone");
         }

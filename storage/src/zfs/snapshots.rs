@@ -32,7 +32,7 @@ const MAX_TRANSACTION_SECS: i64 = 60;
 pub(super) struct Lease {
     dataset: Option<Dataset>,
     /// The pool's list of datasets to destroy.
-    released: Arc<Mutex<Vec<Dataset>>>,
+    datasets_to_destroy: Arc<Mutex<Vec<Dataset>>>,
 }
 
 impl Lease {
@@ -44,7 +44,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.released.lock().extend(self.dataset.take());
+        self.datasets_to_destroy.lock().extend(self.dataset.take());
     }
 }
 
@@ -56,7 +56,7 @@ impl Snapshots for ZfsStore {
             return Ok(());
         }
         self.finish_id_shift_and_sync(id).await?;
-        let name = names::user_snapshot(&self.names.volume(id).name, snapshot);
+        let name = names::user_snapshot(&self.dataset_names.volume(id).name, snapshot);
         self.zfs.run("take snapshot", argv::snapshot(&name)).await
     }
 
@@ -66,7 +66,7 @@ impl Snapshots for ZfsStore {
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
         match self.read_stamp(id).await? {
-            Some(stamp) if stamp.complete => Ok(self
+            Some(stamp) if stamp.is_complete => Ok(self
                 .user_snapshots(id)
                 .await?
                 .into_iter()
@@ -82,7 +82,7 @@ impl Snapshots for ZfsStore {
         // Release the snapshots kept for incremental backups first, because a newer snapshot would prevent a rollback.
         self.release_bases_of(id).await;
         let user_snapshot = self.find_snapshot(id, snapshot).await?;
-        let dataset = self.names.volume(id);
+        let dataset = self.dataset_names.volume(id);
         self.zfs.unmount(&dataset).await?;
         // A dataset and its zvol cannot be rolled back atomically.
         let can_roll_back = user_snapshot.is_newest && !user_snapshot.has_zvol;
@@ -105,7 +105,7 @@ impl Snapshots for ZfsStore {
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         self.destroy_released_views().await;
         self.recover_unfinished_change(id).await?;
-        if !self.zfs.exists(&self.names.volume(id).name).await? {
+        if !self.zfs.exists(&self.dataset_names.volume(id).name).await? {
             return Ok(());
         }
         let Some(user_snapshot) =
@@ -114,17 +114,17 @@ impl Snapshots for ZfsStore {
             return Ok(());
         };
         // A snapshot that is the base of incremental backups, or has clones, is hidden instead of destroyed.
-        if user_snapshot.is_base || !self.destroy_unless_cloned(&user_snapshot.name()).await? {
+        if user_snapshot.is_backup_base || !self.destroy_unless_cloned(&user_snapshot.name()).await? {
             self.zfs
                 .rename("hide snapshot", &user_snapshot.name(), &names::hidden_snapshot(&user_snapshot.dataset))
                 .await?;
         }
-        if user_snapshot.dataset == self.names.volume(id).name { Ok(()) } else { self.collect_garbage().await }
+        if user_snapshot.dataset == self.dataset_names.volume(id).name { Ok(()) } else { self.collect_garbage().await }
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         self.require_volume(id).await?;
-        Ok(self.find_snapshot(id, snapshot).await?.used)
+        Ok(self.find_snapshot(id, snapshot).await?.used_bytes)
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
@@ -145,8 +145,8 @@ impl Snapshots for ZfsStore {
         match point {
             Point::Now => {
                 let id_map = self.finish_id_shift_and_sync(id).await?;
-                let dataset = self.names.volume(id);
-                self.add_disk_to_view(TreeView::new(dataset.mount.clone(), id_map, None), &dataset).await
+                let dataset = self.dataset_names.volume(id);
+                self.add_disk_to_view(TreeView::new(dataset.mount_point.clone(), id_map, None), &dataset).await
             }
             Point::Snapshot(snapshot) => self.view_snapshot(&self.find_snapshot(id, snapshot).await?).await,
         }
@@ -184,14 +184,14 @@ impl ZfsStore {
     /// Completes an interrupted shift of user and group ids, and syncs the volume to the pool. Returns the volume's id
     /// map.
     pub(super) async fn finish_id_shift_and_sync(&self, id: VolumeId) -> Result<Option<IdMap>, Error> {
-        let dataset = self.names.volume(id);
+        let dataset = self.dataset_names.volume(id);
         self.zfs.mount(&dataset).await?;
         self.sync_zvol(&dataset).await?;
         let finish_and_sync = move || {
             let id_map = shift::finish_interrupted(&dataset.rootfs())?;
-            filesystem::sync(&dataset.mount)
+            filesystem::sync(&dataset.mount_point)
                 .map(|()| id_map)
-                .map_err(|error| Error::io(names::path_text(&dataset.mount), "sync", error))
+                .map_err(|error| Error::io(names::path_text(&dataset.mount_point), "sync", error))
         };
         spawn_blocking("settle ids", finish_and_sync).await?
     }
@@ -202,8 +202,8 @@ impl ZfsStore {
         // `origins_lock` is held for reading while a clone is created, so that its origin is not moved or removed
         // meanwhile.
         let origins_guard = self.origins_lock.read().await;
-        let volume = self.names.volume(id);
-        let next_branch = self.names.next_branch(id);
+        let volume = self.dataset_names.volume(id);
+        let next_branch = self.dataset_names.next_branch(id);
         // Unless `change` is finished, a later call recovers the volume from the interrupted exchange of datasets.
         let change = self.begin_exchange(id).await;
         self.remove(&next_branch).await?;
@@ -212,7 +212,7 @@ impl ZfsStore {
         let volume_properties =
             volume_properties.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))?;
         let mut properties: Vec<_> =
-            COPIED_PROPERTIES.iter().filter_map(|name| Some((*name, volume_properties.local(name)?))).collect();
+            COPIED_PROPERTIES.iter().filter_map(|name| Some((*name, volume_properties.local_value(name)?))).collect();
         let limits = Quotas::read(&volume_properties).limit_properties();
         properties.extend(limits.iter().map(|(name, bytes)| (*name, bytes.as_str())));
         if let Err(error) =
@@ -230,8 +230,8 @@ impl ZfsStore {
     pub(super) async fn refresh(&self, id: VolumeId, new_dataset: &Dataset) -> Result<(), Error> {
         self.release_bases_of(id).await;
         let origins_guard = self.origins_lock.read().await;
-        let volume = self.names.volume(id);
-        let next_branch = self.names.next_branch(id);
+        let volume = self.dataset_names.volume(id);
+        let next_branch = self.dataset_names.next_branch(id);
         self.unmount_when_idle(&volume).await?;
         let change = self.begin_exchange(id).await;
         self.remove(&next_branch).await?;
@@ -246,8 +246,8 @@ impl ZfsStore {
         change: UnfinishedChange<'_>,
         origins_guard: RwLockReadGuard<'_, ()>,
     ) -> Result<(), Error> {
-        let volume = self.names.volume(id);
-        let old_dataset = self.names.branch(id, self.unused_branch_number(id).await?);
+        let volume = self.dataset_names.volume(id);
+        let old_dataset = self.dataset_names.branch(id, self.unused_branch_number(id).await?);
         self.zfs.rename("move old volume to branches", &volume.name, &old_dataset.name).await?;
         // A file read may have mounted the old dataset again.
         self.unmount_when_idle(&old_dataset).await?;
@@ -267,15 +267,15 @@ impl ZfsStore {
             .zfs
             .get_all(&branch.name, &["createtxg", RESERVATION_PROPERTIES[0], RESERVATION_PROPERTIES[1]])
             .await?;
-        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
+        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@') && !names::is_zvol(name));
         if let Some((newest_snapshot, _)) = snapshots.max_by_key(|(_, properties)| properties.number("createtxg")) {
-            let disk = names::disk(newest_snapshot);
+            let disk = names::zvol_of(newest_snapshot);
             for snapshot in [Some(newest_snapshot), datasets.contains_key(&disk).then_some(&disk)].into_iter().flatten()
             {
                 self.zfs.rollback("shrink branch", snapshot).await?;
             }
         }
-        self.transfer_reservations(&datasets, Some(&self.names.volume(id))).await
+        self.transfer_reservations(&datasets, Some(&self.dataset_names.volume(id))).await
     }
 
     async fn view_snapshot(&self, user_snapshot: &UserSnapshot) -> Result<TreeView, Error> {
@@ -288,25 +288,25 @@ impl ZfsStore {
     }
 
     /// Returns a guard that has the temporary `dataset` destroyed after it is dropped.
-    pub(super) fn lease(&self, dataset: Dataset) -> Lease {
-        Lease { dataset: Some(dataset), released: self.released_views.clone() }
+    pub(super) fn cleanup_guard(&self, dataset: Dataset) -> Lease {
+        Lease { dataset: Some(dataset), datasets_to_destroy: self.released_views.clone() }
     }
 
     /// Clones a snapshot and mounts the clone, for reading.
     async fn view_clone(&self, snapshot: &str, origins_guard: RwLockReadGuard<'_, ()>) -> Result<TreeView, Error> {
-        let dataset = self.names.new_view();
+        let dataset = self.dataset_names.new_view();
         // From here on the clone is cleaned up, whatever happens.
-        let lease = self.lease(dataset.clone());
+        let lease = self.cleanup_guard(dataset.clone());
         self.zfs.run("clone snapshot", argv::clone(snapshot, &dataset, &[])).await?;
         self.zfs.mount(&dataset).await?;
         if self.has_zvol(&dataset).await? {
             self.clone_zvol(snapshot, &dataset.name).await?;
         }
         drop(origins_guard);
-        let directory: PathBuf = dataset.mount.clone();
+        let directory: PathBuf = dataset.mount_point.clone();
         let id_map =
             spawn_blocking("read id map", move || shift::finish_interrupted(&directory.join(ROOTFS))).await??;
-        self.add_disk_to_view(TreeView::new(dataset.mount.clone(), id_map, Some(Box::new(lease))), &dataset).await
+        self.add_disk_to_view(TreeView::new(dataset.mount_point.clone(), id_map, Some(Box::new(lease))), &dataset).await
     }
 
     /// Destroys the temporary datasets whose guards were dropped. A busy dataset is left for the next call: it uses
@@ -325,10 +325,10 @@ impl ZfsStore {
 
     /// Destroys the temporary datasets that an earlier run of the agent has left.
     pub(super) async fn sweep_views(&self) -> Result<(), Error> {
-        let directory = self.names.directory("views");
+        let directory = self.dataset_names.directory("views");
         let datasets = self.zfs.get_children(&directory, &["used"]).await?;
         for (name, _) in parse::children(&datasets, &directory) {
-            self.remove(&self.names.child("views", name)).await?;
+            self.remove(&self.dataset_names.child("views", name)).await?;
         }
         Ok(())
     }

@@ -37,39 +37,42 @@ const STAMP_PROPERTIES: [&str; 10] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) epoch: Epoch,
-    pub(super) complete: bool,
+    pub(super) is_complete: bool,
     /// Whether this is a storage volume, as opposed to the root volume of an instance.
-    custom: bool,
+    is_custom_volume: bool,
     /// Bytes in use, excluding space that is only reserved.
-    used: Option<u64>,
+    used_bytes: Option<u64>,
     quotas: Quotas,
 }
 
 impl ZfsStore {
     pub(super) fn new(zfs: Zfs, block_size: Option<u64>) -> Self {
-        let names = zfs.names.clone();
+        let names = zfs.dataset_names.clone();
         ZfsStore {
             zfs,
-            names,
+            dataset_names: names,
             origins_lock: Default::default(),
             unfinished_volumes: Default::default(),
             exchange_lock: Default::default(),
             released_views: Default::default(),
             unpack_lock: Default::default(),
-            lacks_bases: Default::default(),
+            has_no_backup_bases: Default::default(),
             block_size,
         }
     }
 
     fn parse_stamp(id: VolumeId, properties: &Properties) -> Stamp {
-        let has_matching_id = properties.local(INSTANCE) == Some(id.to_string().as_str());
-        let epoch =
-            if has_matching_id { properties.local(EPOCH).and_then(|text| text.parse().ok()).map(Epoch) } else { None };
+        let has_matching_id = properties.local_value(INSTANCE) == Some(id.to_string().as_str());
+        let epoch = if has_matching_id {
+            properties.local_value(EPOCH).and_then(|text| text.parse().ok()).map(Epoch)
+        } else {
+            None
+        };
         Stamp {
             epoch: epoch.unwrap_or_default(),
-            complete: epoch.is_some() && properties.local(READY).is_some(),
-            custom: properties.local(OWNER) == Some(CUSTOM),
-            used: properties
+            is_complete: epoch.is_some() && properties.local_value(READY).is_some(),
+            is_custom_volume: properties.local_value(OWNER) == Some(CUSTOM),
+            used_bytes: properties
                 .number("used")
                 .map(|used| used.saturating_sub(properties.number(UNWRITTEN_PROPERTY).unwrap_or(0))),
             quotas: Quotas::read(properties),
@@ -78,7 +81,7 @@ impl ZfsStore {
 
     pub(super) async fn read_stamp(&self, id: VolumeId) -> Result<Option<Stamp>, Error> {
         self.recover_unfinished_change(id).await?;
-        let properties = self.zfs.get(&self.names.volume(id).name, &STAMP_PROPERTIES).await?;
+        let properties = self.zfs.get(&self.dataset_names.volume(id).name, &STAMP_PROPERTIES).await?;
         if properties.is_none() {
             // Do not report the volume as missing if the whole zpool is unavailable.
             self.zfs.check_pool().await?;
@@ -87,7 +90,7 @@ impl ZfsStore {
     }
 
     pub(super) async fn require_volume(&self, id: VolumeId) -> Result<Stamp, Error> {
-        let stamp = self.read_stamp(id).await?.filter(|stamp| stamp.complete);
+        let stamp = self.read_stamp(id).await?.filter(|stamp| stamp.is_complete);
         stamp.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))
     }
 
@@ -97,13 +100,13 @@ impl ZfsStore {
             return self.attach_zvol(dataset).await;
         }
         let flavour = self.zfs.flavour;
-        let directory = dataset.mount.clone();
+        let directory = dataset.mount_point.clone();
         let attach = move || {
             let idmap_mounts = match flavour {
                 Flavour::Fuse => false,
-                Flavour::Kernel => filesystem::idmap_mounts(&directory)?,
+                Flavour::Kernel => filesystem::supports_idmap_mounts(&directory)?,
             };
-            disk::attach(&directory, idmap_mounts)
+            disk::describe_attached(&directory, idmap_mounts)
         };
         spawn_blocking("attach volume", attach).await?.map_err(|error| self.io_error("attach volume", error))
     }
@@ -126,7 +129,7 @@ impl ZfsStore {
                 .await;
         }
         let volume = *volume;
-        let directory = dataset.mount.clone();
+        let directory = dataset.mount_point.clone();
         let origin = origin.to_owned();
         spawn_blocking("fit disk", move || {
             disk::check_and_resize(&directory, volume.content, volume.size, min_bytes, &origin)
@@ -136,7 +139,7 @@ impl ZfsStore {
 
     /// Grows the disk of a mounted volume.
     pub(super) async fn grow(&self, id: VolumeId, size: u64) -> Result<(), Error> {
-        let directory = self.names.volume(id).mount;
+        let directory = self.dataset_names.volume(id).mount_point;
         spawn_blocking("grow disk", move || disk::grow(&directory, size)).await?
     }
 
@@ -149,7 +152,7 @@ impl ZfsStore {
         let stamps = self.new_stamps(volume);
         self.zfs.run("create volume", argv::create(dataset, &stamps.properties())).await?;
         self.zfs.mount(dataset).await?;
-        let directory = dataset.mount.clone();
+        let directory = dataset.mount_point.clone();
         let volume = *volume;
         let fill = move || make_private(&directory).and_then(|()| make_empty(&directory, &volume));
         spawn_blocking("fill volume", fill).await?.map_err(|error| self.io_error("fill volume", error))
@@ -171,7 +174,7 @@ impl ZfsStore {
         };
         // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
         // be resized or its space reserved first.
-        let is_ready_at_once = volume.content == Content::Files && !volume.accounting.reserves_space;
+        let is_ready_at_once = volume.content == Content::Files && !volume.size_accounting.reserves_space;
         let mut properties = stamps.properties();
         properties.extend(is_ready_at_once.then_some((READY, "yes")));
         self.clone_image(fingerprint, dataset, &properties, volume.content).await?;
@@ -183,12 +186,12 @@ impl ZfsStore {
     /// Moves the mount points of volumes to the current path of the state directory, because each dataset keeps the
     /// path with which it was created. Must not run concurrently with calls that open a volume.
     pub(super) async fn update_mount_points(&self) -> Result<(), Error> {
-        let directory = self.names.directory("instances");
+        let directory = self.dataset_names.directory("instances");
         let datasets = self.zfs.get_children(&directory, &["mountpoint"]).await?;
         for (name, properties) in parse::children(&datasets, &directory) {
-            let dataset = self.names.child("instances", name);
-            let current_mount = properties.local("mountpoint");
-            let mount = names::path_text(&dataset.mount);
+            let dataset = self.dataset_names.child("instances", name);
+            let current_mount = properties.local_value("mountpoint");
+            let mount = names::path_text(&dataset.mount_point);
             if current_mount.is_none_or(|current_mount| current_mount == mount) {
                 continue;
             }
@@ -213,15 +216,15 @@ pub(super) fn make_private(directory: &Path) -> std::io::Result<()> {
 }
 
 fn found_volume(id: VolumeId, stamp: Stamp) -> FoundVolume {
-    let Stamp { epoch, complete, custom, used, quotas: _ } = stamp;
+    let Stamp { epoch, is_complete: complete, is_custom_volume: custom, used_bytes: used, quotas: _ } = stamp;
     let owner = if custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
-    FoundVolume { id, owner, epoch, bytes_used: used, complete }
+    FoundVolume { id, belongs_to: owner, epoch, bytes_used: used, is_complete: complete }
 }
 
 #[async_trait]
 impl Volumes for ZfsStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        let directory = self.names.directory("instances");
+        let directory = self.dataset_names.directory("instances");
         let datasets = self.zfs.get_children(&directory, &STAMP_PROPERTIES).await?;
         let volumes = parse::children(&datasets, &directory).filter_map(|(name, properties)| {
             let id = name.parse().ok()?;
@@ -236,7 +239,7 @@ impl Volumes for ZfsStore {
 
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
         let dataset = match self.prepare_destination(volume).await? {
-            Destination::Taken(attached) => return Ok(attached),
+            Destination::AlreadyComplete(attached) => return Ok(attached),
             Destination::Free(dataset) => dataset,
         };
         if let Err(error) = self.create_from_origin(volume, &dataset, origin).await {
@@ -248,7 +251,7 @@ impl Volumes for ZfsStore {
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
         match self.read_stamp(id).await? {
-            Some(stamp) if stamp.complete => self.attach(&self.names.volume(id)).await.map(Some),
+            Some(stamp) if stamp.is_complete => self.attach(&self.dataset_names.volume(id)).await.map(Some),
             Some(_) | None => Ok(None),
         }
     }
@@ -258,15 +261,15 @@ impl Volumes for ZfsStore {
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error> {
-        let Stamp { quotas: current_quotas, custom: is_custom, .. } = self.require_volume(id).await?;
+        let Stamp { quotas: current_quotas, is_custom_volume: is_custom, .. } = self.require_volume(id).await?;
         // Skip unchanged quotas: setting a property is slow, even to its current value. A disk has no limit.
         if current_quotas == Quotas::of_files(size, accounting) {
             return Ok(());
         }
-        let dataset = self.names.volume(id);
+        let dataset = self.dataset_names.volume(id);
         let is_size_unchanged = match (self.attach(&dataset).await?, size) {
             // The disk is a file in the dataset here, and a zvol in the next arm.
-            (Attached::Device { disk, size: length, .. }, Some(size)) if disk.starts_with(&dataset.mount) => {
+            (Attached::Device { disk, size: length, .. }, Some(size)) if disk.starts_with(&dataset.mount_point) => {
                 self.grow(id, size).await?;
                 disk::aligned_size(size) == length
             }
@@ -293,12 +296,12 @@ impl Volumes for ZfsStore {
 
     async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
         self.destroy_released_views().await;
-        let dataset = self.names.volume(id);
+        let dataset = self.dataset_names.volume(id);
         let properties = self.zfs.get(&dataset.name, &["origin"]).await?;
         // Datasets that clones of other volumes need are only moved to `deleted`, for the garbage collection.
         let has_deferred_removals = self.remove_datasets(id).await?;
         self.unfinished_volumes.lock().remove(&id);
-        let images_prefix = format!("{}/", self.names.directory("images"));
+        let images_prefix = format!("{}/", self.dataset_names.directory("images"));
         let origin = properties.as_ref().and_then(|properties| properties.get("origin"));
         // An image is removed only on request. Any other origin snapshot may have been kept only for this clone.
         if has_deferred_removals || origin.is_some_and(|origin| !origin.starts_with(&images_prefix)) {
@@ -308,13 +311,13 @@ impl Volumes for ZfsStore {
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        let used_bytes = self.require_volume(id).await?.used.unwrap_or(0);
-        let unwritten_bytes = self.unwritten_zvol_bytes(&self.names.volume(id)).await?;
-        Ok(used_bytes.saturating_sub(unwritten_bytes).saturating_sub(self.used_by_bases(id).await?))
+        let used_bytes = self.require_volume(id).await?.used_bytes.unwrap_or(0);
+        let unwritten_bytes = self.unwritten_zvol_bytes(&self.dataset_names.volume(id)).await?;
+        Ok(used_bytes.saturating_sub(unwritten_bytes).saturating_sub(self.backup_base_bytes(id).await?))
     }
 
     async fn limited_bytes(&self, id: VolumeId, accounting: Accounting) -> Result<u64, Error> {
-        let dataset = self.names.volume(id);
+        let dataset = self.dataset_names.volume(id);
         self.sync(&dataset).await?;
         if accounting.counts_snapshots {
             return self.usage(id).await;
@@ -325,7 +328,7 @@ impl Volumes for ZfsStore {
 
     async fn space(&self) -> Result<Space, Error> {
         self.destroy_released_views().await;
-        let properties = self.zfs.get(&self.names.root, &["used", "available"]).await?;
+        let properties = self.zfs.get(&self.dataset_names.root_dataset, &["used", "available"]).await?;
         let properties = properties.ok_or_else(|| self.zfs.pool_gone_error())?;
         let used = properties.number("used").unwrap_or(0);
         let space = Space { total: used.saturating_add(properties.number("available").unwrap_or(0)), used };
@@ -334,10 +337,10 @@ impl Volumes for ZfsStore {
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {
-        let root = &self.names.root;
+        let root = &self.dataset_names.root_dataset;
         let zpool = root.split_once('/').map_or(root.as_str(), |(zpool, _)| zpool);
         let result = self.zfs.runner.run(argv::health(zpool)).await;
-        let output = result.map_err(|error| self.zfs.command_error("look at health", error))?.text();
+        let output = result.map_err(|error| self.zfs.command_error("look at health", error))?.stdout_text();
         let health = output.trim();
         Ok((health != "ONLINE").then(|| format!("zpool {zpool} is {health}: see `zpool status {zpool}`")))
     }
@@ -361,8 +364,13 @@ mod tests {
             let lines = properties.map(|(name, value)| format!("p/instances/{text}\t{name}\t{value}\tlocal\n"));
             let runner = Arc::new(ScriptedRunner::new());
             runner.on_prefix(&["zfs", "get"], Answer::ok(lines.concat()));
-            let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-            let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool p".into() };
+            let names = Names { root_dataset: "p".into(), mount_directory: "/nonexistent".into() };
+            let zfs = Zfs {
+                flavour: Flavour::Kernel,
+                runner: runner.clone(),
+                dataset_names: names,
+                error_context: "pool p".into(),
+            };
             let store = ZfsStore::new(zfs, None);
             store.resize(id, size, Accounting::default()).await.unwrap();
             assert_eq!(runner.argvs().len(), 1, "{:?}", runner.argvs());

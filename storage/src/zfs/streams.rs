@@ -23,12 +23,12 @@ impl Streams for ZfsStore {
     ) -> Result<Attached, Error> {
         let dataset = match self.prepare_destination(new_volume).await? {
             // The new volume already exists and is complete.
-            Destination::Taken(attached) => return Ok(attached),
+            Destination::AlreadyComplete(attached) => return Ok(attached),
             Destination::Free(dataset) => dataset,
         };
         self.require_volume(from).await?;
         // A volume that will be replaced stays usable until then, and must not be mistaken for an unfinished one.
-        let change = (dataset == self.names.volume(new_volume.id)).then(|| self.begin_change(new_volume.id));
+        let change = (dataset == self.dataset_names.volume(new_volume.id)).then(|| self.begin_change(new_volume.id));
         if let Err(error) = self.clone_all(from, selection, new_volume, &dataset).await {
             self.remove_incomplete(new_volume.id, &dataset).await;
             return Err(error);
@@ -63,7 +63,7 @@ impl ZfsStore {
             if selection.snapshots.is_empty() { 1 } else { self.unused_branch_number(new_volume.id).await? };
         for (number, (old_id, new_id)) in (first_number..).zip(&selection.snapshots) {
             let source = self.find_snapshot(from, *old_id).await?;
-            let branch = self.names.branch(new_volume.id, number);
+            let branch = self.dataset_names.branch(new_volume.id, number);
             let name = names::user_snapshot(&branch.name, *new_id);
             let guid = source.guid.to_string();
             // A branch gets only the first two properties: the volume's id and its epoch.
@@ -74,18 +74,18 @@ impl ZfsStore {
             }
             self.zfs.run("take snapshot", argv::snapshot_with(&name, (GUID, &guid))).await?;
         }
-        let source = match selection.point {
+        let source = match selection.content_point {
             Point::Snapshot(snapshot) => self.find_snapshot(from, snapshot).await?.name(),
             Point::Now => {
                 self.finish_id_shift_and_sync(from).await?;
-                let hidden_snapshot = names::hidden_snapshot(&self.names.volume(from).name);
+                let hidden_snapshot = names::hidden_snapshot(&self.dataset_names.volume(from).name);
                 self.zfs.run("take snapshot", argv::snapshot(&hidden_snapshot)).await?;
                 hidden_snapshot
             }
         };
         // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
         // be resized or its space reserved first.
-        let is_ready_at_once = new_volume.content == Content::Files && !new_volume.accounting.reserves_space;
+        let is_ready_at_once = new_volume.content == Content::Files && !new_volume.size_accounting.reserves_space;
         properties.extend(is_ready_at_once.then_some((READY, "yes")));
         if let Err(error) = self.zfs.try_run(argv::clone(&source, dataset, &properties)).await {
             return Err(self.zfs.clone_error(error, &source, &properties).await);
@@ -101,7 +101,7 @@ impl ZfsStore {
     /// Syncs a mounted dataset to the pool.
     pub(super) async fn sync(&self, dataset: &Dataset) -> Result<(), Error> {
         self.sync_zvol(dataset).await?;
-        let mount_point = dataset.mount.clone();
+        let mount_point = dataset.mount_point.clone();
         let sync_task = spawn_blocking("sync dataset", move || filesystem::sync(&mount_point));
         sync_task.await?.map_err(|error| self.io_error("sync", error))
     }

@@ -22,7 +22,7 @@ pub(super) enum Source {
     /// A whole disk or partition.
     Device(PathBuf),
     /// A dataset, or a whole zpool, that the operator has created.
-    Existing(String),
+    ExistingDataset(String),
 }
 
 /// Storage configuration of a pool.
@@ -51,21 +51,21 @@ pub(super) fn read_storage(
         }
         Some(path) if path.starts_with("/dev/") => Source::Device(path.into()),
         Some(path) if path.starts_with('/') => Source::File { path: path.into(), size, is_default_path: false },
-        Some(name) if names::is_dataset(name) => Source::Existing(name.to_owned()),
+        Some(name) if names::is_dataset(name) => Source::ExistingDataset(name.to_owned()),
         Some(other) => return Err(invalid_error(format!("source {other:?} is neither a path nor a dataset"))),
     };
     let zpool = match (&source, keys::pool::ZFS_POOL_NAME.text(config)) {
-        (Source::Existing(dataset), None) => dataset.split('/').next().unwrap_or(dataset).to_owned(),
-        (Source::Existing(_), Some(_)) => {
+        (Source::ExistingDataset(dataset), None) => dataset.split('/').next().unwrap_or(dataset).to_owned(),
+        (Source::ExistingDataset(_), Some(_)) => {
             return Err(invalid_error("zfs.pool_name and a dataset source are mutually exclusive".into()));
         }
         (Source::File { path, is_default_path: true, .. }, None) => {
             let existing_name =
                 zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
             // A new zpool is named after the member and the pool; the label of an existing file has priority.
-            existing_name.unwrap_or_else(|| default_name(&host.member, pool))
+            existing_name.unwrap_or_else(|| default_name(&host.member_name, pool))
         }
-        (Source::File { .. } | Source::Device(_), None) => default_name(&host.member, pool),
+        (Source::File { .. } | Source::Device(_), None) => default_name(&host.member_name, pool),
         (Source::File { .. } | Source::Device(_), Some(name)) => {
             let starts_with_letter = name.starts_with(|c: char| c.is_ascii_alphabetic());
             if !starts_with_letter || name.contains('/') || !names::is_dataset(name) {
@@ -76,7 +76,9 @@ pub(super) fn read_storage(
     };
     let import_directory = match &source {
         Source::File { is_default_path: true, .. } => disks_directory,
-        Source::File { .. } | Source::Device(_) | Source::Existing(_) => disks_directory.join(format!("{pool}.import")),
+        Source::File { .. } | Source::Device(_) | Source::ExistingDataset(_) => {
+            disks_directory.join(format!("{pool}.import"))
+        }
     };
     Ok(PoolStorage { source, zpool, import_directory })
 }
@@ -86,7 +88,7 @@ impl PoolStorage {
     pub(super) fn vdev(&self) -> Option<&Path> {
         match &self.source {
             Source::File { path, .. } | Source::Device(path) => Some(path),
-            Source::Existing(_) => None,
+            Source::ExistingDataset(_) => None,
         }
     }
 
@@ -99,7 +101,7 @@ impl PoolStorage {
     pub(super) fn root_dataset(&self) -> &str {
         match &self.source {
             Source::File { .. } | Source::Device(_) => &self.zpool,
-            Source::Existing(dataset) => dataset,
+            Source::ExistingDataset(dataset) => dataset,
         }
     }
 
@@ -194,7 +196,7 @@ impl PoolStorage {
         ignore_missing(fs::remove_file(self.creation_mark_path()))?;
         match &self.source {
             Source::File { path, is_default_path: true, .. } => ignore_missing(fs::remove_file(path)),
-            Source::File { .. } | Source::Device(_) | Source::Existing(_) => {
+            Source::File { .. } | Source::Device(_) | Source::ExistingDataset(_) => {
                 ignore_missing(fs::remove_file(self.stable_link_file()))?;
                 ignore_missing(fs::remove_file(self.import_directory.join("vdev")))?;
                 ignore_missing(fs::remove_dir(&self.import_directory))
@@ -216,7 +218,7 @@ mod tests {
         let host = StorageHost {
             state_dir: "/s".into(),
             runner: Arc::new(ScriptedRunner::new()),
-            member: MemberName::new("n1").unwrap(),
+            member_name: MemberName::new("n1").unwrap(),
             engine: None,
         };
         let config = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

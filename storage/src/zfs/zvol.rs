@@ -41,14 +41,14 @@ impl ZfsStore {
         if self.zfs.flavour == Flavour::Fuse {
             return Ok(false);
         }
-        let directory = dataset.mount.clone();
+        let directory = dataset.mount_point.clone();
         let check = spawn_blocking("look for disk", move || disk::has_external_disk(&directory));
         check.await?.map_err(|error| self.io_error("look for disk", error))
     }
 
     /// The device of a volume's zvol, as soon as it can be used.
     pub(super) async fn wait_for_device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
-        let name = names::disk(&dataset.name);
+        let name = names::zvol_of(&dataset.name);
         let started_at = Instant::now();
         let mut dataset_exists = false;
         let mut has_retriggered_udev = false;
@@ -81,9 +81,9 @@ impl ZfsStore {
 
     /// Describes a mounted volume with a zvol.
     pub(super) async fn attach_zvol(&self, dataset: &Dataset) -> Result<Attached, Error> {
-        let directory = dataset.mount.clone();
+        let directory = dataset.mount_point.clone();
         let device = self.wait_for_device(dataset).await?;
-        let attach = spawn_blocking("attach disk", move || disk::attach_device(&directory, device));
+        let attach = spawn_blocking("attach disk", move || disk::describe_attached_device(&directory, device));
         attach.await?.map_err(|error| self.io_error("attach disk", error))
     }
 
@@ -98,17 +98,17 @@ impl ZfsStore {
 
     /// Clones the zvol of `snapshot`, if it has one, as a child of `dataset`, which is a clone of that snapshot.
     pub(super) async fn clone_zvol(&self, snapshot: &str, dataset: &str) -> Result<(), Error> {
-        let from = names::disk(snapshot);
+        let from = names::zvol_of(snapshot);
         if self.zfs.flavour == Flavour::Fuse || !self.zfs.exists(&from).await? {
             return Ok(());
         }
-        self.zfs.run("clone disk", argv::clone_disk(&from, &names::disk(dataset))).await
+        self.zfs.run("clone disk", argv::clone_disk(&from, &names::zvol_of(dataset))).await
     }
 
     /// Changes the size of a zvol. Shrinking discards the data beyond the new size.
     pub(super) async fn set_zvol_size(&self, dataset: &Dataset, size: u64) -> Result<(), Error> {
         let size = disk::aligned_size(size).to_string();
-        self.zfs.run("resize disk", argv::set(&names::disk(&dataset.name), ("volsize", &size))).await
+        self.zfs.run("resize disk", argv::set(&names::zvol_of(&dataset.name), ("volsize", &size))).await
     }
 
     /// Grows a zvol of `current_size` bytes, even under a running guest.
@@ -130,21 +130,21 @@ impl ZfsStore {
         size: Option<u64>,
         block_size: Option<u64>,
     ) -> Result<(), Error> {
-        let file = dataset.mount.join(disk::DISK_FILE);
+        let file = dataset.mount_point.join(disk::DISK_FILE);
         let length = match fs::symlink_metadata(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             metadata => metadata.map_err(|error| self.io_error("look for disk", error))?.len(),
         };
         let size = size.unwrap_or(length);
-        if self.zfs.exists(&names::disk(&dataset.name)).await? {
+        if self.zfs.exists(&names::zvol_of(&dataset.name)).await? {
             self.empty_zvol(dataset, size).await?
         } else {
             let block_size = self.block_size(Content::Block, block_size);
-            let command = argv::create_disk(&names::disk(&dataset.name), disk::aligned_size(size), block_size);
+            let command = argv::create_disk(&names::zvol_of(&dataset.name), disk::aligned_size(size), block_size);
             self.zfs.run("create disk", command).await?;
         }
         let device = self.wait_for_device(dataset).await?;
-        let directory = dataset.mount.clone();
+        let directory = dataset.mount_point.clone();
         let copy = move || -> io::Result<()> {
             let from = File::open(&file)?;
             let to = File::options().write(true).open(device)?;

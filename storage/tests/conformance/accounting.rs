@@ -18,7 +18,7 @@ pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
     let accounting = Accounting { counts_snapshots: true, ..Accounting::default() };
     for volume in [NewVolume::custom(id(), Epoch(1), Content::Files, size), new_container_volume(id(), Epoch(1), size)]
     {
-        let volume = NewVolume { accounting, ..volume };
+        let volume = NewVolume { size_accounting: accounting, ..volume };
         let file = store.volumes.ensure(&volume, Origin::Empty).await?.root().unwrap().path.join("f");
         let write = |seed| std::fs::write(&file, noise(10 << 20, seed)).and_then(|()| File::open(&file)?.sync_all());
         write(1).unwrap();
@@ -27,7 +27,7 @@ pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
         store.volumes.resize(volume.id, size, Accounting::default()).await?;
         write(3).unwrap();
         let counted = store.volumes.resize(volume.id, size, accounting).await;
-        match volume.owner {
+        match volume.belongs_to {
             Owner::Custom => {
                 let why = "size: must be at least what the content and its snapshots take";
                 assert_eq!(counted.unwrap_err().to_string(), why);
@@ -47,7 +47,7 @@ pub(crate) async fn space_is_reserved(store: &Store, content: Content) -> Result
     let before = free().await?;
     let accounting = Accounting { reserves_space: true, ..Accounting::default() };
     let size = Some(before / 4 * 3);
-    let volume = NewVolume { accounting, ..NewVolume::custom(id(), Epoch(1), content, size) };
+    let volume = NewVolume { size_accounting: accounting, ..NewVolume::custom(id(), Epoch(1), content, size) };
     store.volumes.ensure(&volume, Origin::Empty).await?;
     assert!(free().await? < before / 2);
     assert!(store.volumes.usage(volume.id).await? < 1 << 20, "what is reserved is not used");

@@ -66,8 +66,9 @@ pub(crate) async fn changed_blocks(
     config: &BTreeMap<String, String>,
     _: &Path,
 ) -> Result<(), Error> {
-    let zpool = format!("basalt-{}-{name}", host.member);
-    let zfs = async |args: &[&str]| HostRunner.run(Invocation::new("zfs").args(args.to_vec())).await.unwrap().text();
+    let zpool = format!("basalt-{}-{name}", host.member_name);
+    let zfs =
+        async |args: &[&str]| HostRunner.run(Invocation::new("zfs").args(args.to_vec())).await.unwrap().stdout_text();
     let hidden = async || {
         let all = zfs(&["list", "-H", "-r", "-t", "snapshot", "-o", "name", &zpool]).await;
         all.lines().filter(|name| name.contains("@kept-") && !name.contains("/disk@")).count()

@@ -18,7 +18,7 @@ use crate::conformance::shifting::shifted_volumes;
 use crate::conformance::{host, id, noise, pool};
 
 async fn run(args: &[&str]) -> String {
-    HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied())).await.unwrap().text()
+    HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied())).await.unwrap().stdout_text()
 }
 
 /// Whether this host cannot mount a btrfs, which is reported.
@@ -70,7 +70,8 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     subvolumes_of_guests(&store, &mount).await?;
     let image = testing::image(&dir.join("images")).await?;
     let (fp, files) = image.clone();
-    testing::conformance(&Subject { store: store.clone(), image, contents: true, quotas: true }).await;
+    testing::conformance(&Subject { store: store.clone(), image, unpacks_image_content: true, supports_quotas: true })
+        .await;
     shifted_volumes(&store).await;
     full_volume(&store).await?;
     subvolumes_share_the_size(&store, mount.to_str().unwrap()).await?;
@@ -144,7 +145,7 @@ async fn full_volume(store: &Store) -> Result<(), Error> {
     store.snapshots.take(volume, taken).await?;
     assert!(store.volumes.usage(volume).await? > 8 << 20, "the limit counts what snapshots share");
     let small = new_container_volume(id(), Epoch(1), Some(4 << 20));
-    let all = Selection::of(Point::Snapshot(taken));
+    let all = Selection::without_snapshots(Point::Snapshot(taken));
     assert_eq!(
         store.streams.copy(volume, &all, &small, &Progress::new()).await.unwrap_err().kind(),
         ErrorKind::Invalid
@@ -207,7 +208,7 @@ async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
     store.snapshots.take(volume, taken[0]).await?;
     run(&["fallocate", "-p", "-o", "4096", "-l", &SIZE.to_string(), path.to_str().unwrap()]).await;
     store.snapshots.take(volume, taken[1]).await?;
-    let native = store.native.clone().unwrap();
+    let native = store.native_streams.clone().unwrap();
     for format in [native.clone(), native.with_newer_format().unwrap()] {
         let to = new_container_volume(id(), Epoch(1), None);
         let mut build = native.build(&to, None).await?;
@@ -270,14 +271,14 @@ async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> 
     let states = [("ab".to_owned(), true), ("cb".to_owned(), false)];
 
     let copy = new_container_volume(id(), Epoch(1), None);
-    let selection = Selection { point: Point::Snapshot(taken[0]), snapshots: Vec::new() };
+    let selection = Selection { content_point: Point::Snapshot(taken[0]), snapshots: Vec::new() };
     let copied = store.streams.copy(volume, &selection, &copy, &Progress::new()).await?.root().unwrap();
     assert_eq!(owner(&copied.path).await, states[0]);
 
     // At first everything is sent, then the changes.
     let sent = new_container_volume(id(), Epoch(1), None);
     let mut base = None;
-    let native = store.native.as_ref().unwrap();
+    let native = store.native_streams.as_ref().unwrap();
     for snapshot in taken {
         let mut stream = Vec::new();
         native.send(volume, base, snapshot, &mut stream, &Progress::new()).await?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use basalt_model::Epoch;
 use basalt_model::pool::PoolKind;
-use basalt_runtime::{CommandRunner, HostRunner, Invocation, chain};
+use basalt_runtime::{CommandRunner, HostRunner, Invocation, error_chain};
 use basalt_storage::{
     Attached, Content, Error, NewVolume, Origin, StorageHost, open_pool, remove_pool, take_over_pool,
 };
@@ -24,7 +24,7 @@ pub(crate) async fn in_an_emulated_host(host: &StorageHost, zpool: &str, dir: &P
 }
 
 async fn sh(script: &str) -> String {
-    HostRunner.run(Invocation::new("sh").args(["-ec", script])).await.unwrap().text().trim().to_owned()
+    HostRunner.run(Invocation::new("sh").args(["-ec", script])).await.unwrap().stdout_text().trim().to_owned()
 }
 
 /// In a dataset of the operator that has the defaults of ZFS.
@@ -58,7 +58,7 @@ async fn a_renamed_disk_and_a_new_host_id(dir: &Path) -> Result<(), Error> {
     });
     let name = pool("disk");
     let file = dir.join("disk").display().to_string();
-    let zpool = format!("basalt-{}-{name}", old.member);
+    let zpool = format!("basalt-{}-{name}", old.member_name);
     let device = sh(&format!("mkdir -p /dev/disk/by-id; truncate -s 128M {file}; losetup --find --show {file}")).await;
     let source = |path: &str| BTreeMap::from([("source".to_owned(), path.to_owned())]);
     for link in ["/dev/renamed", "/dev/disk/by-id/stable"] {
@@ -72,7 +72,7 @@ async fn a_renamed_disk_and_a_new_host_id(dir: &Path) -> Result<(), Error> {
     sh(&format!("zpool sync {zpool}; cp {file} {file}.copy; zpool export {zpool}")).await;
     sh(&format!("dd if={file}.copy of={device} bs=1M conv=fsync")).await;
     let before = sh(&format!("cat {HOST_ID}; echo 1234 >{HOST_ID}")).await;
-    let refused = chain(&take_over_pool(&new, &name, PoolKind::Zfs, &source(&device)).await.unwrap_err());
+    let refused = error_chain(&take_over_pool(&new, &name, PoolKind::Zfs, &source(&device)).await.unwrap_err());
     let remedy = refused.split('`').find(|part| part.starts_with("zpool import -f"));
     sh(remedy.unwrap_or_else(|| panic!("{refused}"))).await;
     take_over_pool(&new, &name, PoolKind::Zfs, &source(&device)).await?;

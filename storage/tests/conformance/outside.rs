@@ -16,7 +16,7 @@ pub(crate) async fn changes_by_others(host: &StorageHost) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let name = pool("shared");
     let config = BTreeMap::from([("size".to_owned(), "64MiB".to_owned())]);
-    let zpool = format!("basalt-{}-{name}", host.member);
+    let zpool = format!("basalt-{}-{name}", host.member_name);
     let guard = Zpool(zpool.clone());
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     let volumes = [id(), id()];

@@ -125,7 +125,7 @@ async fn a_move_is_refused_where_a_copy_loses_attributes() {
     fs::create_dir(&target).unwrap();
     let mount = target.to_str().unwrap();
     HostRunner.run(Invocation::new("mount").args(["-t", "ramfs", "none", mount])).await.unwrap();
-    let into = Attached::Directory(Root { path: target.join("rootfs"), idmap_mounts: false });
+    let into = Attached::Directory(Root { path: target.join("rootfs"), supports_idmap_mounts: false });
     let mut results = Vec::new();
     for (lost, stream) in &streams {
         let progress = Progress::new();

@@ -25,6 +25,6 @@ async fn plain_directories_limit_files_by_projects() {
     let config = BTreeMap::from([("source".to_owned(), source.clone())]);
     let store = open_pool(&host(dir.path()), &pool("p"), PoolKind::Dir, &config).await.unwrap();
     let image = testing::image(&dir.path().join("images")).await.unwrap();
-    testing::conformance(&Subject { store, image, contents: true, quotas: true }).await;
+    testing::conformance(&Subject { store, image, unpacks_image_content: true, supports_quotas: true }).await;
     run(&["umount", &source]).await.unwrap();
 }

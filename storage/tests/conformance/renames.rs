@@ -34,7 +34,7 @@ async fn an_interrupted_rename_is_completed_and_loses_nothing() {
 
     let store = open_pool(&host, &name, PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let found: Vec<_> =
-        store.volumes.list().await.unwrap().iter().map(|one| (one.id, one.owner, one.complete)).collect();
+        store.volumes.list().await.unwrap().iter().map(|one| (one.id, one.belongs_to, one.is_complete)).collect();
     assert_eq!(found, [(to.id, Owner::Custom, true)]);
     assert_eq!(store.snapshots.guids(to.id).await.unwrap(), [(new, old.into())]);
     for (point, diary) in [(Point::Now, "now"), (Point::Snapshot(new), "then")] {

@@ -28,31 +28,39 @@ pub(crate) async fn shifted_volumes(store: &Store) {
         store.snapshots.take(volume, *snapshot).await.unwrap();
     }
     let view = store.snapshots.view(volume, Point::Snapshot(taken[0])).await.unwrap();
-    assert_eq!((stat(&view.root()).0, view.id_map().unwrap().base), (1_000_005, 1_000_000));
+    assert_eq!((stat(&view.root()).0, view.id_map().unwrap().first_host_id), (1_000_005, 1_000_000));
     drop(view);
     let root = store.snapshots.restore(volume, taken[0]).await.unwrap().root().unwrap();
     assert_eq!(stat(&root.path), (1_000_005, 1_000_006, 0o4755));
-    assert_eq!(current_map(&root.path).await.unwrap().unwrap().base, 1_000_000, "the ids of the tree that came back");
+    assert_eq!(
+        current_map(&root.path).await.unwrap().unwrap().first_host_id,
+        1_000_000,
+        "the ids of the tree that came back"
+    );
     shift(&root.path, 2_000_000, 65_536).await.unwrap();
     assert_eq!(stat(&root.path), (2_000_005, 2_000_006, 0o4755));
 
     // A copy has the id map of its origin, and can be shifted from there.
     let copy = new_container_volume(id(), Epoch(1), None);
-    let selection = Selection::of(Point::Snapshot(taken[0]));
+    let selection = Selection::without_snapshots(Point::Snapshot(taken[0]));
     let made = store.streams.copy(volume, &selection, &copy, &Progress::new()).await.unwrap().root().unwrap();
-    assert_eq!((stat(&made.path).0, current_map(&made.path).await.unwrap().unwrap().base), (1_000_005, 1_000_000));
+    assert_eq!(
+        (stat(&made.path).0, current_map(&made.path).await.unwrap().unwrap().first_host_id),
+        (1_000_005, 1_000_000)
+    );
     shift(&made.path, 3_000_000, 65_536).await.unwrap();
     assert_eq!(stat(&made.path), (3_000_005, 3_000_006, 0o4755));
 
     // A volume that was sent has the guest's ids.
     let there = new_container_volume(id(), Epoch(1), None);
-    let selection = Selection { point: Point::Now, snapshots: vec![(taken[0], SnapshotId(uuid::Uuid::new_v4()))] };
+    let selection =
+        Selection { content_point: Point::Now, snapshots: vec![(taken[0], SnapshotId(uuid::Uuid::new_v4()))] };
     let states = testing::send(store, volume, &selection).await.unwrap();
     let got = testing::receive(store, &there, &states).await.unwrap().root().unwrap();
-    assert_eq!((stat(&got.path), current_map(&got.path).await.unwrap().unwrap().base), ((5, 6, 0o4755), 0));
+    assert_eq!((stat(&got.path), current_map(&got.path).await.unwrap().unwrap().first_host_id), ((5, 6, 0o4755), 0));
     shift(&got.path, 4_000_000, 65_536).await.unwrap();
     let got = store.snapshots.restore(there.id, selection.snapshots[0].1).await.unwrap().root().unwrap();
-    assert_eq!((stat(&got.path), current_map(&got.path).await.unwrap().unwrap().base), ((5, 6, 0o4755), 0));
+    assert_eq!((stat(&got.path), current_map(&got.path).await.unwrap().unwrap().first_host_id), ((5, 6, 0o4755), 0));
     for id in [volume, copy.id, there.id] {
         store.volumes.destroy(id).await.unwrap();
     }

@@ -71,7 +71,7 @@ async fn streams_a_volume_fast() {
     let start = std::time::Instant::now();
     let build = match far.streams.build(&to, None).await.unwrap() {
         BuildStart::New(build) => build,
-        BuildStart::Already(attached) => panic!("{attached:?} is complete already"),
+        BuildStart::AlreadyComplete(attached) => panic!("{attached:?} is complete already"),
     };
     let view = near.snapshots.view(from, Point::Now).await.unwrap();
     stream(State { view: Arc::new(view), is_live: true }, build).await;

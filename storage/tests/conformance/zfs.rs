@@ -41,7 +41,7 @@ async fn conforms() {
     with_pool(async |host, name, config, dir| {
         let store = open_pool(host, name, PoolKind::Zfs, config).await?;
         let image = testing::image(&dir.join("images")).await?;
-        testing::conformance(&Subject { store, image, contents: true, quotas: true }).await;
+        testing::conformance(&Subject { store, image, unpacks_image_content: true, supports_quotas: true }).await;
         remove_pool(host, name, PoolKind::Zfs, config).await
     })
     .await;
@@ -68,7 +68,7 @@ async fn with_pool(test: impl AsyncFnOnce(&StorageHost, &PoolName, &Config, &Pat
     let host = host(dir.path());
     let name = pool("tank");
     let config = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);
-    let zpool = format!("basalt-{}-{name}", host.member);
+    let zpool = format!("basalt-{}-{name}", host.member_name);
     let guard = Zpool(zpool.clone());
     test(&host, &name, &config, dir.path()).await.unwrap();
     drop(guard);
@@ -77,7 +77,7 @@ async fn with_pool(test: impl AsyncFnOnce(&StorageHost, &PoolName, &Config, &Pat
 }
 
 async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Path) -> Result<(), Error> {
-    let zpool = format!("basalt-{}-{name}", host.member);
+    let zpool = format!("basalt-{}-{name}", host.member_name);
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let store = open_pool(host, name, PoolKind::Zfs, config).await?;
     let (fp, files) = testing::image(&dir.join("images")).await?;
@@ -116,8 +116,10 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
     testing::interrupted_builds(async || open_pool(host, name, PoolKind::Zfs, config).await).await;
     full_pool(host, dir).await?;
     for directory in ["views", "branches", "deleted", "instances"] {
-        let left =
-            run(&["zfs", "list", "-H", "-r", "-o", "name", &format!("{zpool}/{directory}")]).await.unwrap().text();
+        let left = run(&["zfs", "list", "-H", "-r", "-o", "name", &format!("{zpool}/{directory}")])
+            .await
+            .unwrap()
+            .stdout_text();
         assert_eq!(left.trim(), format!("{zpool}/{directory}"), "everything that the tests created is gone");
     }
 
@@ -125,7 +127,7 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
     let half = id();
     run(&["zfs", "create", "-o", "canmount=noauto", &format!("{zpool}/instances/{half}")]).await.unwrap();
     let found = store.volumes.list().await?;
-    assert!(found.iter().any(|volume| volume.id == half && !volume.complete), "{found:?}");
+    assert!(found.iter().any(|volume| volume.id == half && !volume.is_complete), "{found:?}");
     assert_eq!(open_root(&store, half).await?, None);
     store.images.ensure(&fp, &files, &Progress::new()).await?;
     let root = make_container_volume(&store, half, Epoch(7), Origin::Image(&fp), Some(64 << 20)).await?;
@@ -171,7 +173,7 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
 async fn full_pool(host: &StorageHost, dir: &Path) -> Result<(), Error> {
     let name = pool("small");
     let config = BTreeMap::from([("size".to_owned(), "96MiB".to_owned())]);
-    let guard = Zpool(format!("basalt-{}-{name}", host.member));
+    let guard = Zpool(format!("basalt-{}-{name}", host.member_name));
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     testing::full_pool(&store, &dir.join("more-images")).await;
     images_leave_a_reserve(&store, &dir.join("large-images")).await?;
@@ -219,7 +221,7 @@ async fn moved_directory(dir: &Path) -> Result<(), Error> {
     let config = BTreeMap::from([("size".to_owned(), "64MiB".to_owned())]);
     std::fs::create_dir(&first).unwrap();
     let host = StorageHost::open(&first, Arc::new(HostRunner))?;
-    let zpool = format!("basalt-{}-{name}", host.member);
+    let zpool = format!("basalt-{}-{name}", host.member_name);
     let guard = Zpool(zpool.clone());
     let store = open_pool(&host, &name, PoolKind::Zfs, &config).await?;
     let root = make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
@@ -258,7 +260,7 @@ async fn taken_over(dir: &Path) -> Result<(), Error> {
         std::fs::create_dir(dir.join(name)).unwrap();
         StorageHost::open(&dir.join(name), Arc::new(HostRunner)).unwrap()
     });
-    let _guards = [&lost, &found].map(|host| Zpool(format!("basalt-{}-{name}", host.member)));
+    let _guards = [&lost, &found].map(|host| Zpool(format!("basalt-{}-{name}", host.member_name)));
     let store = open_pool(&lost, &name, PoolKind::Zfs, &config).await?;
     let root = make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
     std::fs::write(root.path.join("f"), b"x").unwrap();
@@ -280,7 +282,7 @@ async fn others_keep_their_zpool(host: &StorageHost, dir: &Path) {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     std::fs::create_dir(dir).unwrap();
     let file = dir.join("theirs.img");
-    let theirs = format!("theirs-{}", host.member);
+    let theirs = format!("theirs-{}", host.member_name);
     File::create(&file).unwrap().set_len(64 << 20).unwrap();
     let _guard = Zpool(theirs.clone());
     let source = file.to_str().unwrap();
@@ -310,9 +312,9 @@ async fn existing_dataset(host: &StorageHost, zpool: &str) -> Result<(), Error> 
     assert_eq!(remove_pool(host, &name, PoolKind::Zfs, &config).await.unwrap_err().kind(), ErrorKind::Busy);
     store.volumes.destroy(volume).await?;
     remove_pool(host, &name, PoolKind::Zfs, &config).await?;
-    let left = run(&["zfs", "list", "-H", "-r", "-o", "name,basalt:member", &inner]).await.unwrap().text();
+    let left = run(&["zfs", "list", "-H", "-r", "-o", "name,basalt:member", &inner]).await.unwrap().stdout_text();
     // The stamp of the surrounding pool is inherited.
-    assert_eq!(left.trim(), format!("{inner}\t{}", host.member));
+    assert_eq!(left.trim(), format!("{inner}\t{}", host.member_name));
     run(&["zfs", "destroy", &inner]).await.unwrap();
     Ok(())
 }
@@ -334,7 +336,7 @@ async fn interrupted_restore(
     }
     std::fs::write(root.path.join("f"), "three").unwrap();
     drop(store);
-    let zpool = format!("basalt-{}-{name}", host.member);
+    let zpool = format!("basalt-{}-{name}", host.member_name);
     let live = format!("{zpool}/instances/{volume}");
     let branch = format!("{zpool}/branches/{volume}");
     let stamps = [format!("basalt:instance={volume}"), "basalt:epoch=4".into(), "basalt:ready=yes".into()];

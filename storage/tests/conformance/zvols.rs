@@ -45,7 +45,7 @@ pub(crate) async fn disks(host: &StorageHost, name: &PoolName, zpool: &str, stor
     let copy = new();
     store.snapshots.take(old, taken).await?;
     write("b");
-    store.streams.copy(old, &Selection::of(Point::Now), &copy, &Progress::new()).await?;
+    store.streams.copy(old, &Selection::without_snapshots(Point::Now), &copy, &Progress::new()).await?;
     store.volumes.resize(old, Some(2 << 20), Accounting::default()).await?;
     store.snapshots.restore(old, taken).await?;
     for (volume, text) in [(old, b"a"), (copy.id, b"b")] {

@@ -47,7 +47,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let mut found = Vec::new();
     for round in 0..ROUNDS {
         let draft =
-            runtime.block_on(store.snapshots.begin_draft_copy(volume, Recurrence::Regular, &Progress::new()))?;
+            runtime.block_on(store.snapshots.begin_draft_copy(volume, Recurrence::Periodic, &Progress::new()))?;
         let draft = draft.context("the pool makes no drafts")?;
         (0..CHANGED).try_for_each(|number| std::fs::write(root.join(format!("{number}/file-0")), round.to_string()))?;
         let begun = std::time::Instant::now();

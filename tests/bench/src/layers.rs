@@ -52,10 +52,13 @@ pub fn measure(report: &mut Report) -> Result<()> {
 
 /// The times of [`FIGURES`].
 fn steps(runtime: &Runtime, store: &Store, layered: bool) -> Result<[Vec<f64>; 3]> {
-    let new = || NewVolume { layered, ..NewVolume::root(InstanceId(Uuid::new_v4()), Epoch(1), Content::Block, None) };
+    let new = || NewVolume {
+        is_layered: layered,
+        ..NewVolume::root(InstanceId(Uuid::new_v4()), Epoch(1), Content::Block, None)
+    };
     let volume = new();
     let copy = new();
-    let now = Selection::of(Point::Now);
+    let now = Selection::without_snapshots(Point::Now);
     let progress = Progress::new();
     let write = |options: &str| {
         let (file, format) = runtime.block_on(written(store, volume.id))?;

@@ -72,7 +72,7 @@ fn alone(report: &mut Report) -> Result<Sample> {
         source.printed(1)?;
         memory.push(overhead(source.process.id())?);
         let file = tempfile::tempfile()?;
-        source.notify(&Request::Save { limit: None }, Some(file.as_fd()))?;
+        source.notify(&Request::Save { max_bytes: None }, Some(file.as_fd()))?;
         let copy = Monitor::start(IDLE)?;
         copy.ask::<Status>(&Request::Status, None)?;
         ready.push_time(processor_time(copy.process.id())?);

@@ -69,12 +69,12 @@ async fn measure_once(server: &Server, state: &Arc<ClusterState>, samples: &mut 
     let before = cpu_time()?;
     let pass = reconciler.run_pass(&live, desired.compute_rows(&view(1)), 1).await?;
     samples.first.push_time(cpu_time()?.saturating_sub(before));
-    ensure!(pass.transactions == u64::from(NETWORKS) && pass.refused.is_empty(), "{pass:?}");
+    ensure!(pass.transaction_count == u64::from(NETWORKS) && pass.refused.is_empty(), "{pass:?}");
     let mut passed = async |sample: &mut Sample, reconciler: &mut Reconciler, version: u64| {
         let begun = Instant::now();
         let pass = reconciler.run_pass(&live, desired.compute_rows(&view(version)), 1).await?;
         sample.push_time(begun.elapsed());
-        ensure!(pass.transactions == 0, "the pass changed something: {pass:?}");
+        ensure!(pass.transaction_count == 0, "the pass changed something: {pass:?}");
         anyhow::Ok(())
     };
     for version in 2..7 {
@@ -86,18 +86,18 @@ async fn measure_once(server: &Server, state: &Arc<ClusterState>, samples: &mut 
 
     // A second session reads everything, loses its connection, and reads only what it missed.
     let live = connect(server).await?;
-    let dump = live.counts();
-    let links = dump.links;
+    let dump = live.traffic_counts();
+    let links = dump.established_links;
     server.control("ovsdb-server/reconnect")?;
     let back = async {
-        while live.counts().links == links || live.snapshot().is_err() {
+        while live.traffic_counts().established_links == links || live.snapshot().is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(30), back).await.context("the session did not reconnect")?;
-    let more = live.counts().received - dump.received;
+    let more = live.traffic_counts().received_bytes - dump.received_bytes;
     #[allow(clippy::cast_precision_loss)] // some megabytes
-    samples.reconnect.push(more as f64 * 100.0 / dump.received as f64);
+    samples.reconnect.push(more as f64 * 100.0 / dump.received_bytes as f64);
     Ok(())
 }
 
@@ -163,7 +163,7 @@ fn state() -> Result<ClusterState> {
         let config = [("network", "none".to_owned()), ("ipv4.address", format!("10.{number}.0.1/16"))];
         let config = config.into_iter().chain([("ipv6.address", format!("fd42:{number}::1/64"))]);
         let network = Network {
-            number,
+            ovn_number: number,
             config: config.map(|(k, v)| (k.to_owned(), v)).collect(),
             ..Network::new(name.clone(), NetworkKind::Ovn)
         };
@@ -173,7 +173,7 @@ fn state() -> Result<ClusterState> {
             let ipv4 = Some([10, u8::try_from(number)?, u8::try_from(1 + (n >> 8))?, u8::try_from(n & 255)?].into());
             let ipv6 = network.subnet6().and_then(|net| eui64(net, mac));
             let address = NicAddress { network: network.id(), ipv4, ipv6 };
-            state.addresses.insert((instance.id, "eth0".into()), address);
+            state.nic_addresses.insert((instance.id, "eth0".into()), address);
             state.instances.insert(instance.id, instance);
         }
         state.networks.insert(network.id(), network);

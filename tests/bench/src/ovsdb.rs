@@ -162,18 +162,18 @@ async fn reconnect(report: &mut Report) -> Result<()> {
     let before = cpu_time()?;
     monitor.wait_until_loaded(60 * SECOND).await?;
     cpu.push_time(cpu_time()?.saturating_sub(before));
-    let full = reader.counts().received;
+    let full = reader.traffic_counts().received_bytes;
     for _ in 0..RECONNECTS {
-        let counts = reader.counts();
-        let epoch = monitor.snapshot().map_or(0, |tables| tables.epoch());
+        let counts = reader.traffic_counts();
+        let epoch = monitor.snapshot().map_or(0, |tables| tables.link_number());
         server.restart()?;
         let rows = monitor
-            .wait_for(60 * SECOND, |t| (t.epoch() > epoch).then(|| t.table("Logical_Switch_Port").len()))
+            .wait_for(60 * SECOND, |t| (t.link_number() > epoch).then(|| t.table("Logical_Switch_Port").len()))
             .await?;
         ensure!(rows == Some(PORTS), "{rows:?} ports after the reconnect");
-        ensure!(reader.counts().full_loads == 1, "the client loaded everything again");
+        ensure!(reader.traffic_counts().full_loads == 1, "the client loaded everything again");
         #[allow(clippy::cast_precision_loss)] // far below 2^52
-        share.push((reader.counts().received - counts.received) as f64 * 100.0 / full as f64);
+        share.push((reader.traffic_counts().received_bytes - counts.received_bytes) as f64 * 100.0 / full as f64);
     }
     report.check("OVSDB read again after a reconnect", &share, "% of all", Target::AtMost(1.0));
     report.note("OVSDB load of 10,000 ports, CPU", &cpu, "ms");

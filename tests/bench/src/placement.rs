@@ -40,7 +40,10 @@ pub fn measure(report: &mut Report) -> Result<()> {
         fill(&mut state, batch)?;
         let rate = f64::from(INSTANCES) / cpu_time()?.saturating_sub(before).as_secs_f64();
         let share = usize::try_from(INSTANCES / MEMBERS)?;
-        ensure!(state.members.keys().all(|node| state.assigned_to(*node).count() == share), "the spread is uneven");
+        ensure!(
+            state.members.keys().all(|node| state.instances_owned_by(*node).count() == share),
+            "the spread is uneven"
+        );
         let figure = format!("placing 20,000 instances on 1,000 members, {batch} at once");
         report.check(&figure, &Sample::one(rate), "/s of CPU time", target);
     }
@@ -55,9 +58,9 @@ fn cluster() -> Result<ClusterState> {
     for number in 1..=u64::from(MEMBERS) {
         let mut member = testing::member(NodeId(number), &format!("node{number}"));
         member.failure_domain = format!("rack{}", number % 10);
-        (member.announced.cpus, member.announced.memory) = (32, MEMORY);
-        member.announced.drivers = map(&[("container", "5.0.2"), ("virtual-machine", "10.0.2")]);
-        pool.status.insert(member.id, PoolStatus::Ready { total: DISK });
+        (member.announced.cpus, member.announced.memory_bytes) = (32, MEMORY);
+        member.announced.engine_versions = map(&[("container", "5.0.2"), ("virtual-machine", "10.0.2")]);
+        pool.status.insert(member.id, PoolStatus::Ready { total_bytes: DISK });
         state.members.insert(member.id, member);
     }
     state.pools.insert(pool.name.clone(), pool);
@@ -73,7 +76,7 @@ fn cluster() -> Result<ClusterState> {
 /// Creates all instances, and places each `batch` before the next one is created.
 fn fill(state: &mut ClusterState, batch: u32) -> Result<()> {
     let pool_free = [("default".to_owned(), DISK)].into();
-    let heartbeats = Idle(Load { memory_available: MEMORY, pool_free, ..Load::default() });
+    let heartbeats = Idle(Load { memory_available: MEMORY, pool_free_bytes: pool_free, ..Load::default() });
     let mut ledger = Ledger::default();
     for round in 0..INSTANCES / batch {
         for number in round * batch..(round + 1) * batch {
@@ -81,7 +84,7 @@ fn fill(state: &mut ClusterState, batch: u32) -> Result<()> {
         }
         for decision in next_placements_with(&mut ledger, state, &heartbeats, usize::MAX) {
             let Decision::Place { id, node, why } = decision else { bail!("not placed: {decision:?}") };
-            state.apply(&Command::Instance(InstanceCommand::Choose { id, epoch: Epoch(1), node, why }))?;
+            state.apply(&Command::Instance(InstanceCommand::ChooseMember { id, epoch: Epoch(1), node, why }))?;
         }
     }
     Ok(())

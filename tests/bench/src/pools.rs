@@ -58,7 +58,7 @@ fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind, label: &
     let (image, files) = runtime.block_on(samples::image(&state.join("images")))?;
     runtime.block_on(store.images.ensure(&image, &files, &Progress::new()))?;
     let place = host.pool_dir(&name);
-    let zpool = format!("basalt-{}-{name}", host.member);
+    let zpool = format!("basalt-{}-{name}", host.member_name);
     let mut steps = STEPS.map(|_| Sample::default());
     let mut beyond = STEPS.map(|_| Sample::default());
     for round in 0..ROUNDS {

@@ -91,7 +91,7 @@ fn report_pools(world: &mut World, at: NodeId) {
     if reported(&world.nodes[&at]) || world.log.has_proposal(Proposer::Background(at)) {
         return;
     }
-    let status = PoolStatus::Ready { total: 100 << 30 };
+    let status = PoolStatus::Ready { total_bytes: 100 << 30 };
     let command = Command::Pool(PoolCommand::Status { name: pool(), node: at, status });
     world.propose(Proposer::Background(at), at, command);
 }
@@ -101,7 +101,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
     let node = &world.nodes[&at];
     let view = &node.replica.state;
     let actual = node.host.actual(id);
-    let relocation = view.instances.get(&id).and_then(|i| Some((i, i.placement.moving()?)));
+    let relocation = view.instances.get(&id).and_then(|i| Some((i, i.placement.current_move()?)));
     if let Some((instance, moving)) = relocation {
         if moving.to == Some(at) || moving.from == at && moving.stage() == Some(LiveStage::Stopping) {
             let moving = Some(Box::new(moving.clone()));
@@ -209,5 +209,5 @@ pub(super) fn idle(node: &Node) -> bool {
 
 /// Whether an instance is awaiting placement and has not been rejected.
 pub(super) fn waits_for_owner(placement: &Placement) -> bool {
-    matches!(placement, Placement::Unplaced { refused: None })
+    matches!(placement, Placement::Unplaced { refusal: None })
 }

@@ -141,7 +141,7 @@ pub(super) fn change_members(world: &mut World) -> Result<(), String> {
 /// A host requests to join the cluster.
 pub(super) fn join(world: &mut World) -> Result<(), String> {
     if world.log.head().members.len() < 5 {
-        let id = NodeId(world.log.head().next_node);
+        let id = NodeId(world.log.head().next_node_id);
         let now = Timestamp(world.now);
         request(world, Goal::Token(id), member::join_commands(id, now).0);
     }
@@ -156,10 +156,11 @@ fn fingerprint(by: u32) -> Fingerprint {
 /// removes members whose host is lost, as an operator would.
 pub(super) fn clean_up(world: &mut World, at: NodeId) {
     let failed = |i: &Instance| match &i.placement {
-        Placement::Unplaced { refused } => refused.is_some(),
+        Placement::Unplaced { refusal: refused } => refused.is_some(),
         Placement::Moving(_) => false,
         Placement::On { .. } => {
-            i.run.intent != Intent::Deleted && i.current_report().is_some_and(|r| r.phase == Phase::Failed && !r.made)
+            i.desired_run.intent != Intent::Deleted
+                && i.current_report().is_some_and(|r| r.phase == Phase::Failed && !r.is_root_created)
         }
     };
     let instances = world.nodes[&at].replica.state.instances.values();

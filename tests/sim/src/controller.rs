@@ -22,7 +22,7 @@ pub(super) fn placement(world: &mut World) -> Result<(), String> {
     for decision in decisions {
         let command = match decision {
             Decision::Place { id, node, why } if is_explained => {
-                InstanceCommand::Choose { id, epoch: Epoch(1), node, why }
+                InstanceCommand::ChooseMember { id, epoch: Epoch(1), node, why }
             }
             Decision::Place { id, node, .. } => InstanceCommand::Place { id, node, epoch: Epoch(1) },
             Decision::Refuse { id, reason, .. } => InstanceCommand::RefusePlacement { id, reason },
@@ -32,7 +32,7 @@ pub(super) fn placement(world: &mut World) -> Result<(), String> {
     moves(world, id);
     let view = world.nodes[&id].replica.state.clone();
     let now = Timestamp(world.now);
-    for command in basalt_scheduler::evacuations(&view, &NoLoad, &mut Destinations::default(), now) {
+    for command in basalt_scheduler::next_evacuation_commands(&view, &NoLoad, &mut Destinations::default(), now) {
         world.propose(Proposer::Background(id), id, command);
     }
     Ok(())
@@ -42,10 +42,10 @@ pub(super) fn placement(world: &mut World) -> Result<(), String> {
 fn moves(world: &mut World, leader: NodeId) {
     let view = world.nodes[&leader].replica.state.clone();
     for instance in view.instances.values() {
-        let Some(moving) = instance.placement.moving() else { continue };
+        let Some(moving) = instance.placement.current_move() else { continue };
         let id = instance.id;
         let target_epoch = moving.target_epoch;
-        let command = match (moving.to, basalt_scheduler::next_owner(&view, &NoLoad, instance)) {
+        let command = match (moving.to, basalt_scheduler::choose_move_target(&view, &NoLoad, instance)) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
             (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() },
             (Some(node), _) if !view.is_online(node) => {

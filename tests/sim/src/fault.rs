@@ -140,7 +140,7 @@ pub(super) fn wrong_epoch(world: &mut World) -> Result<(), String> {
     let known: Vec<InstanceId> = world.log.head().instances.keys().copied().collect();
     let Some(id) = world.pick(&known) else { return Ok(()) };
     let Some(instance) = world.log.head().instances.get(&id) else { return Ok(()) };
-    let request = instance.run.request;
+    let request = instance.desired_run.request_number;
     let present = instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch);
     // Not an epoch that a later move may assign: the command would then be valid.
     let epoch = if present == Epoch(0) || world.chance(50) { Epoch(0) } else { Epoch(present.0 + 1_000_000) };
@@ -149,7 +149,7 @@ pub(super) fn wrong_epoch(world: &mut World) -> Result<(), String> {
         1 => InstanceCommand::SetVolatile {
             id,
             epoch,
-            set: [("volatile.stray".to_owned(), Some("1".to_owned()))].into(),
+            changes: [("volatile.stray".to_owned(), Some("1".to_owned()))].into(),
         },
         _ => {
             let at = Timestamp(u64::MAX / 2);
@@ -157,8 +157,8 @@ pub(super) fn wrong_epoch(world: &mut World) -> Result<(), String> {
                 epoch,
                 generation: Generation(1),
                 phase: Phase::Stopped,
-                made: false,
-                request,
+                is_root_created: false,
+                request_number: request,
                 reason: None,
                 at,
             };
@@ -186,7 +186,7 @@ pub(super) fn leftover_guest(world: &mut World) -> Result<(), String> {
             id,
             epoch: Epoch(0),
             state: State::Running,
-            start: 1,
+            start_number: 1,
             generation: Generation(0),
             pid: None,
             started_at: None,

@@ -65,7 +65,7 @@ impl Host {
             id: wanted.id,
             epoch: wanted.epoch,
             state: State::Stopped,
-            start: 0,
+            start_number: 0,
             generation: Generation(0),
             pid: None,
             started_at: None,
@@ -98,12 +98,12 @@ impl Host {
         let volume = self.volumes.get_mut(&wanted.id).filter(|v| v.complete).ok_or("has no volume")?;
         let guest = self.guests.get_mut(&wanted.id).ok_or("was not prepared")?;
         match guest.state {
-            State::Running if guest.start == wanted.run.start => return Ok(()),
+            State::Running if guest.start_number == wanted.run_request.start_number => return Ok(()),
             State::Running | State::Frozen => return Err("runs already".into()),
             State::Stopped => {}
         }
         guest.state = State::Running;
-        guest.start = wanted.run.start;
+        guest.start_number = wanted.run_request.start_number;
         guest.started_in_this_boot = true;
         volume.written = true;
         volume.content = now;

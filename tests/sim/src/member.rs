@@ -15,14 +15,14 @@ pub(super) fn member(id: NodeId) -> Member {
     let mut member = testing::member(id, &format!("node{id}"));
     member.failure_domain = format!("d{}", id.0 % 2);
     member.announced.cpus = 4;
-    member.announced.memory = 4 << 30;
-    member.announced.drivers = testing::map(&[("container", "sim")]);
+    member.announced.memory_bytes = 4 << 30;
+    member.announced.engine_versions = testing::map(&[("container", "sim")]);
     member
 }
 
 /// Lets a member join at once, for the initial cluster.
 pub(super) fn join(world: &mut World) {
-    let id = NodeId(world.log.head().next_node);
+    let id = NodeId(world.log.head().next_node_id);
     let (token, joined) = join_commands(id, Timestamp(1));
     for command in [token, joined] {
         world.log.commit(command);

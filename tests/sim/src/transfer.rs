@@ -47,12 +47,12 @@ fn copied(world: &mut World, at: NodeId, copy: &CopyOf) -> Result<Volume, String
     let view = &world.nodes[&at].replica.state;
     let (owner, _) = view.instances.get(&copy.source).and_then(|i| i.placement.owner()).ok_or("the source is gone")?;
     let source = sent(world, at, copy.source, owner)?;
-    let content = match copy.point {
+    let content = match copy.source_snapshot {
         None => source.content,
         Some(point) => *source.snapshots.get(&point).ok_or("the snapshot is gone")?,
     };
     let mut volume = Volume { content, ..Volume::default() };
-    for (old, new) in &copy.snapshots {
+    for (old, new) in &copy.snapshot_id_pairs {
         let content = *source.snapshots.get(old).ok_or("a snapshot is gone")?;
         volume.snapshots.insert(*new, content);
         world.snapshot_contents.insert(*new, content);
@@ -129,7 +129,7 @@ fn pulled(world: &mut World, at: NodeId, id: InstanceId, incoming: &Move) -> Res
     let volume = sent(world, at, id, from)?;
     // The sender asks a quorum, so its own agent sees the move from then on. Then it checks that the guest is stopped.
     consensus::apply_all(world, from)?;
-    let still = world.nodes[&from].replica.state.instances.get(&id).and_then(|i| i.placement.moving());
+    let still = world.nodes[&from].replica.state.instances.get(&id).and_then(|i| i.placement.current_move());
     if still.is_none_or(|m| m.target_epoch != incoming.target_epoch) {
         return Err("the move is over".into());
     }
@@ -138,7 +138,7 @@ fn pulled(world: &mut World, at: NodeId, id: InstanceId, incoming: &Move) -> Res
     }
     // Snapshots that were already being deleted are not moved.
     let view = &world.nodes[&at].replica.state;
-    let ready: Vec<_> = view.snapshots_of(id).filter(|s| s.is_ready()).map(|s| s.id).collect();
+    let ready: Vec<_> = view.snapshots_of_instance(id).filter(|s| s.is_ready()).map(|s| s.id).collect();
     let snapshots = volume.snapshots.iter().filter(|(s, _)| ready.contains(s)).map(|(s, c)| (*s, *c)).collect();
     oracle::may_send(world, at, id, &ready)?;
     world.count("volumes moved");

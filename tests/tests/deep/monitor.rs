@@ -45,7 +45,7 @@ fn copies_go_on_at_the_instruction_where_their_source_was_saved() {
     let source = Monitor::boot(COUNTER).unwrap();
     let file = tempfile::tempfile().unwrap();
     source.printed(10).unwrap();
-    source.notify(&Request::Save { limit: None }, Some(file.as_fd())).unwrap();
+    source.notify(&Request::Save { max_bytes: None }, Some(file.as_fd())).unwrap();
     for _ in 0..2 {
         let copy = Monitor::start(IDLE).unwrap();
         copy.notify(&Request::Restore, Some(file.as_fd())).unwrap();
@@ -68,15 +68,15 @@ fn a_move_loses_no_write_and_one_that_has_ended_pauses_nothing() {
         std::thread::scope(|scope| {
             let received = scope.spawn(|| target.notify(&Request::Receive, Some(far.as_fd())));
             for all in [true, false] {
-                source.ask::<Round>(&Request::SendMemory { all }, Some(near.as_fd())).unwrap();
+                source.ask::<Round>(&Request::SendMemory { sends_all_pages: all }, Some(near.as_fd())).unwrap();
             }
             source.printed(source.printed(1).unwrap().len() + 10).unwrap();
             if is_aborted {
-                source.notify(&Request::Stay, None).unwrap();
+                source.notify(&Request::AbortMigration, None).unwrap();
             }
             let sent = source
                 .notify(&Request::PauseToSend, None)
-                .and_then(|()| source.notify(&Request::SendRest, Some(near.as_fd())));
+                .and_then(|()| source.notify(&Request::SendFinalState, Some(near.as_fd())));
             drop(near);
             assert_eq!([sent.is_err(), received.join().unwrap().is_err()], [is_aborted; 2]);
         });
@@ -95,8 +95,8 @@ fn a_stall_halts_a_guest_for_its_time_and_ends_no_pause() {
     let source = Monitor::boot(COUNTER).unwrap();
     let (near, mut far) = UnixStream::pair().unwrap();
     std::thread::spawn(move || std::io::copy(&mut far, &mut std::io::sink()));
-    source.ask::<Round>(&Request::SendMemory { all: true }, Some(near.as_fd())).unwrap();
-    let stall = || source.notify(&Request::Stall { milliseconds: 1000 }, None).unwrap();
+    source.ask::<Round>(&Request::SendMemory { sends_all_pages: true }, Some(near.as_fd())).unwrap();
+    let stall = || source.notify(&Request::HaltProcessors { milliseconds: 1000 }, None).unwrap();
     let is_halted = || {
         let before = source.printed(1).unwrap().len();
         std::thread::sleep(Duration::from_millis(300));

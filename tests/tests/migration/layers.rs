@@ -61,7 +61,7 @@ fn grow_with_a_killed_agent(node: &Node, other: &Node) {
     for layer in &chain.layers()[1..] {
         let mut size = [0; 8];
         File::open(chain.path(layer)).unwrap().read_exact_at(&mut size, 24).unwrap();
-        assert_eq!(u64::from_be_bytes(size), layer.size, "the size in the header of {layer:?}");
+        assert_eq!(u64::from_be_bytes(size), layer.virtual_size, "the size in the header of {layer:?}");
     }
 }
 

@@ -57,24 +57,25 @@ pub fn merge(
 ) -> (Vec<Record>, Option<Cursor>) {
     member_pages.iter_mut().for_each(|(_, member_page)| member_page.records.reverse());
     // The position of a member's newest remaining record, or else `rest`, the position at which its scan stopped.
-    let next_position =
-        |member_page: &MemberPage| member_page.records.last().map(|(position, _)| *position).or(member_page.rest);
+    let next_position = |member_page: &MemberPage| {
+        member_page.records.last().map(|(position, _)| *position).or(member_page.resume_position)
+    };
     let mut page = Vec::new();
     while page.len() < limit {
         let newest_page = member_pages.iter_mut().max_by_key(|(_, member_page)| {
-            (next_position(member_page).map(|log_position| log_position.time), !member_page.records.is_empty())
+            (next_position(member_page).map(|log_position| log_position.time_micros), !member_page.records.is_empty())
         });
         // Stop at a member whose scan ended early: its unread records may be newer than those of the other members.
         let Some(entry) = newest_page.and_then(|(_, member_page)| member_page.records.pop()) else { break };
         page.push(entry);
     }
     cursor.0.extend(member_pages.iter().map(|(member, member_page)| {
-        // `before` is the position's sequence number.
-        (*member, next_position(member_page).map_or(0, |log_position| log_position.before))
+        // `before_sequence` is the position's sequence number.
+        (*member, next_position(member_page).map_or(0, |log_position| log_position.before_sequence))
     }));
     let has_more = member_pages.iter().any(|(member, _)| !cursor.has_finished(*member));
     // The end of a very short operation may have been queued before its request, so the records are sorted again.
-    page.sort_by_key(|(position, _)| Reverse(position.time));
+    page.sort_by_key(|(position, _)| Reverse(position.time_micros));
     (page.into_iter().map(|(_, record)| record).collect(), has_more.then_some(cursor))
 }
 
@@ -84,9 +85,9 @@ mod tests {
     use crate::read::LogPosition;
 
     fn part(times: &[u64], rest: Option<u64>) -> MemberPage {
-        let at = |time: u64| LogPosition { before: time * 10, time };
+        let at = |time: u64| LogPosition { before_sequence: time * 10, time_micros: time };
         let record = |time: &u64| (at(*time), Record { count: *time, ..Record::default() });
-        MemberPage { records: times.iter().map(record).collect(), rest: rest.map(at) }
+        MemberPage { records: times.iter().map(record).collect(), resume_position: rest.map(at) }
     }
 
     fn merged(parts: [MemberPage; 2], limit: usize) -> (Vec<u64>, Option<String>) {

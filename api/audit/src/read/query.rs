@@ -28,7 +28,7 @@ impl ReaderScope {
     pub fn tenant(call: &Call, identity: String) -> Self {
         let visible_projects = call.view.projects.values().filter(|project| call.caller.is_allowed_in(&project.name));
         let projects =
-            visible_projects.map(|project| (project.name.to_string(), clock::text(project.created_at))).collect();
+            visible_projects.map(|project| (project.name.to_string(), clock::to_rfc3339(project.created_at))).collect();
         ReaderScope::Tenant { identity, projects }
     }
 
@@ -66,7 +66,7 @@ impl ReaderScope {
 /// The records that a caller asks for.
 #[derive(Debug, Clone)]
 pub struct Query {
-    pub reader: ReaderScope,
+    pub reader_scope: ReaderScope,
     pub limit: usize,
     pub(super) since: Timestamp,
     until: Timestamp,
@@ -97,7 +97,7 @@ impl Query {
         }
         Ok(Query {
             search_words,
-            reader,
+            reader_scope: reader,
             limit,
             since: parse_time("since")?.unwrap_or(Timestamp(0)),
             until: parse_time("until")?.unwrap_or(Timestamp(u64::MAX)),
@@ -109,7 +109,7 @@ impl Query {
 
     /// Returns substrings that the JSON line of every matching record contains. A search is faster than parsing.
     pub(super) fn required_substrings(&self) -> Vec<String> {
-        let only_project = match &self.reader {
+        let only_project = match &self.reader_scope {
             ReaderScope::Tenant { projects, .. } if projects.len() == 1 => projects.keys().next(),
             ReaderScope::Tenant { .. } | ReaderScope::Everything => None,
         };
@@ -123,7 +123,7 @@ impl Query {
     /// Returns the record as the reader sees it, if it matches. Filters see only that form, so they leak no hidden
     /// field.
     pub(super) fn select(&self, record: Record) -> Option<(Timestamp, Record)> {
-        let record = self.reader.redact(record)?;
+        let record = self.reader_scope.redact(record)?;
         let time = clock::parse(&record.time).ok()?;
         let is_at_or_below = |object: &String| {
             record.object.strip_prefix(object).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -138,7 +138,7 @@ impl Query {
 
     /// Adds the description to a record that the reader may see, and returns it if it contains all search words.
     pub fn describe_and_search(&self, mut record: Record) -> Option<Record> {
-        words::describe(&mut record);
+        words::add_description_and_credential(&mut record);
         if self.search_words.is_empty() {
             return Some(record);
         }

@@ -17,7 +17,7 @@ use crate::segments::{self, none_if_not_found};
 const BLOCK_BYTES: u64 = 256 << 10;
 
 /// Returns the selected records with sequence numbers below `before_sequence`. Stops at the query's limit, or after the
-/// first block that is completed later than `deadline`; the page's `rest` is then the position from which to continue.
+/// first block that is completed later than `deadline`; the page's `resume_position` is then the position from which to continue.
 /// This call blocks on disk I/O. A record's sequence number is the first one of its segment file plus its byte offset.
 pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadline: Instant) -> io::Result<MemberPage> {
     let needles = query.required_substrings();
@@ -35,11 +35,14 @@ pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadli
                 let may_match = finders.iter().all(|finder| finder.find(line).is_some());
                 let selection = may_match.then(|| query.select(serde_json::from_slice(line).ok()?)).flatten();
                 let Some((time, record)) = selection else { continue };
-                records.push((LogPosition { before: next_sequence, time: time.0 }, record));
+                records.push((LogPosition { before_sequence: next_sequence, time_micros: time.0 }, record));
                 if records.len() == query.limit {
                     return Ok(MemberPage {
                         records,
-                        rest: Some(LogPosition { before: segment.first_sequence + end_offset, time: time.0 }),
+                        resume_position: Some(LogPosition {
+                            before_sequence: segment.first_sequence + end_offset,
+                            time_micros: time.0,
+                        }),
                     });
                 }
             }
@@ -48,12 +51,15 @@ pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadli
             {
                 return Ok(MemberPage {
                     records,
-                    rest: Some(LogPosition { before: segment.first_sequence + end_offset, time }),
+                    resume_position: Some(LogPosition {
+                        before_sequence: segment.first_sequence + end_offset,
+                        time_micros: time,
+                    }),
                 });
             }
         }
     }
-    Ok(MemberPage { records, rest: None })
+    Ok(MemberPage { records, resume_position: None })
 }
 
 /// Returns the block that ends at `end_offset`, without its first line if that begins before the block.
@@ -99,7 +105,7 @@ mod tests {
         while let Some(position) = before {
             let part = scan(directory, &query, position, Instant::now() + budget).unwrap();
             objects.extend(part.records.iter().map(|(_, record)| record.object.parse::<u64>().unwrap()));
-            (before, scans) = (part.rest.map(|rest| rest.before), scans + 1);
+            (before, scans) = (part.resume_position.map(|rest| rest.before_sequence), scans + 1);
         }
         (objects, scans)
     }

@@ -37,7 +37,7 @@ const SEGMENT_NOUNS: &[(&str, &str)] = &[
 ];
 
 /// Fills in `description` and `credential`.
-pub(super) fn describe(record: &mut Record) {
+pub(super) fn add_description_and_credential(record: &mut Record) {
     record.description = description(record);
     record.credential = describe_credential(record);
 }

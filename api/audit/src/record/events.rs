@@ -52,7 +52,7 @@ pub(crate) fn side_effect_record(trace: &AuditTrace, view: &StateView) -> Record
         address: address.map(|address| address.ip().to_canonical().to_string()).unwrap_or_default(),
         project: trace.project.clone(),
         project_created_at: trace.project_created_at.clone(),
-        object: truncate(&object_path(&trace.object), 256),
+        object: truncate(&object_path(&trace.object_url), 256),
         action: trace.action.into(),
         ..caller::base_record(&trace.caller, view)
     }

@@ -33,7 +33,7 @@ pub(crate) struct TrafficTracker(Option<BTreeSet<Timestamp>>);
 impl TrafficTracker {
     /// Returns a record for each project that has reached the limit since the last check.
     pub(crate) fn newly_exceeded(&mut self, state: &ClusterState) -> Vec<Record> {
-        let projects_over_limit = || state.projects.values().filter(|project| project.over_traffic.is_some());
+        let projects_over_limit = || state.projects.values().filter(|project| project.traffic_excess.is_some());
         let Some(previously_over_limit) =
             self.0.replace(projects_over_limit().map(|project| project.created_at).collect())
         else {
@@ -66,7 +66,7 @@ mod tests {
             config: Default::default(),
             created_at: Timestamp(1),
             generation: Generation(1),
-            over_traffic: Some(TrafficExcess { month: 1, sent: 1 }),
+            traffic_excess: Some(TrafficExcess { month: 1, sent_bytes: 1 }),
         };
         state.projects.insert(project.name.clone(), project);
         assert_eq!(traffic.newly_exceeded(&state), [quota_reached_record("shop", "limits.traffic")]);

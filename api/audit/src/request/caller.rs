@@ -11,7 +11,7 @@ use super::scrub::truncate;
 const MAX_NAME_BYTES: usize = 256;
 
 /// Returns `METHOD/ID`; empty if the caller has no credentials.
-pub fn identity(caller: &Identity) -> String {
+pub fn method_and_id(caller: &Identity) -> String {
     let id = &caller.principal.username;
     if id.is_empty() { String::new() } else { format!("{}/{id}", caller.principal.protocol.as_str()) }
 }
@@ -40,13 +40,13 @@ pub fn base_record(caller: &Identity, view: &StateView) -> Record {
     if caller.principal.username.is_empty() {
         return Record::default();
     }
-    let login = caller.principal.login.and_then(|id| view.access.logins.open.get(&id));
+    let login = caller.principal.login.and_then(|id| view.access.logins.active.get(&id));
     let id = caller.id();
     // A token can create further tokens. All of them belong to the identity that created the first.
     let creator_of = |id: &IdentityId| view.access.identities.get(id)?.creator().cloned();
     let token_owner = std::iter::successors(id.as_ref().and_then(creator_of), creator_of).last();
     Record {
-        identity: identity(caller),
+        identity: method_and_id(caller),
         name: id.map(|_| truncate(&caller.name(view), MAX_NAME_BYTES)).unwrap_or_default(),
         method: login.map_or(caller.principal.protocol.as_str(), |login| login.source.as_str()).into(),
         owner_name: token_owner

@@ -19,7 +19,7 @@ pub enum Admission {
     /// Run it after this delay.
     RunAfter(Duration),
     /// Refuse it. After this many seconds, it would run without a delay.
-    Refused(u64),
+    RefusedForSeconds(u64),
 }
 
 /// For each tenant, the time at which its whole burst is available again.
@@ -35,7 +35,7 @@ impl RateLimiter {
         let new_restored_at = now.max(*burst_restored_at) + REQUEST_INTERVAL;
         let delay = (new_restored_at - now).saturating_sub(REQUEST_INTERVAL * BURST_REQUESTS);
         if delay > MAX_DELAY {
-            return Admission::Refused(delay.as_secs() + 1);
+            return Admission::RefusedForSeconds(delay.as_secs() + 1);
         }
         *burst_restored_at = new_restored_at;
         Admission::RunAfter(delay)
@@ -54,7 +54,7 @@ mod tests {
         let now = Instant::now();
         let answers: Vec<Admission> = (0..1300).map(|_| rate.admit("shop", now)).collect();
         assert_eq!(answers[999..=1000], [AT_ONCE, Admission::RunAfter(REQUEST_INTERVAL)]);
-        assert_eq!(answers[1199..=1200], [Admission::RunAfter(MAX_DELAY), Admission::Refused(11)]);
+        assert_eq!(answers[1199..=1200], [Admission::RunAfter(MAX_DELAY), Admission::RefusedForSeconds(11)]);
         assert_eq!(rate.admit("other", now), AT_ONCE);
         assert_eq!(rate.admit("shop", now + Duration::from_secs(11)), AT_ONCE);
         rate.admit("third", now + Duration::from_secs(100));

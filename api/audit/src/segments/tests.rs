@@ -10,7 +10,7 @@ pub(crate) fn writer(directory: &Path) -> Writer {
 /// Returns records of about 1 kB, whose objects are these numbers.
 pub(crate) fn records(numbers: std::ops::Range<u64>) -> Records {
     let record = |number: u64| Record {
-        time: clock::text(Timestamp(number + 1)),
+        time: clock::to_rfc3339(Timestamp(number + 1)),
         object: number.to_string(),
         detail: "x".repeat(900),
         ..Record::default()
@@ -19,7 +19,7 @@ pub(crate) fn records(numbers: std::ops::Range<u64>) -> Records {
 }
 
 pub(crate) fn write(writer: &mut Writer, numbers: std::ops::Range<u64>) {
-    writer.unwritten.extend(records(numbers));
+    writer.unwritten_records.extend(records(numbers));
     writer.write().unwrap();
     writer.sync().unwrap();
 }
@@ -90,7 +90,7 @@ fn records_wait_while_the_disk_is_full() {
     let open = writer.open_segment.as_mut().unwrap();
     open.file.write_all_at(br#"{"id":"1-"#, open.len).unwrap();
     let file = std::mem::replace(&mut open.file, File::options().write(true).open("/dev/full").unwrap());
-    writer.unwritten = records(1..3);
+    writer.unwritten_records = records(1..3);
     assert_eq!(writer.write().unwrap_err().kind(), ErrorKind::StorageFull);
     writer.open_segment.as_mut().unwrap().file = file;
     write(&mut writer, 3..4);

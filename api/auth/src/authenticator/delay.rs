@@ -57,7 +57,12 @@ impl LoginDelays {
     ///
     /// # Errors
     /// The name or the address must still wait. This does not count as a failure.
-    pub(crate) fn begin(&self, name: &str, address: Option<IpAddr>, now: Instant) -> Result<CountedAttempt<'_>, Error> {
+    pub(crate) fn begin_attempt(
+        &self,
+        name: &str,
+        address: Option<IpAddr>,
+        now: Instant,
+    ) -> Result<CountedAttempt<'_>, Error> {
         let keys: Vec<FailureKey> =
             std::iter::once(FailureKey::Name(hash_secret(name))).chain(address.map(address_key)).collect();
         let mut entries = self.0.lock();
@@ -97,7 +102,7 @@ fn address_key(address: IpAddr) -> FailureKey {
 impl CountedAttempt<'_> {
     /// Removes this attempt from the failure counts. Earlier failures still count, so that a correct password does not
     /// grant more attempts at the TOTP code.
-    pub(crate) fn uncount(&self) {
+    pub(crate) fn remove_from_failure_counts(&self) {
         let mut entries = self.delays.0.lock();
         for (key, previous_failure_at) in &self.keys {
             if let Some(failures) = entries.get_mut(key) {
@@ -108,7 +113,7 @@ impl CountedAttempt<'_> {
 
     /// Removes this attempt from the failure counts, and clears the failures of the name.
     pub(crate) fn record_success(self) {
-        self.uncount();
+        self.remove_from_failure_counts();
         if let Some((name, _)) = self.keys.first() {
             self.delays.0.lock().remove(name);
         }
@@ -126,27 +131,28 @@ mod tests {
         let mut waits = Vec::new();
         for _ in 0..17 {
             let began = now;
-            while delays.begin("alice", None, now).is_err() {
+            while delays.begin_attempt("alice", None, now).is_err() {
                 now += Duration::from_secs(1);
             }
             waits.push((now - began).as_secs());
         }
         assert_eq!(waits, [0, 0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900]);
-        assert!(delays.begin("bob", None, now).is_ok());
+        assert!(delays.begin_attempt("bob", None, now).is_ok());
         now += MAX_DELAY;
-        delays.begin("alice", None, now).unwrap().uncount();
-        drop(delays.begin("alice", None, now).unwrap());
-        assert!(delays.begin("alice", None, now).is_err(), "an attempt that was taken back forgives nothing");
+        delays.begin_attempt("alice", None, now).unwrap().remove_from_failure_counts();
+        drop(delays.begin_attempt("alice", None, now).unwrap());
+        assert!(delays.begin_attempt("alice", None, now).is_err(), "an attempt that was taken back forgives nothing");
         now += MAX_DELAY;
-        delays.begin("alice", None, now).unwrap().record_success();
-        assert!((0..5).all(|_| delays.begin("alice", None, now).is_ok()));
+        delays.begin_attempt("alice", None, now).unwrap().record_success();
+        assert!((0..5).all(|_| delays.begin_attempt("alice", None, now).is_ok()));
     }
 
     #[test]
     fn a_network_is_delayed_whatever_names_it_tries() {
         let delays = LoginDelays::default();
         let now = Instant::now();
-        let from = |network: &str, n: u32| delays.begin(&n.to_string(), format!("{network}::{n}").parse().ok(), now);
+        let from =
+            |network: &str, n: u32| delays.begin_attempt(&n.to_string(), format!("{network}::{n}").parse().ok(), now);
         assert_eq!((1..30).filter(|n| from("2001:db8:0:1", *n).is_ok()).count(), 20);
         assert!(from("2001:db8:0:2", 1).is_ok());
     }

@@ -24,7 +24,7 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
         // `fine_grained` means that the identity's rights come only from groups.
         fine_grained: !matches!(id.method, Method::Tls | Method::Unix) || identity.kind == "Client certificate",
         needs: wire::Needs {
-            server: need_names(rights.server | tenancy_need),
+            server: need_names(rights.server_needs | tenancy_need),
             projects: visible_projects
                 .map(|project| (project.to_string(), need_names(rights.in_project(project))))
                 .collect(),
@@ -52,7 +52,7 @@ fn has_permission(rights: &Rights, permission: &Permission) -> bool {
     match (project, role) {
         (Some(project), _) => role.needs().iter().all(|need| rights.has_in_project(need, project)),
         (None, Role::ProjectManager) => rights.has_anywhere(Need::Tenancy),
-        (None, Role::CanViewMetrics) => rights.metrics,
+        (None, Role::CanViewMetrics) => rights.can_view_metrics,
         (None, _) => role.needs().iter().all(|need| rights.has_on_server(need)),
     }
 }

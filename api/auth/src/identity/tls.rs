@@ -62,8 +62,8 @@ pub async fn create(call: Call, body: TlsPost) -> Result<CreatedIdentity, Error>
                 .map(String::from)
                 .unwrap_or_default(),
             addresses: token::member_addresses(&call.view),
-            secret: token::join_secret(stored_token.id, &secret),
-            expires_at: clock::text(stored_token.expires_at),
+            secret: token::format_id_and_secret(stored_token.id, &secret),
+            expires_at: clock::to_rfc3339(stored_token.expires_at),
         };
         (IdentityId::new(Method::Tls, stored_token.id), Some(token))
     } else {

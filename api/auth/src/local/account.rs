@@ -22,7 +22,7 @@ pub fn describe_account(call: &Call) -> Account {
         local: true,
         totp: user_credentials.totp_secret.is_some(),
         totp_required: totp::is_required(&call.view, &id),
-        recovery_codes: user_credentials.recovery_codes.len(),
+        recovery_codes: user_credentials.recovery_code_hashes.len(),
     })
 }
 
@@ -30,9 +30,9 @@ pub fn describe_account(call: &Call) -> Account {
 struct CredentialEdit<'a> {
     user: IdentityId,
     /// The credentials before and after the change, for a compare-and-swap.
-    credentials: CredentialsSwap,
-    /// The password check, which counts as a failed attempt until `uncount` is called.
-    attempt: CountedAttempt<'a>,
+    credentials_swap: CredentialsSwap,
+    /// The password check, which counts as a failed attempt until `remove_from_failure_counts` is called.
+    password_attempt: CountedAttempt<'a>,
 }
 
 impl<'a> CredentialEdit<'a> {
@@ -47,20 +47,20 @@ impl<'a> CredentialEdit<'a> {
             })?;
         Ok(CredentialEdit {
             user,
-            credentials: CredentialsSwap { after: old_credentials.clone(), before: old_credentials },
-            attempt,
+            credentials_swap: CredentialsSwap { after: old_credentials.clone(), before: old_credentials },
+            password_attempt: attempt,
         })
     }
 
     async fn commit(self, call: &Call) -> Result<(), Error> {
-        self.attempt.uncount();
+        self.password_attempt.remove_from_failure_counts();
         let user = self.user;
-        let credentials = Box::new(self.credentials);
+        let credentials = Box::new(self.credentials_swap);
         let url = format!("/1.0/auth/identities/{user}");
         // A new password ends all logins of the user except the one in `keep`.
         propose_login_command(
             call,
-            LoginCommand::SetCredentials { user, credentials, keep: call.caller.principal.login },
+            LoginCommand::SetCredentials { user, credentials, login_to_keep: call.caller.principal.login },
         )
         .await?;
         call.publish_event("identity-updated", url, None);
@@ -72,7 +72,7 @@ impl<'a> CredentialEdit<'a> {
 pub async fn set_password(call: &Call, auth: &Authenticator, body: &PasswordPut) -> Result<(), Error> {
     password::check_new_password("new_password", &body.new_password)?;
     let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
-    edit.credentials.after.password_hash = Some(auth.hasher.hash(&body.new_password).await?);
+    edit.credentials_swap.after.password_hash = Some(auth.hasher.hash(&body.new_password).await?);
     edit.commit(call).await
 }
 
@@ -83,10 +83,10 @@ pub async fn enable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> 
     }
     let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
     if body.totp_secret.is_empty() {
-        edit.attempt.uncount();
+        edit.password_attempt.remove_from_failure_counts();
         return Ok(TotpResult { totp: Some(totp::generate_secret(&edit.user.id)?), recovery_codes: Vec::new() });
     }
-    let recovery_codes = totp::enrol(&mut edit.credentials.after, &body.totp_secret, &body.code, clock::now())?;
+    let recovery_codes = totp::enrol(&mut edit.credentials_swap.after, &body.totp_secret, &body.code, clock::now())?;
     edit.commit(call).await?;
     Ok(TotpResult { totp: None, recovery_codes })
 }
@@ -97,7 +97,7 @@ pub async fn disable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) ->
         return Err(Error::Conflict("TOTP is not enabled".into()));
     }
     let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
-    let new_credentials = &mut edit.credentials.after;
+    let new_credentials = &mut edit.credentials_swap.after;
     totp::consume_code(new_credentials, &body.code, clock::now())?;
     *new_credentials = Local { password_hash: new_credentials.password_hash.take(), ..Local::default() };
     edit.commit(call).await

@@ -36,10 +36,10 @@ pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Time
     let key = BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES);
     let key = key.ok_or_else(|| Error::invalid("totp_secret", "is not a secret that the server has offered"))?;
     let mismatch_error = || Error::invalid("code", "does not match the secret: check the clock of your device");
-    credentials.last_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(mismatch_error)?;
+    credentials.last_totp_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(mismatch_error)?;
     credentials.totp_secret = Some(Secret(secret.to_owned()));
     let codes = (0..RECOVERY_CODE_COUNT).map(|_| generate_recovery_code()).collect::<Result<Vec<_>, _>>()?;
-    credentials.recovery_codes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
+    credentials.recovery_code_hashes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
     Ok(codes)
 }
 
@@ -47,9 +47,9 @@ pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Time
 pub(crate) fn consume_code(credentials: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
     let code = normalize_code(code);
     let key = credentials.totp_secret.as_ref().and_then(|secret| BASE32_NOPAD.decode(secret.0.as_bytes()).ok());
-    match key.and_then(|key| matching_step(&key, &code, credentials.last_step, now)) {
-        Some(step) => credentials.last_step = step,
-        None if credentials.recovery_codes.remove(&hash_secret(&code)) => {}
+    match key.and_then(|key| matching_step(&key, &code, credentials.last_totp_step, now)) {
+        Some(step) => credentials.last_totp_step = step,
+        None if credentials.recovery_code_hashes.remove(&hash_secret(&code)) => {}
         None => return Err(Error::Forbidden("the code is wrong or was used already: wait for the next one".into())),
     }
     Ok(())

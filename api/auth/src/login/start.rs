@@ -78,7 +78,7 @@ pub async fn start(
             source: link.source,
             store,
             link_hash: Some(hash),
-            latest_expiry: link.login_until,
+            latest_expiry: link.max_login_expiry,
         }
     };
     // The name is untrusted input and is logged, so only valid names are recorded.
@@ -129,14 +129,14 @@ async fn start_with_password(
     if old_credentials.totp_secret.is_some() {
         if body.code.is_empty() {
             // A request for a further step does not count as a failed attempt.
-            attempt.uncount();
+            attempt.remove_from_failure_counts();
             return require_step("code", None);
         }
         totp::consume_code(&mut new_credentials, &body.code, now)?;
     } else if !body.totp_secret.is_empty() {
         recovery_codes = totp::enrol(&mut new_credentials, &body.totp_secret, &body.code, now)?;
     } else if totp::is_required(&view, &pending_login.identity) {
-        attempt.uncount();
+        attempt.remove_from_failure_counts();
         return require_step("enrol", Some(totp::generate_secret(&pending_login.identity.id)?));
     }
     attempt.record_success();
@@ -170,7 +170,7 @@ async fn store_login(
     let login = Login {
         identity: pending_login.identity,
         cookie_hash: hash_secret(&cookie),
-        proof_hash: hash_secret(&proof),
+        second_secret_hash: hash_secret(&proof),
         source: pending_login.source,
         address: caller_address(call).map(|address| address.to_string()).unwrap_or_default(),
         created_at: now,

@@ -19,12 +19,12 @@ const TICKET_LIFETIME_SECS: u64 = 60;
 const QUERY_PREFIX: &str = "ticket=";
 
 fn signing_key(login: &Login) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, login.proof_hash.as_str().as_bytes())
+    hmac::Key::new(hmac::HMAC_SHA256, login.second_secret_hash.as_str().as_bytes())
 }
 
 /// Adds a ticket to a URL.
 pub fn create(call: &Call, auth: &Authenticator, current_login: Option<LoginId>, url: &str) -> Result<Ticket, Error> {
-    let find_login = |id| auth.find(&call.view, |logins| logins.open.get(&id).cloned()).map(|(_, login)| (id, login));
+    let find_login = |id| auth.find(&call.view, |logins| logins.active.get(&id).cloned()).map(|(_, login)| (id, login));
     let Some((id, login)) = current_login.and_then(find_login).filter(|(_, login)| super::is_caller_login(call, login))
     else {
         return Err(Error::Refused("only a login needs tickets: request the URL with your credential".into()));
@@ -68,7 +68,7 @@ mod tests {
         let login = Login {
             identity: IdentityId::new(Method::Local, "alice"),
             cookie_hash: fingerprint("a"),
-            proof_hash: fingerprint("b"),
+            second_secret_hash: fingerprint("b"),
             source: Source::Password,
             address: String::new(),
             created_at: Timestamp(1),

@@ -50,7 +50,7 @@ impl TokenCache {
     }
 
     /// Returns the user of a token, and the time of its next check.
-    pub(super) async fn check(&self, provider: &Provider, token: &str) -> Result<(Account, Instant), Error> {
+    pub(super) async fn verify_token(&self, provider: &Provider, token: &str) -> Result<(Account, Instant), Error> {
         let now = Instant::now();
         if token.is_empty() {
             return Err(Error::Unauthenticated("log in at the OpenID Connect provider".into()));

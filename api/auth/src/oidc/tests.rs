@@ -109,7 +109,7 @@ impl Member {
     }
 
     async fn check(&self, token: &str) -> Result<Account, Error> {
-        self.tokens.check(&self.provider, token).await.map(|(account, _)| account)
+        self.tokens.verify_token(&self.provider, token).await.map(|(account, _)| account)
     }
 
     async fn status(&self, token: &str) -> u16 {

@@ -81,10 +81,10 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
 }
 
 fn query_path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
-    let instance = args.instance.as_ref().map(|name| Path::of("instances").segment(name).to_string());
+    let instance = args.instance.as_ref().map(|name| Path::of_collection("instances").segment(name).to_string());
     let now = OffsetDateTime::now_utc();
     let [since, until] = [&args.since, &args.until].map(|text| text.as_deref().map(|text| absolute_time(text, now)));
-    Path::of("audit")
+    Path::of_collection("audit")
         .with_optional_query("since", since.as_deref())
         .with_optional_query("until", until.as_deref())
         .with_optional_query("project", if instance.is_some() { Some(client.project()) } else { project })

@@ -128,14 +128,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::File(command) => Box::pin(file::run(context, command)).await,
         Command::Key { path } => {
             create_key(&path).with_context(|| format!("cannot create {}", path.display()))?;
-            context.report(format!("Created {}: copy it to all members, and to a safe place", path.display()))
+            context.report_success(format!("Created {}: copy it to all members, and to a safe place", path.display()))
         }
         Command::Run { backup_target, names, target } => {
             let client = context.client()?.with_target(target.as_deref());
             for name in names {
                 let operation = client.back_up(&backup_target, &parse_backup_source(&name)).await?;
                 context.wait_for(&client, &operation, "Backing up").await?;
-                context.report(format!("Backed up {name}"))?;
+                context.report_success(format!("Backed up {name}"))?;
                 // Print the warnings after each backup, because they do not name their instance.
                 context.print_warnings();
             }
@@ -167,7 +167,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 .await
                 .map_err(|error| explain_lost_contact(error, &operation.location))?;
             let created_name = super::import::created_name(&operation).unwrap_or_else(|| old_name.to_owned());
-            context.report(format!("Created {created_name} from {}", names.label(chosen_backup)))
+            context.report_success(format!("Created {created_name} from {}", names.label(chosen_backup)))
         }
         Command::Verify { backup_target, name, storage, target } => {
             let client = context.client()?.with_target(target.as_deref());
@@ -181,10 +181,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let id = final_operation.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
             let stored_backups = client.stored_backups(&backup_target).await.unwrap_or_default();
             let Some(verified_backup) = stored_backups.iter().find(|backup| Some(backup.id.as_str()) == id) else {
-                return context.report("The backup can be restored");
+                return context.report_success("The backup can be restored");
             };
             let volumes_prefix = if verified_backup.volumes.is_empty() { "" } else { ", with " };
-            context.report(format!(
+            context.report_success(format!(
                 "Backup {} can be restored{volumes_prefix}{}",
                 BackupNames::new(&stored_backups).label(verified_backup),
                 volume_names(verified_backup)
@@ -197,7 +197,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             for name in backups {
                 let chosen_backup = names.find_exact(&name, client.project())?;
                 client.delete_stored_backup(&backup_target, &chosen_backup.id).await?;
-                context.report(format!("Deleted backup {name}"))?;
+                context.report_success(format!("Deleted backup {name}"))?;
             }
             Ok(())
         }

@@ -186,7 +186,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::RevokeToken { name } => {
             token::revoke(&context.client()?, token::TokenKind::Member, &name).await?;
-            return context.report(format!("Revoked the token for {name}"));
+            return context.report_success(format!("Revoked the token for {name}"));
         }
         Command::RotateCa => return rotate_ca(context).await,
         Command::UpdateCertificate { certificate, private_key } => {
@@ -197,8 +197,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 certificate: crate::edit::read_file(&certificate)?,
                 key: crate::edit::read_file(&private_key)?,
             };
-            context.client()?.replace(Path::of("cluster/web-certificate"), &request, None).await?;
-            return context.report("Replaced the web certificate");
+            context.client()?.replace(Path::of_collection("cluster/web-certificate"), &request, None).await?;
+            return context.report_success("Replaced the web certificate");
         }
         Command::Token { .. }
         | Command::Show { .. }
@@ -232,7 +232,7 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
         Command::Info { name } => output::print(&output::to_yaml(&client.member_state(&name).await?)?),
         Command::Remove { name, force } => {
             client.remove_member(&name, force).await?;
-            context.report(format!("Removed {name}"))
+            context.report_success(format!("Removed {name}"))
         }
         Command::Evacuate { name, action, plan, saved_plan, output } => {
             let mode = action.unwrap_or_default();
@@ -304,9 +304,10 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
 
 async fn rotate_ca(context: &Context) -> Result<()> {
     let client = context.client()?;
-    let operation = client.start_operation(basalt_client::Method::POST, Path::of("cluster/ca"), None::<&()>).await?;
+    let operation =
+        client.start_operation(basalt_client::Method::POST, Path::of_collection("cluster/ca"), None::<&()>).await?;
     context.wait_for(&client, &operation, "Replacing the CA").await?;
-    context.report(
+    context.report_success(
         "Replaced the CA and the keys of all members; save the state again. If a state backup has leaked, also run \
          `basalt cluster update-certificate`",
     )
@@ -317,7 +318,7 @@ async fn update_certificate(context: &Context, certificate: &FilePath, private_k
     let cluster_certificate_key = crate::edit::read_file(private_key)?;
     let fingerprint = basalt_client::pem_fingerprint(&cluster_certificate)?;
     let request = Certificate { cluster_certificate, cluster_certificate_key };
-    context.client()?.replace(Path::of("cluster/certificate"), &request, None).await?;
+    context.client()?.replace(Path::of_collection("cluster/certificate"), &request, None).await?;
     // Pin the new fingerprint, or this client would refuse the new certificate.
     let mut remotes = context.conf.remotes()?;
     let name = context.remote_name(&remotes);
@@ -325,7 +326,7 @@ async fn update_certificate(context: &Context, certificate: &FilePath, private_k
         remote.fingerprint = fingerprint;
         context.conf.save_remotes(&remotes)?;
     }
-    context.report("Replaced the certificate; other clients must add this remote again")
+    context.report_success("Replaced the certificate; other clients must add this remote again")
 }
 
 async fn list(context: &Context, output: Output) -> Result<()> {
@@ -365,8 +366,8 @@ async fn rebalance(
     let operation = client.rebalance(saved_plan.read().await?).await?;
     let final_operation = context.wait_for(&client, &operation, "Rebalancing").await?;
     match final_operation.metadata.as_ref().and_then(|metadata| metadata.get("moved")?.as_u64()) {
-        Some(1..) => context.report("Moved instances: see `basalt list`"),
-        Some(0) | None => context.report("There is nothing to move"),
+        Some(1..) => context.report_success("Moved instances: see `basalt list`"),
+        Some(0) | None => context.report_success("There is nothing to move"),
     }
 }
 
@@ -386,7 +387,7 @@ async fn run_role_command(context: &Context, command: RoleCommand) -> Result<()>
 }
 
 fn member_path(member: &str) -> Path {
-    Path::of("cluster/members").segment(member)
+    Path::of_collection("cluster/members").segment(member)
 }
 
 /// Reads a member, applies `change` and writes it back. Returns the result of `change`.

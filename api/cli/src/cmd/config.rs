@@ -195,7 +195,7 @@ fn split_instance(words: &[String]) -> Result<(&str, &[String])> {
 }
 
 fn instance_path(instance: &str) -> Path {
-    Path::of("instances").segment(instance)
+    Path::of_collection("instances").segment(instance)
 }
 
 /// Applies `change` to the configuration of an instance or of the server. Returns the result of `change`.
@@ -244,7 +244,7 @@ async fn report_deferred_keys(
     let changed_keys: BTreeSet<&String> =
         old_config.keys().chain(new_config.keys()).filter(|key| old_config.get(*key) != new_config.get(*key)).collect();
     // The change has succeeded, so a failure to read the key tables only omits the notes.
-    let Ok(key_tables) = reference::read(client).await else { return };
+    let Ok(key_tables) = reference::read_key_tables(client).await else { return };
     // `boot.*` keys obviously apply to the next start, so they need no note.
     let is_deferred = |key: &&String| {
         !key.starts_with("boot.")

@@ -96,7 +96,12 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     let windows_os = windows_from_image.or_else(|| is_windows.then(|| "Windows".to_owned()));
     // Which of the pending warnings is printed depends on whether the VM is created.
     let pending_warnings = if iso.is_some() || windows_os.is_some() {
-        Box::pin(vm::apply_options(context, &mut request_body, &VmOptions { iso, windows_os, target })).await?
+        Box::pin(vm::apply_options(
+            context,
+            &mut request_body,
+            &VmOptions { iso, windows_os, placement_target: target },
+        ))
+        .await?
     } else {
         vm::PendingWarnings::default()
     };
@@ -112,10 +117,10 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     })
     .await;
     if let Some(warning) = pending_warnings.warning(creation_result.as_deref().ok()) {
-        context.warn(&warning);
+        context.queue_warning(&warning);
     }
     let name = creation_result?;
-    context.report(format!("{} {name}", if start { "Launched" } else { "Created" }))
+    context.report_success(format!("{} {name}", if start { "Launched" } else { "Created" }))
 }
 
 /// Extends the error for a missing image with any other reason for which the server would refuse the instance.

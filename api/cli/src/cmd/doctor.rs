@@ -62,9 +62,9 @@ pub(crate) async fn doctor(context: &Context, args: Doctor) -> Result<u8> {
 
 async fn fetch_report(client: &Client, with_files: bool) -> Result<Bundle, Error> {
     if with_files {
-        return client.get(Path::of("support-bundle")).await;
+        return client.get(Path::of_collection("support-bundle")).await;
     }
-    Ok(Bundle { checkup: client.get(Path::of("doctor")).await?, ..Bundle::default() })
+    Ok(Bundle { checkup: client.get(Path::of_collection("doctor")).await?, ..Bundle::default() })
 }
 
 fn unreachable_report(client: &Client, reason: &str, hint: Option<String>) -> Bundle {

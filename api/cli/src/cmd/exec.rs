@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::cmd::state;
 use crate::context::Context;
-use crate::number::number;
+use crate::number::parse_number;
 use crate::pairs;
 use crate::terminal::{self, ModeGuard};
 
@@ -39,10 +39,10 @@ pub(crate) struct Exec {
     #[arg(long)]
     cwd: Option<String>,
     /// User ID to run as
-    #[arg(long, default_value_t = 0, value_parser = number::<u32>)]
+    #[arg(long, default_value_t = 0, value_parser = parse_number::<u32>)]
     user: u32,
     /// Group ID to run as
-    #[arg(long, default_value_t = 0, value_parser = number::<u32>)]
+    #[arg(long, default_value_t = 0, value_parser = parse_number::<u32>)]
     group: u32,
     /// Whether to allocate a terminal
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["force_interactive", "force_noninteractive"])]
@@ -74,7 +74,7 @@ pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
         (Mode::Auto, false, false) => terminal::is_interactive() && !args.disable_stdin,
     };
     let mut environment = pairs::parse_verbatim(&args.env)?;
-    if is_interactive && let Some(term) = &context.term {
+    if is_interactive && let Some(term) = &context.terminal_type {
         environment.entry("TERM".to_owned()).or_insert_with(|| term.clone());
     }
     let (width, height) = if is_interactive { terminal::size() } else { (0, 0) };

@@ -48,7 +48,7 @@ pub(crate) struct FormatArgs {
 
 impl FormatArgs {
     /// Returns the request for a backup in this format, with all snapshots.
-    pub(crate) fn request(self) -> Post {
+    pub(crate) fn into_backup_request(self) -> Post {
         Post {
             optimized_storage: self.optimized_storage,
             compression_algorithm: self.compression.unwrap_or_default(),
@@ -66,9 +66,9 @@ pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
         instance_only: args.instance_only,
         with_volumes: args.with_volumes,
         without_volumes: args.without_volumes,
-        ..args.format.request()
+        ..args.format.into_backup_request()
     };
-    let source_path = Path::of("instances").segment(&args.instance);
+    let source_path = Path::of_collection("instances").segment(&args.instance);
     back_up_and_download(context, &client, source_path, args.instance.as_str(), args.file.as_deref(), request).await
 }
 
@@ -111,9 +111,9 @@ pub(crate) async fn back_up_and_download(
     };
     for (volume, file) in volume_files {
         if download_result.is_ok() {
-            context.report(format!("Exported {volume} to {}", file.display()))?;
+            context.report_success(format!("Exported {volume} to {}", file.display()))?;
         } else if let Err(error) = std::fs::remove_file(&file) {
-            context.warn(&format!("cannot remove {} of the incomplete export: {error}", file.display()));
+            context.queue_warning(&format!("cannot remove {} of the incomplete export: {error}", file.display()));
         }
     }
     let delete_backup = async {
@@ -125,7 +125,7 @@ pub(crate) async fn back_up_and_download(
     delete_result
         .with_context(|| format!("the file is complete, but the server keeps backup {backup_name} until tomorrow"))?;
     match saved_file {
-        Some(file) => context.report(format!("Exported {name} to {}", file.display())),
+        Some(file) => context.report_success(format!("Exported {name} to {}", file.display())),
         None => Ok(()),
     }
 }
@@ -171,7 +171,8 @@ async fn download_volumes(
     for volume in volumes {
         let prefix = volume_prefix(instance_file, &volume);
         let AttachedVolume { id, pool, name, .. } = volume;
-        let source_path = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
+        let source_path =
+            Path::of_collection("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
         let file = download(&client, source_path, &id, directory, &prefix).await?;
         volume_files.extend(file.map(|file| (format!("{pool}/{name}"), file)));
     }

@@ -20,7 +20,7 @@ use basalt_types::file_name;
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::context::Context;
-use crate::number::number;
+use crate::number::parse_number;
 use crate::{edit, output, progress};
 
 #[derive(Debug, Subcommand)]
@@ -220,10 +220,10 @@ pub(crate) struct AttributeArgs {
     #[arg(long, value_parser = parse_octal_mode)]
     mode: Option<u32>,
     /// User ID of the owner
-    #[arg(long, value_parser = number::<u32>)]
+    #[arg(long, value_parser = parse_number::<u32>)]
     uid: Option<u32>,
     /// Group ID of the owner
-    #[arg(long, value_parser = number::<u32>)]
+    #[arg(long, value_parser = parse_number::<u32>)]
     gid: Option<u32>,
 }
 
@@ -254,7 +254,7 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
         Command::Delete { files } => {
             for file in files {
                 client.delete_file(&file.tree, &file.path).await?;
-                context.report(format!("Deleted {file}"))?;
+                context.report_success(format!("Deleted {file}"))?;
             }
             Ok(())
         }
@@ -288,7 +288,7 @@ async fn create(context: &Context, client: &Client, file: &RemotePath, args: Cre
         bail!("{file} already exists: use `push` or `edit` to change it");
     }
     write(client, file, args.attributes.into(), source).await?;
-    context.report(format!("Created {file}"))
+    context.report_success(format!("Created {file}"))
 }
 
 /// Writes a file without a progress bar.
@@ -308,7 +308,7 @@ async fn edit_file(context: &Context, client: &Client, file: &RemotePath) -> Res
     content.write_to(&mut old_content, Box::new(|_, _| {})).await.context("cannot read the file")?;
     let new_content = edit::edit_bytes(&old_content, context.editor.as_deref())?;
     if new_content == old_content {
-        return context.report(format!("{file} was not changed"));
+        return context.report_success(format!("{file} was not changed"));
     }
     // If no attributes are given, the file keeps its owner and mode.
     write(client, file, Attributes::default(), Source::Bytes(new_content)).await

@@ -47,7 +47,7 @@ async fn has_extension(client: &Client, extension: &str) -> Result<bool> {
 pub(crate) struct FileTransfer<'a> {
     pub(crate) source_client: &'a Client,
     /// The API path of the instance or volume.
-    pub(crate) source: Path,
+    pub(crate) source_path: Path,
     pub(crate) target_client: &'a Client,
     /// The API path to which the backup file is posted.
     pub(crate) target_collection: Path,
@@ -60,8 +60,15 @@ pub(crate) struct FileTransfer<'a> {
 impl FileTransfer<'_> {
     /// Exports the source and imports it at the same time. The file is not stored on this host.
     pub(crate) async fn run(self, context: &Context) -> Result<()> {
-        let FileTransfer { source_client, source, target_client, target_collection, name, pool, without_snapshots } =
-            self;
+        let FileTransfer {
+            source_client,
+            source_path: source,
+            target_client,
+            target_collection,
+            name,
+            pool,
+            without_snapshots,
+        } = self;
         let request = Post {
             instance_only: without_snapshots,
             without_volumes: true,

@@ -129,7 +129,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 let final_operation = context.wait_for(&client, &operation, &format!("Refreshing {image}")).await?;
                 let new_fingerprint =
                     final_operation.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
-                context.report(match new_fingerprint {
+                context.report_success(match new_fingerprint {
                     Some(new_fingerprint) => format!("Updated {image} to {new_fingerprint}"),
                     None => format!("{image} is up to date"),
                 })?;
@@ -142,7 +142,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Export { image, target } => {
             let fingerprint = find(&client, &image).await?.value.fingerprint;
             let files = Box::pin(export::export(&client, &fingerprint, &target)).await?;
-            files.iter().try_for_each(|file| context.report(file.display().to_string()))
+            files.iter().try_for_each(|file| context.report_success(file.display().to_string()))
         }
         Command::Edit { image } => {
             let tagged_image = find(&client, &image).await?;
@@ -187,7 +187,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 fn path(fingerprint: &str) -> Path {
-    Path::of("images").segment(fingerprint)
+    Path::of_collection("images").segment(fingerprint)
 }
 
 /// The writable fields of an image.
@@ -239,7 +239,7 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
         return remote::pull(context, &post, "Importing").await;
     }
     let source = match args.rootfs {
-        Some(rootfs) => ImageSource::Split { metadata: args.file, rootfs, disk: args.vm },
+        Some(rootfs) => ImageSource::Split { metadata: args.file, rootfs, is_vm_disk: args.vm },
         None => ImageSource::Unified(args.file),
     };
     let upload = ImageUpload { source, public: args.public, properties: pairs::parse(&args.property)? };
@@ -256,7 +256,7 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
         Err(error) => return Err(error),
     };
     set_aliases(client, &fingerprint, &args.alias, args.reuse).await?;
-    context.report(format!("Imported {fingerprint}"))
+    context.report_success(format!("Imported {fingerprint}"))
 }
 
 /// Creates aliases of an image. With `reuse`, existing aliases of these names are reassigned.

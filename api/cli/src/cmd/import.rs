@@ -38,7 +38,7 @@ pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let new_name = args.name.as_deref();
     let pool = args.storage.as_deref();
     let skips_volumes = args.without_volumes || args.file == FilePath::new(STDIO);
-    let instances_path = Path::of("instances")
+    let instances_path = Path::of_collection("instances")
         .with_optional_query("without-volumes", args.without_volumes.then_some("true"))
         .with_optional_query("share-disks", args.share_disks.then_some("true"));
     let name = match if skips_volumes { None } else { volumes::find(&args.file)? } {
@@ -50,7 +50,7 @@ pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
         }
         None => upload(context, &client, instances_path, &args.file, new_name, pool).await?,
     };
-    context.report(format!("Created instance {name}"))
+    context.report_success(format!("Created instance {name}"))
 }
 
 /// Uploads a backup file to the API path `collection`, and returns the name of the new instance or volume. `pool` is
@@ -96,5 +96,5 @@ where
 pub(crate) fn created_name(operation: &Operation) -> Option<String> {
     let urls = operation.resources.as_ref()?;
     let url = ["instances", "storage_volumes"].into_iter().find_map(|kind| urls.get(kind)?.first())?;
-    Some(Path::last_name(url))
+    Some(Path::last_segment_of(url))
 }

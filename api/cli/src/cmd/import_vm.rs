@@ -162,7 +162,7 @@ async fn run(
     let untargeted_client = client.with_target(None);
     let cluster = ClusterInfo {
         // `reference` reads the server's tables of configuration keys.
-        supported_keys: reference::read(&untargeted_client).await?,
+        supported_keys: reference::read_key_tables(&untargeted_client).await?,
         profile_devices: profile_devices(&untargeted_client, &profiles).await?,
     };
     let networks = args.networks.iter().map(|text| {
@@ -173,13 +173,13 @@ async fn run(
         name: args.name,
         profiles,
         pool: args.storage.clone(),
-        networks: networks.collect(),
+        network_mapping: networks.collect(),
         bus: args.bus,
     };
-    check_networks(&untargeted_client, &options.networks).await?;
+    check_networks(&untargeted_client, &options.network_mapping).await?;
     let mut warnings = Vec::new();
     let plan = Plan::new(&source.vm, firmware, &disk_sizes, options, &cluster, &mut warnings)?;
-    warnings.iter().for_each(|text| context.warn(text));
+    warnings.iter().for_each(|text| context.queue_warning(text));
     if args.plan {
         if let Some(target) = &args.target {
             check_target(&untargeted_client, target).await?;
@@ -196,7 +196,7 @@ async fn run(
         interrupt_mode,
     ))
     .await?;
-    context.report(format!("Created instance {}", plan.name))
+    context.report_success(format!("Created instance {}", plan.name))
 }
 
 /// Detects the VM's unspecified properties from its first disk. Returns its firmware.
@@ -238,7 +238,8 @@ async fn check_networks(client: &Client, networks: &Map) -> Result<()> {
 /// Checks that a member or @GROUP exists.
 async fn check_target(client: &Client, target: &str) -> Result<()> {
     let (kind, name) = target.strip_prefix('@').map_or(("members", target), |group| ("groups", group));
-    let lookup_result = client.get::<serde_json::Value>(Path::of("cluster").segment(kind).segment(name)).await;
+    let lookup_result =
+        client.get::<serde_json::Value>(Path::of_collection("cluster").segment(kind).segment(name)).await;
     lookup_result.map(drop).with_context(|| format!("--target {target}"))
 }
 
@@ -260,7 +261,15 @@ async fn create_instance_and_volumes(
 ) -> Result<()> {
     let mut disks = disks.into_iter();
     let first_disk = disks.next().flatten().context("the VM has no disk")?;
-    Box::pin(upload_disk(client, Path::of("instances"), pool, plan.backup_index(), first_disk, interrupt_mode)).await?;
+    Box::pin(upload_disk(
+        client,
+        Path::of_collection("instances"),
+        pool,
+        plan.backup_index(),
+        first_disk,
+        interrupt_mode,
+    ))
+    .await?;
     created_objects.instance = Some(plan.name.clone());
     created_objects.is_protected = plan.is_protected();
     check_interrupt(interrupt_mode)?;
@@ -291,7 +300,7 @@ async fn create_instance_and_volumes(
         }
         created_objects.volumes.push((member_client.clone(), Path::volumes(pool).segment(&volume.volume)));
         check_interrupt(interrupt_mode)?;
-        volume_devices.insert(volume.device.clone(), volume.disk_device(pool));
+        volume_devices.insert(volume.device_name.clone(), volume.disk_device(pool));
     }
     let attach_volumes = |devices: &mut Devices| {
         devices.extend(volume_devices);
@@ -368,9 +377,9 @@ impl CreatedObjects {
                 if self.is_protected {
                     let unprotect_patch = serde_json::json!({ "config": { DELETE_PROTECTION_KEY: "" } });
                     client
-                        .apply(
+                        .submit_and_wait(
                             basalt_client::Method::PATCH,
-                            Path::of("instances").segment(&name),
+                            Path::of_collection("instances").segment(&name),
                             Some(&unprotect_patch),
                         )
                         .await?;
@@ -378,13 +387,14 @@ impl CreatedObjects {
                 client.wait(&client.delete_instance(&name, false).await?).await
             };
             if let Err(error) = delete_instance.await {
-                context.warn(&format!("the incomplete instance {name} is still there: {error}"));
+                context.queue_warning(&format!("the incomplete instance {name} is still there: {error}"));
             }
         }
         for (member_client, volume) in self.volumes {
-            let delete_result = member_client.apply(basalt_client::Method::DELETE, volume.clone(), None::<&()>).await;
+            let delete_result =
+                member_client.submit_and_wait(basalt_client::Method::DELETE, volume.clone(), None::<&()>).await;
             if let Err(error) = delete_result {
-                context.warn(&format!("the storage volume {volume} is still there: {error}"));
+                context.queue_warning(&format!("the storage volume {volume} is still there: {error}"));
             }
         }
     }

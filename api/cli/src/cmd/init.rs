@@ -78,7 +78,7 @@ pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
         bail!("init needs a terminal for its prompts: use --auto, --preseed FILE or --join TOKEN instead");
     };
     execute(context, &client, plan).await?;
-    context.report("Run `basalt web` to log in to the web console")
+    context.report_success("Run `basalt web` to log in to the web console")
 }
 
 fn has_settings(args: &Init) -> bool {
@@ -142,13 +142,13 @@ pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> R
             let name = &token.server_name;
             context.wait_for(client, &operation, &format!("Joining as {name}")).await?;
             wait_for_cluster(context, client).await?;
-            context.report(format!("Joined the cluster as {name}, API at https://{address}"))?;
+            context.report_success(format!("Joined the cluster as {name}, API at https://{address}"))?;
         }
         (Membership::Bootstrap { name, address }, false) => {
             let operation = client.bootstrap(name, address).await?;
             context.wait_for(client, &operation, "Creating the cluster").await?;
             wait_for_cluster(context, client).await?;
-            context.report(format!("Created a cluster with the member {name}, API at https://{address}"))?;
+            context.report_success(format!("Created a cluster with the member {name}, API at https://{address}"))?;
         }
         (Membership::Bootstrap { .. }, true) => {
             if !context.is_quiet() {
@@ -210,7 +210,7 @@ async fn create_resources(context: &Context, client: &Client, resources: Resourc
         })
         .await?;
         if was_created {
-            context.report(format!("Created storage pool {} ({})", pool.name, pool.driver))?;
+            context.report_success(format!("Created storage pool {} ({})", pool.name, pool.driver))?;
         } else {
             let existing_driver = client.object::<Pool>(&pool.name).await?.value.driver;
             let has_other_driver = !pool.driver.is_empty() && pool.driver != existing_driver;
@@ -229,7 +229,7 @@ async fn create_resources(context: &Context, client: &Client, resources: Resourc
         })
         .await?;
         if was_created {
-            context.report(format!("Created network {}", network.name))?;
+            context.report_success(format!("Created network {}", network.name))?;
         } else {
             let existing_config = client.object::<Network>(&network.name).await?.value.config;
             // `auto` does not count as a difference: the cluster replaces it with the value that it chooses.
@@ -245,9 +245,9 @@ async fn create_resources(context: &Context, client: &Client, resources: Resourc
     for profile in resources.profiles {
         ensure_profile(context, &in_project(client, &profile.project), profile).await?;
     }
-    for group in resources.groups {
-        match client.group(&group.name).await {
-            Err(error) if error.is_not_found() => client.create_group(&group).await,
+    for group in resources.member_groups {
+        match client.member_group(&group.name).await {
+            Err(error) if error.is_not_found() => client.create_member_group(&group).await,
             lookup_result => lookup_result.map(drop),
         }
         .with_context(|| format!("cluster group {}", group.name))?;
@@ -280,7 +280,7 @@ async fn ensure_volume(context: &Context, client: &Client, desired_volume: Volum
         Err(error) if error.is_not_found() => {
             let request = volume::Post { name, kind, content_type, description, config, source };
             client.create_volume(&pool, &request).await.with_context(|| label.clone())?;
-            context.report(format!("Created {label}"))
+            context.report_success(format!("Created {label}"))
         }
         Err(error) => Err(error).context(label),
     }
@@ -299,13 +299,13 @@ fn differences<'a, V: PartialEq>(
 fn warn_about_kept_values<'a>(context: &Context, label: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     if !names.is_empty() {
-        context.warn(&format!("{label} already exists and keeps its own {}", names.join(", ")));
+        context.queue_warning(&format!("{label} already exists and keeps its own {}", names.join(", ")));
     }
 }
 
 /// Returns the reason why a pool is not available on this member.
 async fn pool_failure_reason(client: &Client, pool: &str) -> String {
-    let path = Path::of("storage-pools").segment(pool).segment("resources");
+    let path = Path::of_collection("storage-pools").segment(pool).segment("resources");
     match client.get::<pool::Resources>(path).await {
         Err(error) => error.to_string(),
         Ok(_) => "it is not available on another member: see `basalt warning list`".to_owned(),

@@ -55,20 +55,20 @@ pub(crate) async fn login(context: &Context, args: Login) -> Result<()> {
         }
     };
     let client = context.conf.client_with_credential(&remote, Some(&credential))?;
-    let identity: Identity = client.get(Path::of("auth/identities/current")).await?;
+    let identity: Identity = client.get(Path::of_collection("auth/identities/current")).await?;
     if !remotes.remotes.contains_key(&name) {
         remote.project = super::remote::initial_project(context, &client).await;
     }
     if args.switch {
-        remotes.default = Some(name.clone());
+        remotes.default_remote = Some(name.clone());
     }
-    let hint = (remotes.default.as_ref() != Some(&name)).then(|| format!("; use it with --remote {name}"));
+    let hint = (remotes.default_remote.as_ref() != Some(&name)).then(|| format!("; use it with --remote {name}"));
     remotes.remotes.insert(name.clone(), remote);
     context.conf.save_remotes(&remotes)?;
     context.conf.set_credential(&name, Some(credential))?;
     let method = identity.authentication_method;
     let hint = hint.unwrap_or_default();
-    context.report(format!("Logged in to {name} as {method}/{}{hint}", identity.name))
+    context.report_success(format!("Logged in to {name} as {method}/{}{hint}", identity.name))
 }
 
 /// Returns the remote with this address, or a new one.
@@ -131,10 +131,11 @@ pub(crate) async fn logout(context: &Context, args: Logout) -> Result<()> {
     context.conf.set_credential(&name, None)?;
     if let Credential::Login { .. } = credential {
         let client = context.conf.client_with_credential(remote, Some(&credential))?;
-        let delete_result = client.apply(Method::DELETE, Path::of("auth/logins/current"), None::<&()>).await;
+        let delete_result =
+            client.submit_and_wait(Method::DELETE, Path::of_collection("auth/logins/current"), None::<&()>).await;
         if let Some(error) = delete_result.err().filter(|error| error.code() != Some(401)) {
-            context.warn(&format!("the server keeps the login until it expires: {error}"));
+            context.queue_warning(&format!("the server keeps the login until it expires: {error}"));
         }
     }
-    context.report(format!("Logged out of {name}"))
+    context.report_success(format!("Logged out of {name}"))
 }

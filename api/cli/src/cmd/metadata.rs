@@ -58,7 +58,7 @@ struct Template {
 }
 
 fn metadata_path(instance: &str) -> Path {
-    Path::of("instances").segment(instance).segment("metadata")
+    Path::of_collection("instances").segment(instance).segment("metadata")
 }
 
 fn template_path(instance: &str, name: &str) -> Path {
@@ -94,7 +94,7 @@ pub(super) async fn run_template(context: &Context, command: TemplateCommand) ->
         }
         TemplateCommand::Create { instance, name } => {
             client.post_bytes(template_path(&instance, &name), Vec::new()).await?;
-            context.report(format!("Created template {name}"))
+            context.report_success(format!("Created template {name}"))
         }
         TemplateCommand::Edit { instance, name } => {
             let path = template_path(&instance, &name);
@@ -108,8 +108,8 @@ pub(super) async fn run_template(context: &Context, command: TemplateCommand) ->
             Ok(client.post_bytes(path, content).await?)
         }
         TemplateCommand::Delete { instance, name } => {
-            client.apply(Method::DELETE, template_path(&instance, &name), None::<&()>).await?;
-            context.report(format!("Deleted template {name}"))
+            client.submit_and_wait(Method::DELETE, template_path(&instance, &name), None::<&()>).await?;
+            context.report_success(format!("Deleted template {name}"))
         }
     }
 }

@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Show { name } => output::print(&output::to_yaml(&client.migration(&name).await?)?),
         Command::Cancel { name } => {
             client.cancel_migration(&name).await?;
-            context.report(format!("Cancelled the move of {name}"))
+            context.report_success(format!("Cancelled the move of {name}"))
         }
     }
 }

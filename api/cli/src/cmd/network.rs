@@ -28,7 +28,7 @@ use crate::table::Table;
 const DEFAULT_TYPE: &str = "bridge";
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a network", "Delete an unused network")))]
+#[command(mut_subcommands(object::set_help_texts("a network", "Delete an unused network")))]
 pub(crate) enum Command {
     /// List networks
     List {
@@ -112,10 +112,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
         Command::Doctor { name, output } => return doctor::doctor(&client, &name, output).await,
         Command::Trace(args) => return doctor::trace(&client, &args).await,
         Command::List { all_projects: false, list } => {
-            list.run(&client, Path::of(Network::COLLECTION), |networks| table(networks, false)).await
+            list.run(&client, Path::of_collection(Network::COLLECTION), |networks| table(networks, false)).await
         }
         Command::List { all_projects: true, list } => {
-            let collection = Path::of(Network::COLLECTION).with_query("all-projects", "true");
+            let collection = Path::of_collection(Network::COLLECTION).with_query("all-projects", "true");
             list.run(&client.in_project(None), collection, |networks| table(networks, true)).await
         }
         Command::Create { name, pairs, kind, description } => {
@@ -129,7 +129,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
                 request.description = description;
             }
             client.create::<Network>(&request).await?;
-            context.report(format!("Created network {name}"))
+            context.report_success(format!("Created network {name}"))
         }
         Command::Object(command) => {
             command.run::<Network>(context, |id| Network::path(&id.name), |id| format!("network {}", id.name)).await
@@ -192,7 +192,7 @@ async fn list_leases(client: &Client, name: &str, output: Output) -> Result<()> 
 }
 
 async fn list_allocations(client: &Client, output: Output) -> Result<()> {
-    let allocations: Vec<Allocation> = client.get(Path::of("network-allocations")).await?;
+    let allocations: Vec<Allocation> = client.get(Path::of_collection("network-allocations")).await?;
     output.print_list(&allocations, || {
         let mut table = Table::new(["USED BY", "ADDRESS", "TYPE", "NAT", "MAC ADDRESS", "NETWORK"]);
         for allocation in &allocations {

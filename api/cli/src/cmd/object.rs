@@ -110,7 +110,7 @@ impl RenameArgs {
     }
 }
 
-/// The commands for one object, which the arguments `A` identify. [`help`] describes them.
+/// The commands for one object, which the arguments `A` identify. [`set_help_texts`] describes them.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command<A: Args> {
     Show(A),
@@ -140,7 +140,7 @@ impl<A: Args> Command<A> {
 
 /// Returns a function for clap's `mut_subcommands` that sets the help texts of a `Command`. `noun` includes its
 /// article, as in "a profile".
-pub(crate) fn help(noun: &'static str, delete_help: &'static str) -> impl Fn(clap::Command) -> clap::Command {
+pub(crate) fn set_help_texts(noun: &'static str, delete_help: &'static str) -> impl Fn(clap::Command) -> clap::Command {
     move |command| match command.get_name() {
         "show" => command.about(format!("Print {noun} as YAML")),
         "edit" => command.about(format!("Edit {noun} as YAML")),
@@ -255,13 +255,13 @@ pub(crate) async fn change<T: Configurable>(
 
 /// Renames an object.
 pub(crate) async fn rename(client: &Client, path: Path, new_name: &str) -> Result<()> {
-    Ok(client.apply(Method::POST, path, Some(&Rename { name: new_name.to_owned() })).await?)
+    Ok(client.submit_and_wait(Method::POST, path, Some(&Rename { name: new_name.to_owned() })).await?)
 }
 
 /// Deletes an object, and reports that with its `label`, such as "profile web".
 pub(crate) async fn delete(context: &Context, path: Path, label: &str) -> Result<()> {
-    context.client()?.apply(Method::DELETE, path, None::<&()>).await?;
-    context.report(format!("Deleted {label}"))
+    context.client()?.submit_and_wait(Method::DELETE, path, None::<&()>).await?;
+    context.report_success(format!("Deleted {label}"))
 }
 
 /// Lets the user edit the writable fields of an object. Fails if somebody else has changed the object meanwhile.

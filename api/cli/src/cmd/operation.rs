@@ -55,7 +55,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Show { id } => output::print(&output::to_yaml(&client.operation(&id).await?)?),
         Command::Delete { id } => {
             client.cancel_operation(&id).await?;
-            context.report(format!("Cancelled {id}"))
+            context.report_success(format!("Cancelled {id}"))
         }
     }
 }

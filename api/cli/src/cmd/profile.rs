@@ -13,7 +13,7 @@ use crate::retry::retry_on_conflict;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a profile", "Delete a profile")))]
+#[command(mut_subcommands(object::set_help_texts("a profile", "Delete a profile")))]
 pub(crate) enum Command {
     /// List profiles
     List(object::ListArgs),
@@ -49,7 +49,7 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List(list) => list.run(&client, Path::of("profiles"), table).await,
+        Command::List(list) => list.run(&client, Path::of_collection("profiles"), table).await,
         Command::Create { name, description } => create(context, &client, name, description).await,
         Command::Copy { name, new_name } => {
             let original = client.object::<Profile>(&name).await?.value;
@@ -109,11 +109,11 @@ async fn create(context: &Context, client: &Client, name: String, description: O
         ..Profile::default()
     };
     client.create::<Profile>(&profile).await?;
-    context.report(format!("Created profile {name}"))
+    context.report_success(format!("Created profile {name}"))
 }
 
 fn path(name: &str) -> Path {
-    Path::of("profiles").segment(name)
+    Path::of_collection("profiles").segment(name)
 }
 
 async fn modify_instance_profiles(

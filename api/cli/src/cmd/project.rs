@@ -56,7 +56,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List(list) => {
-            list.run(&client, Path::of(Project::COLLECTION), |projects| table(projects, client.project())).await
+            list.run(&client, Path::of_collection(Project::COLLECTION), |projects| table(projects, client.project()))
+                .await
         }
         Command::Show { name } => object::show::<Project>(&client, Project::path(&name)).await,
         Command::Info { name, output } => info(&client, &name, output).await,
@@ -68,7 +69,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 request.description = description;
             }
             client.create::<Project>(&request).await?;
-            context.report(format!("Created project {name}"))
+            context.report_success(format!("Created project {name}"))
         }
         Command::Edit { name } => Project::edit(context, Project::path(&name)).await,
         Command::Key(command) => command.run::<Project>(&client, |id| Project::path(&id.name)).await,
@@ -76,17 +77,17 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { name, force: false } => {
             client.delete::<Project>(&name).await?;
             reset_default_project(context, &name)?;
-            context.report(format!("Deleted project {name}"))
+            context.report_success(format!("Deleted project {name}"))
         }
         Command::Delete { name, force: true } => {
             if terminal::is_interactive() && !terminal::confirm(&format!("Delete project {name} and all its contents"))?
             {
                 bail!("{name} was not deleted");
             }
-            let path = Path::of("projects").segment(&name).with_query("force", "1");
-            client.apply(Method::DELETE, path, None::<&()>).await?;
+            let path = Path::of_collection("projects").segment(&name).with_query("force", "1");
+            client.submit_and_wait(Method::DELETE, path, None::<&()>).await?;
             reset_default_project(context, &name)?;
-            context.report(format!("Deleted project {name}"))
+            context.report_success(format!("Deleted project {name}"))
         }
         Command::Switch { name } => switch(context, &client, &name).await,
         Command::GetCurrent => output::print_line(client.project()),

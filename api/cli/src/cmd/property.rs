@@ -79,7 +79,7 @@ pub(crate) fn print<T: Serialize>(object: &T, name: &str) -> Result<()> {
 /// Sets properties of the object at `path`.
 pub(crate) async fn set(client: &Client, path: Path, new_values: Map) -> Result<()> {
     let object: Value = client.get(path.clone()).await?;
-    Ok(client.apply(Method::PATCH, path, Some(&to_patch(&object, new_values)?)).await?)
+    Ok(client.submit_and_wait(Method::PATCH, path, Some(&to_patch(&object, new_values)?)).await?)
 }
 
 /// Converts the new values to the JSON types that these properties have in `object`.

@@ -83,5 +83,5 @@ async fn wait_and_set_aliases(
     if args.reuse {
         set_aliases(client, &fingerprint, &args.alias, true).await?;
     }
-    context.report(format!("Published {fingerprint}"))
+    context.report_success(format!("Published {fingerprint}"))
 }

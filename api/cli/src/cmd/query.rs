@@ -36,7 +36,7 @@ pub(crate) async fn query(context: &Context, args: Query) -> Result<u8> {
         data => data.map(|text| text.as_bytes().to_vec()),
     };
     let client = context.client()?;
-    let response = client.query(method, &args.path, data).await?;
+    let response = client.send_raw(method, &args.path, data).await?;
     let json_body: Option<Value> = serde_json::from_slice(&response.body).ok();
     let output_text = match json_body {
         Some(envelope) if !args.raw && envelope.get("type").is_some() => {

@@ -61,7 +61,7 @@ pub(crate) async fn recover(context: &Context, args: Recover) -> Result<()> {
         bail!("provide what is missing first, or use --partial to recover the rest without it");
     }
     client.recover(&request).await?;
-    context.report("Recovered: see `basalt list --all-projects`")
+    context.report_success("Recovered: see `basalt list --all-projects`")
 }
 
 fn print_findings(findings: &Findings, output: Output) -> Result<()> {

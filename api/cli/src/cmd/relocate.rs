@@ -16,7 +16,7 @@ use clap::Args;
 use crate::cmd::remote_copy::Mode;
 use crate::cmd::{cluster, create, state};
 use crate::context::Context;
-use crate::number::milliseconds;
+use crate::number::parse_milliseconds;
 use crate::output::Format;
 use crate::pairs;
 use crate::target::split_remote;
@@ -117,7 +117,7 @@ pub(crate) struct Move {
     instance_only: bool,
     /// Maximum downtime of a running instance, such as 2s. It is not moved if the final sync and restart would take
     /// longer
-    #[arg(long, value_name = "TIME", requires = "target", value_parser = milliseconds)]
+    #[arg(long, value_name = "TIME", requires = "target", value_parser = parse_milliseconds)]
     max_downtime: Option<u64>,
     /// Only show the chosen target, the reason, and anything blocking the move
     #[arg(long)]
@@ -170,12 +170,12 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
     if inherits_ephemeral
         && target_client.with_target(None).instance(&copy_name).await.is_ok_and(|copy| copy.value.ephemeral)
     {
-        context.warn(&format!(
+        context.queue_warning(&format!(
             "{copy_name} is ephemeral, like {name}: it is deleted when it stops. To keep it, run `basalt config set {copy_name} \
              --property ephemeral=false`"
         ));
     }
-    context.report(format!("Copied {} to {copy_name}", args.source))
+    context.report_success(format!("Copied {} to {copy_name}", args.source))
 }
 
 pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
@@ -231,7 +231,7 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
         || Some([read_millis("shutdown_ms")?, read_millis("last_copy_ms")?, read_millis("start_ms")?]);
     match read_millis("downtime_ms") {
         Some(downtime_ms) => {
-            context.report(downtime_message(&request.name, downtime_ms, read_phase_times(), args.max_downtime))
+            context.report_success(downtime_message(&request.name, downtime_ms, read_phase_times(), args.max_downtime))
         }
         None => Ok(()),
     }

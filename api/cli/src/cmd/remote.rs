@@ -69,9 +69,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 Err(_) => connect_to_address(context, &target, token.as_deref(), accept_certificate).await?,
             };
             let project = remote.project.as_ref().map(|project| format!(", project {project}")).unwrap_or_default();
-            context.report(format!("Added remote {name}: {}{project}", remote.address))?;
+            context.report_success(format!("Added remote {name}: {}{project}", remote.address))?;
             if switch {
-                remotes.default = Some(name.clone());
+                remotes.default_remote = Some(name.clone());
             }
             // An earlier release may have removed a remote of this name, and left its credential.
             context.conf.set_credential(&name, None)?;
@@ -92,15 +92,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             if remotes.remotes.get(&name).is_some_and(|remote| remote.protocol.is_some()) {
                 bail!("{name} is an image server, not a cluster");
             }
-            remotes.default = (name != LOCAL).then_some(name);
+            remotes.default_remote = (name != LOCAL).then_some(name);
         }
         Command::Rename { name, new_name } => {
             if new_name == LOCAL || remotes.remotes.contains_key(&new_name) {
                 bail!("remote {new_name:?} already exists");
             }
             let Some(remote) = remotes.remotes.remove(&name) else { bail!("there is no remote {name:?}") };
-            if remotes.default.as_deref() == Some(&name) {
-                remotes.default = Some(new_name.clone());
+            if remotes.default_remote.as_deref() == Some(&name) {
+                remotes.default_remote = Some(new_name.clone());
             }
             context.conf.set_credential(&new_name, context.conf.credential(&name)?)?;
             context.conf.set_credential(&name, None)?;
@@ -111,7 +111,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 bail!("there is no remote {name:?}");
             }
             context.conf.set_credential(&name, None)?;
-            remotes.default = remotes.default.filter(|default| *default != name);
+            remotes.default_remote = remotes.default_remote.filter(|default| *default != name);
         }
     }
     context.conf.save_remotes(&remotes)
@@ -136,7 +136,7 @@ async fn connect_with_token(context: &Context, token: &str) -> Result<Remote> {
     Ok(Remote { address, fingerprint: redemption.fingerprint, protocol: None, project })
 }
 
-/// Returns the default project for a new remote: the only project that the client may use, unless that is `default`.
+/// Returns the default project for a new remote: the only project that the client may use, unless that is `default_remote`.
 pub(super) async fn initial_project(context: &Context, client: &Client) -> Option<String> {
     // The trust token is already consumed, so a failure here must not prevent saving the remote.
     let names: Vec<String> = client.list::<Project>().await.ok()?.into_iter().map(|project| project.name).collect();
@@ -145,7 +145,10 @@ pub(super) async fn initial_project(context: &Context, client: &Client) -> Optio
         [] => None,
         [only_project] => Some(only_project.clone()),
         _ => {
-            context.warn(&format!("choose one of the projects {} with `basalt project switch`", names.join(", ")));
+            context.queue_warning(&format!(
+                "choose one of the projects {} with `basalt project switch`",
+                names.join(", ")
+            ));
             None
         }
     }

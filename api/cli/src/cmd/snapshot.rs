@@ -111,7 +111,7 @@ fn snapshots_of<'a>(context: &'a Context, client: &'a Client, instance: &'a str)
         context,
         client,
         parent_name: instance,
-        path: Path::of("instances").segment(instance).segment("snapshots"),
+        path: Path::of_collection("instances").segment(instance).segment("snapshots"),
     }
 }
 
@@ -120,7 +120,7 @@ async fn take_snapshot(context: &Context, client: &Client, instance: &str, reque
     let operation = client.create_snapshot(instance, request).await.map_err(state::name_if_not_found(instance))?;
     let final_operation = context.wait_for(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
     match final_operation.resources.as_ref().and_then(|resources| resources.get("instances_snapshots")?.first()) {
-        Some(url) => Ok(Path::last_name(url)),
+        Some(url) => Ok(Path::last_segment_of(url)),
         None => bail!("the server did not return the name of the snapshot: see `basalt snapshot list {instance}`"),
     }
 }

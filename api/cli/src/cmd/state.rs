@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 
 use crate::cmd::property;
 use crate::context::Context;
-use crate::number::number;
+use crate::number::parse_number;
 use crate::{output, terminal};
 
 /// The timeout value that means no limit, which is the default of a clean shutdown.
@@ -59,7 +59,7 @@ pub(crate) struct Restart {
     #[arg(short, long)]
     force: bool,
     /// Seconds to wait for a clean shutdown [default: no limit]
-    #[arg(long, value_name = "SECONDS", value_parser = number::<u32>)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_number::<u32>)]
     timeout: Option<u32>,
 }
 
@@ -222,7 +222,7 @@ pub(super) async fn kill_for_restart(context: &Context, client: &Client, instanc
     // An ephemeral instance would be deleted when it stops, so clear the flag for the duration.
     let set_ephemeral = |value: &str| {
         let request = Map::from([("ephemeral".to_owned(), value.to_owned())]);
-        property::set(client, Path::of("instances").segment(name), request)
+        property::set(client, Path::of_collection("instances").segment(name), request)
     };
     set_ephemeral("false").await?;
     let kill_result = kill(context, client, name).await;

@@ -81,7 +81,7 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List(list) => list.run(&client, Path::of(Pool::COLLECTION), table).await,
+        Command::List(list) => list.run(&client, Path::of_collection(Pool::COLLECTION), table).await,
         Command::Show { name } => object::show::<Pool>(&client, Pool::path(&name)).await,
         Command::Info { name, target, output } => info(context, &name, target, output).await,
         Command::Create { name, driver, pairs, target, description } => {
@@ -93,7 +93,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 request.description = description;
             }
             client.with_target(target.as_deref()).create::<Pool>(&request).await?;
-            context.report(match target {
+            context.report_success(match target {
                 Some(member) => {
                     format!("Storage pool {name} is pending on {member}: to finish, create it without --target")
                 }
@@ -155,7 +155,7 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
         return Err(error.into());
     }
     for (member, error) in failures {
-        context.warn(&format!("member {member}: {error}"));
+        context.queue_warning(&format!("member {member}: {error}"));
     }
     output.print_list(&spaces, || {
         let mut table = Table::new(["MEMBER", "USED", "TOTAL"]);

@@ -11,7 +11,7 @@ use basalt_types::instance::Full;
 use clap::Args;
 
 use crate::context::Context;
-use crate::number::number;
+use crate::number::parse_number;
 use crate::output;
 use crate::table::Table;
 
@@ -31,7 +31,7 @@ pub(crate) struct Top {
 }
 
 fn parse_interval(text: &str) -> Result<u64, String> {
-    number(text).and_then(|seconds| if seconds == 0 { Err("must be at least 1".to_owned()) } else { Ok(seconds) })
+    parse_number(text).and_then(|seconds| if seconds == 0 { Err("must be at least 1".to_owned()) } else { Ok(seconds) })
 }
 
 /// One sample of the cluster.

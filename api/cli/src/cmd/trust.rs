@@ -90,7 +90,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::ListTokens { output } => token::list(&client, token::TokenKind::Client, output).await,
         Command::RevokeToken { name } => {
             token::revoke(&client, token::TokenKind::Client, &name).await?;
-            context.report(format!("Revoked the token for {name}"))
+            context.report_success(format!("Revoked the token for {name}"))
         }
         Command::List { output } => list(&client, output).await,
         Command::AddCertificate { file, name, projects, kind } => {
@@ -106,7 +106,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 ..Post::default()
             };
             client.add_certificate(&request).await?;
-            context.report(format!("Added trusted client {}", request.name))?;
+            context.report_success(format!("Added trusted client {}", request.name))?;
             output::eprint_line(format!("{} has {scope}", request.name));
             Ok(())
         }
@@ -114,7 +114,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&output::to_yaml(&find(&client, &name_or_prefix).await?)?)
         }
         Command::Edit { client: name_or_prefix } => {
-            let path = Path::of("certificates").segment(&find(&client, &name_or_prefix).await?.fingerprint);
+            let path = Path::of_collection("certificates").segment(&find(&client, &name_or_prefix).await?.fingerprint);
             let tagged_certificate = client.get_tagged::<Certificate>(path.clone()).await?;
             let edited_fields = crate::edit::edit(
                 &Editable::from_certificate(tagged_certificate.value.clone()),
@@ -128,7 +128,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Remove { client: name_or_prefix } => {
             let fingerprint = find(&client, &name_or_prefix).await?.fingerprint;
             client.remove_certificate(&fingerprint).await?;
-            context.report(format!("Removed trusted client {name_or_prefix}"))
+            context.report_success(format!("Removed trusted client {name_or_prefix}"))
         }
     }
 }

@@ -40,11 +40,11 @@ pub(crate) enum Command {
 }
 
 fn path(uuid: &str) -> Path {
-    Path::of("warnings").segment(uuid)
+    Path::of_collection("warnings").segment(uuid)
 }
 
 pub(super) async fn read_all(client: &Client) -> Result<Vec<Warning>> {
-    Ok(client.in_project(None).get(Path::of("warnings").with_query("recursion", "1")).await?)
+    Ok(client.in_project(None).get(Path::of_collection("warnings").with_query("recursion", "1")).await?)
 }
 
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -56,7 +56,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let request = Put { status: "acknowledged".into() };
             for uuid in uuids {
                 client.replace(path(&uuid), &request, None).await?;
-                context.report(format!("Acknowledged {uuid}"))?;
+                context.report_success(format!("Acknowledged {uuid}"))?;
             }
             Ok(())
         }
@@ -67,8 +67,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 uuids
             };
             for uuid in uuids {
-                client.apply(Method::DELETE, path(&uuid), None::<&()>).await?;
-                context.report(format!("Deleted {uuid}"))?;
+                client.submit_and_wait(Method::DELETE, path(&uuid), None::<&()>).await?;
+                context.report_success(format!("Deleted {uuid}"))?;
             }
             Ok(())
         }

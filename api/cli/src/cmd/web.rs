@@ -26,7 +26,7 @@ pub(crate) async fn web(context: &Context, args: Web) -> Result<()> {
     if args.tunnel {
         return tunnel(context, &client, args.port.unwrap_or(0)).await;
     }
-    let link: Link = client.post(Path::of("auth/links"), &serde_json::json!({})).await?;
+    let link: Link = client.post(Path::of_collection("auth/links"), &serde_json::json!({})).await?;
     print_link(context, &client, &link, "Open this link in a browser")
 }
 
@@ -65,7 +65,7 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
         }
         bind_result => bind_result.ok(),
     };
-    let link: Link = client.post(Path::of("auth/links"), &serde_json::json!({})).await?;
+    let link: Link = client.post(Path::of_collection("auth/links"), &serde_json::json!({})).await?;
     if !context.is_quiet() {
         let expiry = output::format_date_time(&link.expires_at);
         output::eprint_line(format!(

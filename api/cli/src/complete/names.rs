@@ -170,18 +170,18 @@ impl ValueCompleter for NameCompleter {
             return remote_names.filter(|name| name.starts_with(typed_text)).map(CompletionCandidate::new).collect();
         }
         let words = super::typed_words();
-        // `LastWord::Name` is an object's name, which may begin with `REMOTE:`. `LastWord::Other` is any other word,
+        // `LastWord::ObjectName` is an object's name, which may begin with `REMOTE:`. `LastWord::NotAName` is any other word,
         // and holds the remote of the preceding names.
         let last_word = target::classify_last_word(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
-        let is_source_image = self.collection == IMAGES && last_word != LastWord::Name;
-        let allows_remote = is_source_image || last_word == LastWord::Name;
+        let is_source_image = self.collection == IMAGES && last_word != LastWord::ObjectName;
+        let allows_remote = is_source_image || last_word == LastWord::ObjectName;
         let typed_remote =
             target::split_remote(typed_text).filter(|(remote, _)| allows_remote && remotes.contains(remote));
         let (remote, name_prefix) = match (typed_remote, &last_word) {
             (Some((remote, rest)), _) => (Some(remote), rest),
-            (None, LastWord::Other(Some(remote))) if !is_source_image => (Some(remote.as_str()), typed_text),
-            (None, LastWord::Other(_) | LastWord::Name) => (None, typed_text),
+            (None, LastWord::NotAName(Some(remote))) if !is_source_image => (Some(remote.as_str()), typed_text),
+            (None, LastWord::NotAName(_) | LastWord::ObjectName) => (None, typed_text),
         };
         let mut names =
             super::query_cluster(&words, remote, async |client| self.read(client, &words).await).unwrap_or_default();
@@ -192,7 +192,7 @@ impl ValueCompleter for NameCompleter {
         let mut candidates: Vec<String> =
             names.into_iter().map(|name| format!("{remote_prefix}{name}{suffix}")).collect();
         if allows_remote && typed_remote.is_none() {
-            let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
+            let default_remote = remotes.default_remote.as_deref().unwrap_or(LOCAL);
             let other_remotes = remotes
                 .names(is_source_image)
                 .into_iter()
@@ -208,7 +208,7 @@ impl NameCompleter {
     /// Fetches the names in the collection. The words before the last one in `words` replace its `{}` placeholders.
     async fn read(&self, client: &Client, words: &[String]) -> Result<Vec<String>> {
         let mut parts = self.collection.split("/{}/");
-        let mut path = Path::of(parts.next().unwrap_or_default());
+        let mut path = Path::of_collection(parts.next().unwrap_or_default());
         let subcollections: Vec<&str> = parts.collect();
         let earlier_words = &words[..words.len().saturating_sub(1)];
         let parents = &earlier_words[earlier_words.len().saturating_sub(subcollections.len())..];

@@ -26,7 +26,8 @@ pub struct MemoryFiles(Entries);
 
 fn new_entry(kind: FileKind, mode: u32, content: &[u8]) -> Entry {
     let size = content.len() as u64;
-    let attributes = FileAttributes { kind, mode, uid: 0, gid: 0, size, links: 1, modified: 1_700_000_000 };
+    let attributes =
+        FileAttributes { kind, mode, uid: 0, gid: 0, size, link_count: 1, modified_at_secs: 1_700_000_000 };
     Entry { attributes, content: content.to_vec() }
 }
 
@@ -51,7 +52,8 @@ fn apply_attributes(entry: &mut Entry, changes: SetAttributes) {
     attributes.uid = changes.uid.unwrap_or(attributes.uid);
     attributes.gid = changes.gid.unwrap_or(attributes.gid);
     attributes.mode = changes.mode.unwrap_or(attributes.mode);
-    attributes.modified = changes.times.map_or(attributes.modified, |(_, modified)| modified);
+    attributes.modified_at_secs =
+        changes.access_and_modify_times.map_or(attributes.modified_at_secs, |(_, modified)| modified);
 }
 
 impl MemoryFiles {
@@ -151,7 +153,7 @@ impl Files for MemoryFiles {
     }
 
     async fn open(&self, _: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
-        if let Some(mode) = options.create {
+        if let Some(mode) = options.create_mode {
             match self.add(path, new_entry(FileKind::File, mode, b"")) {
                 Err(FileError::Exists) if !options.exclusive => {}
                 other => other?,

@@ -31,7 +31,7 @@ pub struct Upload {
     path: PathBuf,
     options: OpenOptions,
     /// The file at `path`, if there is one.
-    existing: Option<Arc<dyn OpenFile>>,
+    existing_file: Option<Arc<dyn OpenFile>>,
     temporary_path: PathBuf,
     temporary_file: Arc<dyn OpenFile>,
 }
@@ -54,15 +54,20 @@ impl Upload {
         options: OpenOptions,
     ) -> Result<Self, FileError> {
         let (path, exists) = follow_links(&*files, tree, path).await?;
-        let existing = if exists || options.create.is_none() {
-            let non_modifying_options = OpenOptions { truncate: false, create: None, ..options };
+        let existing = if exists || options.create_mode.is_none() {
+            let non_modifying_options = OpenOptions { truncate: false, create_mode: None, ..options };
             Some(files.open(tree, &path, non_modifying_options).await?)
         } else {
             None
         };
         let name = format!("{TEMPORARY_PREFIX}{}", &random_secret()[..16]);
-        let temporary_options =
-            OpenOptions { read: true, write: true, create: Some(0o600), exclusive: true, ..OpenOptions::default() };
+        let temporary_options = OpenOptions {
+            read: true,
+            write: true,
+            create_mode: Some(0o600),
+            exclusive: true,
+            ..OpenOptions::default()
+        };
         let mut temporary_path = path.with_file_name(&name);
         let temporary_file = match files.open(tree, &temporary_path, temporary_options).await {
             Err(error @ (FileError::Permission | FileError::ReadOnly | FileError::NotFound)) if exists => {
@@ -71,17 +76,17 @@ impl Upload {
             }
             result => result?,
         };
-        Ok(Upload { files, tree, path, options, existing, temporary_path, temporary_file })
+        Ok(Upload { files, tree, path, options, existing_file: existing, temporary_path, temporary_file })
     }
 
     /// Returns the file that takes the new content.
-    pub fn content(&self) -> &Arc<dyn OpenFile> {
+    pub fn new_content_file(&self) -> &Arc<dyn OpenFile> {
         &self.temporary_file
     }
 
     /// Returns the file that the guest still sees, if there is one.
-    pub fn existing(&self) -> Option<&Arc<dyn OpenFile>> {
-        self.existing.as_ref()
+    pub fn existing_file(&self) -> Option<&Arc<dyn OpenFile>> {
+        self.existing_file.as_ref()
     }
 
     /// Removes the temporary file.
@@ -101,9 +106,9 @@ impl Upload {
             self.discard().await;
             return Err(error);
         }
-        let Some(existing_file) = &self.existing else {
+        let Some(existing_file) = &self.existing_file else {
             let rename_result =
-                self.rename(SetAttributes { mode: attributes.mode.or(self.options.create), ..attributes }).await;
+                self.rename(SetAttributes { mode: attributes.mode.or(self.options.create_mode), ..attributes }).await;
             if rename_result.is_err() {
                 self.discard().await;
             }
@@ -126,7 +131,7 @@ impl Upload {
     }
 
     async fn check_owner(&self, attributes: SetAttributes) -> Result<(), FileError> {
-        if self.existing.is_none() || (attributes.uid.is_none() && attributes.gid.is_none()) {
+        if self.existing_file.is_none() || (attributes.uid.is_none() && attributes.gid.is_none()) {
             return Ok(());
         }
         self.temporary_file

@@ -58,7 +58,9 @@ impl Call {
         let view = self.latest_view();
         let Some(new_instance) = view.instances.get(&old_instance.id) else { return false };
         // The failure may belong to a request to start or stop instead, such as a stop that the guest ignores.
-        if !old_instance.is_settled() || new_instance.run.request != old_instance.run.request {
+        if !old_instance.is_settled()
+            || new_instance.desired_run.request_number != old_instance.desired_run.request_number
+        {
             return false;
         }
         if !self.replace_instance_spec(new_instance, generation, old_instance).await {
@@ -93,8 +95,11 @@ impl Call {
         // the keys of a removed interface: they are restored with it, because the running guest still uses its old
         // name.
         spec.config.retain(|key, _| is_editable(key) || !current_instance.spec.config.contains_key(key));
-        let update =
-            InstanceCommand::UpdateSpec { id: desired_instance.id, expect: Some(generation), spec: Box::new(spec) };
+        let update = InstanceCommand::UpdateSpec {
+            id: desired_instance.id,
+            expected_generation: Some(generation),
+            spec: Box::new(spec),
+        };
         if let Err(error) = self.propose(Command::Instance(update)).await {
             tracing::warn!(instance = %desired_instance.name, %error, "cannot roll back a change that was not applied to the guest");
             return false;

@@ -33,8 +33,9 @@ impl Call {
         version: Version,
     ) -> Result<PendingMembers, Error> {
         let view = self.latest_view();
-        let running_instances =
-            view.profile_users(&old_profile.project, &old_profile.name).filter(|instance| instance.runs());
+        let running_instances = view
+            .profile_users(&old_profile.project, &old_profile.name)
+            .filter(|instance| instance.is_running_or_frozen());
         let running_instances: BTreeMap<String, &Instance> =
             running_instances.map(|instance| (instance.id.to_string(), instance)).collect();
         let owners: BTreeSet<NodeId> =
@@ -105,5 +106,5 @@ impl Call {
 /// Returns the errors of a member's running guests whose configuration cannot be applied, by instance id.
 pub(crate) fn guest_errors(view: &StateView, node: NodeId) -> ErrorsByObject {
     let error_entry = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason_text()?));
-    view.assigned_to(node).filter(|instance| instance.runs()).filter_map(error_entry).collect()
+    view.instances_owned_by(node).filter(|instance| instance.is_running_or_frozen()).filter_map(error_entry).collect()
 }

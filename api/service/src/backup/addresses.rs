@@ -17,10 +17,10 @@ pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
 /// Returns the dynamically assigned addresses of an instance, including its `former_addresses`.
 pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addresses {
-    // `fixed` is the pair of IPv4 and IPv6 addresses that the user has set.
-    let ports = port::addressed_ports_of(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
+    // `fixed_addresses` is the pair of IPv4 and IPv6 addresses that the user has set.
+    let ports = port::addressed_ports_of(view, instance).into_iter().filter(|port| port.fixed_addresses.0.is_none());
     let mut addresses = former_addresses(&instance.spec);
-    addresses.extend(ports.filter_map(|port| Some((port.device, port.address?.ipv4?))));
+    addresses.extend(ports.filter_map(|port| Some((port.device, port.allocated_addresses?.ipv4?))));
     addresses
 }
 
@@ -33,17 +33,17 @@ pub(crate) fn former_addresses(spec: &Spec) -> Addresses {
 }
 
 /// Gives a restored instance those of `saved_addresses` that are free. Returns a warning for each of the others.
-pub(crate) async fn reassign(call: &Call, id: InstanceId, saved_addresses: &Addresses) -> Vec<String> {
+pub(crate) async fn reassign_saved_addresses(call: &Call, id: InstanceId, saved_addresses: &Addresses) -> Vec<String> {
     let view = call.latest_view();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
     let mut allocations = Vec::new();
     for port in port::addressed_ports_of(&view, instance) {
         let Some(&address) = saved_addresses.get(&port.device) else { continue };
         // Skip interfaces whose IPv4 address is set by the user, is turned off, or is already the saved one.
-        if port.fixed.0.is_some() || port.filter.no_ipv4 || port.addresses().0 == Some(address) {
+        if port.fixed_addresses.0.is_some() || port.filter.is_ipv4_disabled || port.addresses().0 == Some(address) {
             continue;
         }
-        let ipv6 = port.address.and_then(|current_address| current_address.ipv6);
+        let ipv6 = port.allocated_addresses.and_then(|current_address| current_address.ipv6);
         let allocation =
             Allocation { instance: id, device: port.device, network: port.network.id(), ipv4: Some(address), ipv6 };
         allocations.push((address, allocation));

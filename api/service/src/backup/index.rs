@@ -24,10 +24,11 @@ pub(crate) fn build_index(
     backup: &Backup,
     pool: &Pool,
 ) -> (Index, Vec<SnapshotId>) {
-    // `alone` omits the snapshots. An `in_place` backup reads the volume during the download, so it includes later
+    // `omits_snapshots` omits the snapshots. An `reads_without_snapshot` backup reads the volume during the download, so it includes later
     // snapshots too.
-    let includes_snapshot =
-        |created_at: Timestamp| !backup.options.alone && (created_at <= backup.created_at || backup.options.in_place);
+    let includes_snapshot = |created_at: Timestamp| {
+        !backup.options.omits_snapshots && (created_at <= backup.created_at || backup.options.reads_without_snapshot)
+    };
     let (config, snapshot_ids) = describe_for_export(view, volume, &backup.subject, includes_snapshot);
     let (name, kind) = match volume.record {
         Record::Root(instance) => (instance.name.to_string(), instance.spec.kind.as_str()),
@@ -57,7 +58,7 @@ pub(crate) fn build_index(
         addresses: Default::default(),
     };
     if let (Record::Root(instance), Subject::Instance(spec)) = (volume.record, &backup.subject) {
-        let snapshots = view.snapshots_of(instance.id).filter(|snapshot| snapshot_ids.contains(&snapshot.id));
+        let snapshots = view.snapshots_of_instance(instance.id).filter(|snapshot| snapshot_ids.contains(&snapshot.id));
         let mut volumes = BTreeSet::new();
         // Record which snapshots get their root disk from a profile, and the storage volumes that they use. The empty
         // name stands for the instance itself.
@@ -89,7 +90,7 @@ pub(crate) fn describe_for_export(
     match volume.record {
         Record::Root(instance) => {
             let snapshots = view
-                .snapshots_of(instance.id)
+                .snapshots_of_instance(instance.id)
                 .filter(|snapshot| snapshot.is_ready() && includes_snapshot(snapshot.created_at));
             let mut snapshots: Vec<&Snapshot> = snapshots.collect();
             snapshots.sort_by_key(|snapshot| (snapshot.created_at, snapshot.id));
@@ -135,8 +136,8 @@ fn describe_instance(view: &StateView, current_instance: &Instance, spec: &Spec,
     let describe_root_snapshot = |snapshot: &&Snapshot| wire::Snapshot {
         name: snapshot.name.to_string(),
         content_type: content.as_str().into(),
-        created_at: clock::text(snapshot.created_at),
-        expires_at: Some(clock::text(snapshot.expires_at)),
+        created_at: clock::to_rfc3339(snapshot.created_at),
+        expires_at: Some(clock::to_rfc3339(snapshot.expires_at)),
         ..wire::Snapshot::default()
     };
     let volume = wire::Volume {
@@ -194,15 +195,15 @@ fn describe_custom_volume(
         used_by: Vec::new(),
         location: "none".into(),
         project: custom_volume.project.to_string(),
-        created_at: clock::text(custom_volume.created_at),
+        created_at: clock::to_rfc3339(custom_volume.created_at),
     };
     let describe_snapshot = |snapshot: &&Snapshot<VolumeSpec>| wire::Snapshot {
         name: snapshot.name.to_string(),
         description: snapshot.spec.description.clone(),
         content_type: custom_volume.content.as_str().into(),
         config: without_initial_keys(&snapshot.spec.config),
-        created_at: clock::text(snapshot.created_at),
-        expires_at: Some(clock::text(snapshot.expires_at)),
+        created_at: clock::to_rfc3339(snapshot.created_at),
+        expires_at: Some(clock::to_rfc3339(snapshot.expires_at)),
     };
     let volume_snapshots = snapshots.iter().map(describe_snapshot).collect();
     Config { volume: Some(volume), volume_snapshots, ..Config::default() }

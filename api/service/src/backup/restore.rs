@@ -103,12 +103,14 @@ impl Restore {
         };
         call.propose(command).await?;
         let (size_sender, size_receiver) = oneshot::channel();
-        let growth =
-            GrowthAllowance { spare_bytes: size::spare_bytes(&call.latest_view(), id.volume()), new_size: size_sender };
+        let growth = GrowthAllowance {
+            spare_bytes: size::spare_bytes(&call.latest_view(), id.volume()),
+            new_size_sender: size_sender,
+        };
         Ok(PendingContent {
             id,
             incoming_volume: file.restore(id.volume(), snapshots, growth),
-            raised_size: size_receiver,
+            raised_size_receiver: size_receiver,
             addresses,
         })
     }
@@ -135,7 +137,7 @@ struct PendingContent {
     id: RestoredId,
     incoming_volume: Box<dyn IncomingVolume>,
     /// Receives the new size in bytes, if the volume had to be enlarged.
-    raised_size: oneshot::Receiver<u64>,
+    raised_size_receiver: oneshot::Receiver<u64>,
     addresses: Addresses,
 }
 
@@ -147,7 +149,7 @@ impl PendingContent {
         handle: &OperationHandle,
         received_bytes: Option<ReceivedBytes>,
     ) -> Result<(), Error> {
-        let PendingContent { id, incoming_volume, mut raised_size, addresses } = self;
+        let PendingContent { id, incoming_volume, raised_size_receiver: mut raised_size, addresses } = self;
         let tasks = &call.tasks;
         let creation = async {
             match id {
@@ -168,7 +170,7 @@ impl PendingContent {
             return Err(if is_removed { with_retry_advice(error) } else { error });
         }
         if let RestoredId::Instance(id) = id {
-            add_warnings(handle, addresses::reassign(call, id, &addresses).await);
+            add_warnings(handle, addresses::reassign_saved_addresses(call, id, &addresses).await);
         }
         let flattened_count = call.ports.volumes.flattened_subvolumes(id.volume());
         if flattened_count > 0 {

@@ -31,7 +31,7 @@ pub(crate) fn spare_bytes(view: &StateView, id: VolumeId) -> Option<u64> {
 /// (`Origin::External`).
 fn unfinished_restores<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
     let instances = view.instances.values().filter(move |instance| {
-        let is_pending = !instance.has_root_volume() && instance.run.intent != Intent::Deleted;
+        let is_pending = !instance.has_root_volume() && instance.desired_run.intent != Intent::Deleted;
         instance.project == *project && instance.spec.origin == instance::Origin::External && is_pending
     });
     let volumes = view.volumes.values().filter(move |volume| {
@@ -59,7 +59,7 @@ pub(crate) async fn record_raised_size(call: &Call, id: VolumeId, bytes: u64) ->
             let (device, mut root_device) = view.root_device(&instance.project, &spec).ok_or_else(deleted_error)?;
             let old_size = replace_size(&mut root_device);
             spec.devices.insert(device, root_device);
-            let update = InstanceCommand::UpdateSpec { id: instance.id, expect: None, spec };
+            let update = InstanceCommand::UpdateSpec { id: instance.id, expected_generation: None, spec };
             (format!("the root disk of {}", instance.name), old_size, Command::Instance(update))
         }
         None => {
@@ -67,7 +67,7 @@ pub(crate) async fn record_raised_size(call: &Call, id: VolumeId, bytes: u64) ->
             let description = volume.description.clone();
             let mut config = volume.config.clone();
             let old_size = replace_size(&mut config);
-            let update = VolumeCommand::Update { id, expect: None, description, config };
+            let update = VolumeCommand::Update { id, expected_generation: None, description, config };
             (format!("storage volume {}", volume.name), old_size, Command::Volume(update))
         }
     };

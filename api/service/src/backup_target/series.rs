@@ -12,7 +12,7 @@ use crate::call::Call;
 pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
     let view = &call.view;
     // After a move, a volume's id differs from the id of its series.
-    let series_record = view.series.iter().find(|(_, series_record)| series_record.id == series.id);
+    let series_record = view.backup_series.iter().find(|(_, series_record)| series_record.id == series.id);
     let id = series_record.map_or(series.id, |((volume, _), _)| *volume);
     let Some(volume) = view.volume(id).filter(|volume| call.caller.is_allowed_in(volume.project())) else { return };
     let index = &mut series.index;

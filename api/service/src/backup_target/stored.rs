@@ -26,7 +26,7 @@ use crate::{saved_disks, volume_resource, wait};
 /// instance, and if the backup does not record it.
 fn owner_member_name(view: &StateView, series: &StoredSeries) -> String {
     let mut source_volumes =
-        view.series.iter().filter(|(_, record)| record.id == series.id).map(|((volume, _), _)| volume);
+        view.backup_series.iter().filter(|(_, record)| record.id == series.id).map(|((volume, _), _)| volume);
     let volume = view.volumes.get(source_volumes.next().unwrap_or(&series.id));
     let current_owner = volume.and_then(|volume| view.members.get(&volume.owner)).map(|member| member.name.to_string());
     let saved_owner = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
@@ -42,8 +42,9 @@ fn backups_to_wire(
     let Index { name, pool, kind, .. } = &series.index;
     let location = owner_member_name(view, series);
     let series_record =
-        view.series.iter().find(|((_, target_name), record)| target_name == target && record.id == series.id);
-    let verified_at = series_record.and_then(|(_, record)| record.verified_at).map(clock::text).unwrap_or_default();
+        view.backup_series.iter().find(|((_, target_name), record)| target_name == target && record.id == series.id);
+    let verified_at =
+        series_record.and_then(|(_, record)| record.last_trial_success_at).map(clock::to_rfc3339).unwrap_or_default();
     let to_wire = |backup: &StoredBackup| wire::StoredBackup {
         id: backup.id.clone(),
         series: series.id.to_string(),
@@ -52,7 +53,7 @@ fn backups_to_wire(
         project: series.index.project().to_owned(),
         kind: kind.clone(),
         pool: pool.clone(),
-        created_at: clock::text(backup.created_at),
+        created_at: clock::to_rfc3339(backup.created_at),
         size: backup.size,
         incremental: backup.incremental,
         damaged: backup.damaged,
@@ -106,7 +107,7 @@ pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outc
         at: requested_at,
     }))
     .await?;
-    call.trace("backup-requested", source.clone(), &call.project()?);
+    call.audit_action("backup-requested", source.clone(), &call.project()?);
     let spec = OperationSpec {
         description: "Backing up",
         project: call.project().ok(),
@@ -150,7 +151,14 @@ pub async fn restore(call: Call, name: String, backup_id: String, body: wire::Re
         if instance_only {
             index.volumes.clear();
         }
-        let options = import::ImportOptions { project, target, name, pool, purpose: Purpose::Restore, share_disks };
+        let options = import::ImportOptions {
+            project,
+            placement_target: target,
+            name,
+            pool,
+            purpose: Purpose::Restore,
+            share_disks,
+        };
         let restore_plan = volumes::plan_volume_restores(&call, &backup_target, false, &options, index).await?;
         let (instance, snapshots, warnings) = restore_plan.instance_records(&options)?;
         let operation = Box::pin(restore_plan.start((instance, snapshots, file), call, None)).await?;
@@ -169,7 +177,7 @@ pub async fn delete(call: Call, name: String, backup_id: String) -> Outcome {
     let index = open_result.map(|file| file.index().clone());
     call.ports.backup_targets.remove(&backup_target.name, &backup_id).await?;
     if let Ok(index) = index {
-        call.trace_backup("backup-deleted", &index);
+        call.audit_backup_action("backup-deleted", &index);
     }
     outcome::done()
 }

@@ -80,7 +80,8 @@ pub(super) fn start_verification(
                 (Some((chosen_series, backup)), _) => {
                     series = Some(chosen_series.id);
                     handle.set_metadata("backup", backup.id.clone().into());
-                    let backup_label = format!("{} of {}", chosen_series.index.name, clock::text(backup.created_at));
+                    let backup_label =
+                        format!("{} of {}", chosen_series.index.name, clock::to_rfc3339(backup.created_at));
                     (backup_label, verify_backup(&call, &backup_target, &backup.id, &pool, &handle).await)
                 }
                 (None, BackupChoice::Id(_)) => return Err(Error::NotFound("Backup".into())),
@@ -96,9 +97,13 @@ pub(super) fn start_verification(
             Err(error) => ("any backup".to_owned(), Err(error.into())),
         };
         let error_message = outcome.as_ref().err().map(ToString::to_string);
-        let verified = Verified { at: clock::now(), what: backup_label.clone(), failed: error_message };
-        call.propose(Command::BackupTarget(BackupTargetCommand::Verified { backup_target: name, verified, series }))
-            .await?;
+        let verified = Verified { ended_at: clock::now(), restored_name: backup_label.clone(), failure: error_message };
+        call.propose(Command::BackupTarget(BackupTargetCommand::RecordTrialRestore {
+            backup_target: name,
+            trial_result: verified,
+            series,
+        }))
+        .await?;
         outcome
             .map(|()| Map::new())
             .map_err(|error| error.to_refusal(format!("cannot restore {backup_label}: {error}")))
@@ -155,7 +160,7 @@ async fn verify_instance(
 ) -> Result<(), Error> {
     let options = import::ImportOptions {
         project: ProjectName::default_project(),
-        target: Target::Any,
+        placement_target: Target::Any,
         name: throwaway_name(),
         pool: pool.to_owned(),
         purpose: import::Purpose::Restore,
@@ -165,15 +170,16 @@ async fn verify_instance(
     let verifies_content = true;
     let mut restore_plan = plan_volume_restores(call, backup_target, verifies_content, &options, index).await?;
     restore_plan.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
-    // `preview` is the request with a view in which the planned volumes already exist.
-    let (mut restored_instance, _, _) = import::build_records(&restore_plan.preview, &options, &restore_plan.index)?;
+    // `simulated_call` is the request with a view in which the planned volumes already exist.
+    let (mut restored_instance, _, _) =
+        import::build_records(&restore_plan.simulated_call, &options, &restore_plan.index)?;
     restored_instance.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.local_member_id().to_string());
     let id = restored_instance.id;
     let instance_restore = (restored_instance, Vec::new(), file);
     restore_plan.check_instance(&instance_restore)?;
     let restored_volume_ids = restore_plan.restore(instance_restore, call, handle).await?;
     let outcome = start_and_check_running(call, id).await;
-    let request = call.force_run_intent(id, Intent::Deleted).await?;
+    let request = call.set_run_intent_forcibly(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
     new_volumes::delete_and_wait(call, &restored_volume_ids).await?;
     outcome
@@ -209,10 +215,10 @@ fn isolated_index(index: &Index) -> Index {
 
 /// Starts the instance, and checks that it keeps running.
 async fn start_and_check_running(call: &Call, id: InstanceId) -> Result<(), Error> {
-    let request = call.force_run_intent(id, Intent::Running).await?;
+    let request = call.set_run_intent_forcibly(id, Intent::Running).await?;
     wait::settled(&call.tasks, id, request, Phase::Running).await?;
     tokio::time::sleep(TRIAL_RUN_TIME).await;
-    if call.latest_view().instances.get(&id).is_some_and(Instance::runs) {
+    if call.latest_view().instances.get(&id).is_some_and(Instance::is_running_or_frozen) {
         Ok(())
     } else {
         Err(Error::Refused("it was restored, but stopped immediately after starting".into()))

@@ -34,7 +34,7 @@ pub async fn run(service: Arc<Service>) {
 
 /// Runs the verifications that are due now.
 pub async fn run_due(service: &Arc<Service>) {
-    let local_member = service.tasks.cluster.raft_status().me;
+    let local_member = service.tasks.cluster.raft_status().local_id;
     let verifications = due_verifications(&service.latest_view(), local_member, clock::now());
     for (target, series) in verifications {
         // Read the state again, with a quorum: the previous verification may have taken hours, and a verification would
@@ -69,10 +69,11 @@ fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp)
         let Some(schedule) = VERIFY_SCHEDULE.of(&target.config) else { continue };
         let Some(scheduled_at) = calendar::last_due(&schedule, first_minute..=minute) else { continue };
         let local_volumes = state.backup_sources(local_member, &target.name).into_iter();
-        let series = local_volumes.filter_map(|volume| state.series.get(&(volume, target.name.clone())));
-        // `newest` is the time of the series' newest backup, and `trial` is its last verification.
+        let series = local_volumes.filter_map(|volume| state.backup_series.get(&(volume, target.name.clone())));
+        // `last_success_at` is the time of the series' newest backup, and `last_trial_restore` is its last verification.
         let series = series.filter(|series| {
-            series.newest != Timestamp::NEVER && series.trial.as_ref().is_none_or(|trial| trial.at < scheduled_at)
+            series.last_success_at != Timestamp::NEVER
+                && series.last_trial_restore.as_ref().is_none_or(|trial| trial.ended_at < scheduled_at)
         });
         verifications.extend(series.map(|series| (target.clone(), series.id)));
     }
@@ -107,8 +108,11 @@ mod tests {
             (hour(1), Some(25), 48, 1),
             (hour(1), Some(25), 60, 1),
         ] {
-            let trial = tried.map(|at| Verified { at: hour(at), what: String::new(), failed: None });
-            state.series.insert((id, target.name.clone()), Series { newest, trial, ..Series::new(id) });
+            let trial = tried.map(|at| Verified { ended_at: hour(at), restored_name: String::new(), failure: None });
+            state.backup_series.insert(
+                (id, target.name.clone()),
+                Series { last_success_at: newest, last_trial_restore: trial, ..Series::new(id) },
+            );
             assert_eq!(
                 [owner, other].map(|me| due_verifications(&state, me, hour(now)).len()),
                 [count, 0],

@@ -51,7 +51,7 @@ pub(super) async fn open(
     if !is_visible(call, target, file.index()) {
         return Err(not_found_error());
     }
-    call.trace_backup("backup-read-for-restore", file.index());
+    call.audit_backup_action("backup-read-for-restore", file.index());
     Ok(file)
 }
 
@@ -62,7 +62,7 @@ fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {
     let name = ProjectName::new(index.project()).ok().filter(|name| call.caller.is_allowed_in(name));
     // Backups outlive their project, whose name may go to another tenant.
     name.and_then(|name| call.view.projects.get(&name)).is_some_and(|project| {
-        index.project_created_at == Some(clock::text(project.created_at))
+        index.project_created_at == Some(clock::to_rfc3339(project.created_at))
             && restriction::allows_backup_target(project, target.as_str())
     })
 }

@@ -16,7 +16,7 @@ pub async fn post(call: Call) -> Outcome {
     if call.view.feature_level < LEVEL_11 {
         return Err(Error::Refused("some members run a release that cannot replace the CA: upgrade them first".into()));
     }
-    if call.view.secrets.rotation.is_none() {
+    if call.view.secrets.ca_rotation.is_none() {
         if let Some(name) = offline_member(&call.view) {
             return Err(Error::Refused(format!(
                 "member {name} is offline, and every member needs a new certificate: bring it back, or remove it"

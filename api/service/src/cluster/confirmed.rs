@@ -55,7 +55,7 @@ pub(super) fn check_reviewed_plan(
 pub(super) fn with_planned_members(view: &StateView, node: NodeId, planned_members: PlannedMembers) -> StateView {
     let mut state = ClusterState::clone(view);
     if let Some(member) = state.members.get_mut(&node) {
-        member.planned = planned_members;
+        member.planned_members = planned_members;
     }
     StateView::new(view.version, Arc::new(state))
 }

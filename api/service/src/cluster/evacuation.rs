@@ -54,8 +54,9 @@ pub(crate) async fn evacuate_or_restore(call: Call, member: Member, body: &Membe
         &member,
         task,
     );
-    let order = Order { task, at: clock::now() };
-    call.propose(Command::Member(MemberCommand::Order { id: member.id, order, planned: planned_members })).await?;
+    let order = Order { task, ordered_at: clock::now() };
+    call.propose(Command::Member(MemberCommand::OrderEvacuationOrRestore { id: member.id, order, planned_members }))
+        .await?;
     let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
     let spec = OperationSpec { description, resources, ..OperationSpec::default() };
     call.continue_in_operation(spec, move |call, handle| async move {
@@ -94,7 +95,7 @@ fn render_plans<'a>(
     let render_plan = |prediction: Forecast| {
         let instance = view.instances.get(&prediction.id)?;
         let base_plan = render::base_move_plan(view, instance, live_states);
-        let base_plan = match prediction.guest {
+        let base_plan = match prediction.guest_effect {
             GuestEffect::KeepsRunning if prediction.to.is_some() => {
                 render::with_running_guest(base_plan, instance, live_states)
             }
@@ -125,10 +126,10 @@ fn check_online(member: &Member) -> Result<(), Error> {
     }
 }
 
-/// Parses the mode of an evacuation. `Mode::Own` follows each instance's own `cluster.evacuate` setting.
+/// Parses the mode of an evacuation. `Mode::PerInstance` follows each instance's own `cluster.evacuate` setting.
 fn parse_mode(text: &str) -> Result<Mode, Error> {
     Ok(match text {
-        "" | "auto" => Mode::Own,
+        "" | "auto" => Mode::PerInstance,
         "migrate" => Mode::Migrate,
         "stop" => Mode::Stop,
         "force-stop" => Mode::Force,

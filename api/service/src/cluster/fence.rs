@@ -47,7 +47,7 @@ pub(crate) async fn fence_member(call: Call, member: Member, reviewed_plans: Opt
     };
     let lost_instances: Vec<_> =
         call.view.undeleted_instances_on(member.id).map(|i| (i.id, i.pending.highest_epoch)).collect();
-    let fence = FailoverCommand::Fence { node: member.id, at: clock::now(), planned: planned_members };
+    let fence = FailoverCommand::Fence { node: member.id, at: clock::now(), planned_members };
     call.propose(Command::Failover(fence)).await?;
     let url = format!("/1.0/cluster/members/{}", member.name);
     call.publish_event("cluster-member-fenced", url.clone(), None);
@@ -107,7 +107,7 @@ fn simulate_fence(call: &Call, member: &Member) -> Result<ClusterState, String> 
     let offline_command =
         Command::Member(MemberCommand::SetHealth { id: member.id, health: Health::Offline { since: now } });
     let fence_command =
-        Command::Failover(FailoverCommand::Fence { node: member.id, at: now, planned: PlannedMembers::new() });
+        Command::Failover(FailoverCommand::Fence { node: member.id, at: now, planned_members: PlannedMembers::new() });
     let mut state = ClusterState::clone(&call.view);
     state.apply(&offline_command).and_then(|()| state.apply(&fence_command)).map_err(|refusal| refusal.to_string())?;
     Ok(state)
@@ -131,7 +131,7 @@ fn render_plans(view: &StateView, member: &Member, takeovers: impl IntoIterator<
             from: member.name.to_string(),
             to: result.new_owner.map_or_else(String::new, |target| render::member_name(view, Some(target))),
             // `Stops` stands for a guest that was lost with its member, and `Down` for one that is not running.
-            guest: if instance.starts_after_loss() { Guest::Stops } else { Guest::Down },
+            guest: if instance.starts_after_failover() { Guest::Stops } else { Guest::Down },
             obstacles: result.reason.into_iter().collect(),
             ..Plan::default()
         })

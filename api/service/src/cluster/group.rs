@@ -63,7 +63,7 @@ fn find(call: &Call, name: &str) -> Result<Group, Error> {
     }
     let not_found = || Error::NotFound("Cluster group".into());
     let name = GroupName::new(name).map_err(|_| not_found())?;
-    call.view.groups.get(&name).cloned().ok_or_else(not_found)
+    call.view.cluster_groups.get(&name).cloned().ok_or_else(not_found)
 }
 
 fn parse_member_names(names: Vec<String>) -> Result<BTreeSet<MemberName>, Error> {
@@ -71,7 +71,8 @@ fn parse_member_names(names: Vec<String>) -> Result<BTreeSet<MemberName>, Error>
 }
 
 pub async fn list(call: Call) -> ListResult<wire::Group> {
-    let groups = implicit_default_group(&call).into_iter().chain(call.view.groups.values().map(|g| to_wire(&call, g)));
+    let groups =
+        implicit_default_group(&call).into_iter().chain(call.view.cluster_groups.values().map(|g| to_wire(&call, g)));
     Ok(groups.map(|group| (format!("/1.0/cluster/groups/{}", group.name), group)).collect())
 }
 

@@ -66,10 +66,10 @@ fn changed_computed_role<'a>(current_roles: &'a [String], requested_roles: &'a [
 /// Returns the status of a member, and a sentence about it.
 fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, String) {
     let (status, default_message) = match (member.health, member.duty) {
-        (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::text(since))),
+        (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::to_rfc3339(since))),
         (Health::Online, Duty::Evacuated) => {
-            // `order` is the evacuation or restore in progress.
-            let default_message = match member.order {
+            // `evacuation_order` is the evacuation or restore in progress.
+            let default_message = match member.evacuation_order {
                 Some(_) => "Its instances are still being moved or stopped",
                 None => "Unavailable due to maintenance",
             };
@@ -82,8 +82,8 @@ fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, S
     let is_open_warning = |warning: &&Warning| warning.cause == cause && warning.status != Status::Resolved;
     let unreachable_message = state.warnings.values().find(is_open_warning).map(|warning| warning.message.clone());
     let message = unreachable_message.unwrap_or(default_message);
-    match state.failover.fenced.get(&member.id) {
-        Some(fenced_at) => (status, format!("{message}; fenced at {}", clock::text(*fenced_at))),
+    match state.failover.fenced_members.get(&member.id) {
+        Some(fenced_at) => (status, format!("{message}; fenced at {}", clock::to_rfc3339(*fenced_at))),
         None => (status, message),
     }
 }
@@ -96,8 +96,9 @@ fn status_without_quorum(
     member: &Member,
 ) -> Option<(&'static str, String)> {
     let threshold = Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&state.config));
-    let is_cut_off = raft_status.stale && raft_status.last_contact.is_none_or(|silence| silence >= threshold);
-    (is_cut_off && member.id != raft_status.me && member.health == Health::Online)
+    let is_cut_off =
+        raft_status.is_view_stale && raft_status.since_leader_contact.is_none_or(|silence| silence >= threshold);
+    (is_cut_off && member.id != raft_status.local_id && member.health == Health::Online)
         .then(|| ("Unknown", "The member that answers has no contact with a majority".to_owned()))
 }
 
@@ -267,11 +268,11 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         .filter(|instance| !view_after_removal.instances.contains_key(&instance.id))
     {
         // Adds an audit record for the instance.
-        call.trace_instance("deleted-with-member", instance);
+        call.audit_instance_action("deleted-with-member", instance);
     }
     for volume in call.view.volumes.values() {
         if volume.owner == member.id && !view_after_removal.volumes.contains_key(&volume.id) {
-            call.trace_volume("deleted-with-member", volume);
+            call.audit_volume_action("deleted-with-member", volume);
         }
     }
     call.publish_event("cluster-member-removed", format!("/1.0/cluster/members/{}", member.name), None);
@@ -282,7 +283,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberState> {
     let member = find(&call, &name)?;
     if member.id != call.local_member_id() && !call.caller.is_from_member {
-        return Err(Error::Elsewhere(member.id));
+        return Err(Error::ForwardTo(member.id));
     }
     let telemetry = &call.ports.telemetry;
     let load = telemetry.load(member.id).unwrap_or_default();
@@ -301,7 +302,7 @@ pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberSta
         sysinfo: wire::SysInfo {
             uptime: i64::try_from(load.uptime.as_secs()).unwrap_or(i64::MAX),
             load_averages: vec![load.load1],
-            total_ram: member.announced.memory,
+            total_ram: member.announced.memory_bytes,
             free_ram: load.memory_available,
             logical_cpus: u64::from(member.announced.cpus),
             ..wire::SysInfo::default()
@@ -359,7 +360,7 @@ mod tests {
         assert_eq!(status_and_message(&state, &offline), ("Offline", message));
         state.apply(&Command::Warning(WarningCommand::Resolve { id, at })).unwrap();
         assert_eq!(status_and_message(&state, &member), ("Online", "Fully operational".into()));
-        state.failover.fenced.insert(member.id, Timestamp(2_000_000));
+        state.failover.fenced_members.insert(member.id, Timestamp(2_000_000));
         let (status, message) = status_and_message(&state, &offline);
         assert!(status == "Offline" && message.starts_with("No heartbeat since 1970-"), "{message}");
         assert!(message.ends_with("; fenced at 1970-01-01T00:00:02Z"), "{message}");
@@ -370,15 +371,15 @@ mod tests {
         let state = ClusterState::default();
         let status = |number, stale, silence: Option<u64>| {
             let standing = RaftStatus {
-                me: NodeId(1),
+                local_id: NodeId(1),
                 leader: None,
                 term: 1,
                 voters: Vec::new(),
                 learners: Vec::new(),
-                last_contact: silence.map(Duration::from_secs),
-                stale,
-                last_log: 0,
-                applied: basalt_model::Version(0),
+                since_leader_contact: silence.map(Duration::from_secs),
+                is_view_stale: stale,
+                last_log_index: 0,
+                applied_index: basalt_model::Version(0),
             };
             status_without_quorum(&state, &standing, &testing::member(NodeId(number), "n")).map(|(status, _)| status)
         };
@@ -389,9 +390,11 @@ mod tests {
     #[test]
     fn the_message_says_whether_an_evacuation_is_done() {
         let state = ClusterState::default();
-        let order = Order { task: Task::Evacuate(Mode::Own), at: Timestamp(1) };
+        let order = Order { task: Task::Evacuate(Mode::PerInstance), ordered_at: Timestamp(1) };
         let member = testing::member(NodeId(2), "node2");
-        let shown = |order| status_and_message(&state, &Member { duty: Duty::Evacuated, order, ..member.clone() });
+        let shown = |order| {
+            status_and_message(&state, &Member { duty: Duty::Evacuated, evacuation_order: order, ..member.clone() })
+        };
         assert_eq!(shown(Some(order)), ("Evacuated", "Its instances are still being moved or stopped".into()));
         assert_eq!(shown(None), ("Evacuated", "Unavailable due to maintenance".into()));
     }

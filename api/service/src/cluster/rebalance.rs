@@ -88,7 +88,7 @@ fn step_from_reviewed_plan(view: &ClusterState, plan: &Plan) -> Result<Step, Err
 
 fn compute_steps(call: &Call, live_states: &LiveStates) -> Result<Vec<Step>, Error> {
     let raft_status = call.tasks.cluster.raft_status();
-    if raft_status.leader != Some(raft_status.me) {
+    if raft_status.leader != Some(raft_status.local_id) {
         // Without the load of the members, there would seem to be nothing to move.
         let why = "the cluster has no leader, and only the leader knows the load of the members: try again";
         return Err(Error::NoQuorum(why.into()));
@@ -100,11 +100,11 @@ fn compute_steps(call: &Call, live_states: &LiveStates) -> Result<Vec<Step>, Err
 /// Returns the resource usage of a guest: its memory without the inactive page cache, which the host counts as free,
 /// and its average CPU usage since it started.
 fn guest_usage(live_state: &LiveState) -> Usage {
-    let cache_bytes = live_state.memory_parts.get("inactive_file").copied().unwrap_or_default();
+    let cache_bytes = live_state.memory_bytes_by_use.get("inactive_file").copied().unwrap_or_default();
     let window_micros = clock::now().0.saturating_sub(live_state.started_at.0).max(MIN_CPU_WINDOW_MICROS);
     Usage {
-        memory: live_state.memory.saturating_sub(cache_bytes),
-        cpus: live_state.cpu_ns as f64 / 1000.0 / window_micros as f64,
+        memory: live_state.memory_used_bytes.saturating_sub(cache_bytes),
+        busy_cpus: live_state.cpu_ns as f64 / 1000.0 / window_micros as f64,
     }
 }
 
@@ -139,14 +139,14 @@ mod tests {
             state.members.insert(id, testing::member(id, &format!("node{id}")));
         }
         let mut web = testing::instance("web");
-        web.run.intent = Intent::Running;
+        web.desired_run.intent = Intent::Running;
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
         web.report = Some(Report {
             epoch: Epoch(1),
             generation: web.generation,
             phase: Phase::Running,
-            made: true,
-            request: web.run.request,
+            is_root_created: true,
+            request_number: web.desired_run.request_number,
             reason: None,
             at: Timestamp(1),
         });
@@ -167,7 +167,7 @@ mod tests {
     fn a_start_hardly_counts() {
         let ran_for = |seconds: u64| {
             let started_at = Timestamp(clock::now().0 - seconds * 1_000_000);
-            guest_usage(&LiveState { cpu_ns: 30_000_000_000, started_at, ..LiveState::default() }).cpus
+            guest_usage(&LiveState { cpu_ns: 30_000_000_000, started_at, ..LiveState::default() }).busy_cpus
         };
         assert!((0.09..0.11).contains(&ran_for(30)), "{}", ran_for(30));
         assert!((0.009..0.011).contains(&ran_for(3000)), "{}", ran_for(3000));

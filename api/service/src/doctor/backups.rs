@@ -29,15 +29,15 @@ fn find_overdue_backups(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
         let target_name = BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name()));
         let Some(target) = target_name.and_then(|target_name| state.backup_targets.get(&target_name)) else { continue };
         let volume_schedule = volume.config_value(BACKUPS_SCHEDULE.name());
-        let series = state.series.get(&(volume.id, target.name.clone()));
-        let last_run = series.and_then(|series| series.last.as_ref());
-        let has_failed = last_run.is_some_and(|run| run.failed.is_some());
+        let series = state.backup_series.get(&(volume.id, target.name.clone()));
+        let last_run = series.and_then(|series| series.last_attempt.as_ref());
+        let has_failed = last_run.is_some_and(|run| run.failure.is_some());
         if has_failed || !due_times.is_overdue(target, volume_schedule, series, volume.created_at()) {
             continue;
         }
         let object = format!("{}{}", volume.path().trim_start_matches("/1.0/"), volume.project().query_suffix());
         let (severity, message) = match last_run {
-            Some(run) => (ERROR, format!("is overdue: the last one ended at {}", clock::text(run.at))),
+            Some(run) => (ERROR, format!("is overdue: the last one ended at {}", clock::to_rfc3339(run.ended_at))),
             // The target may have been set after the backup was due.
             None => (WARNING, "has never been made".to_owned()),
         };
@@ -62,11 +62,13 @@ fn check_damaged_backups(state: &ClusterState, target: &BackupTarget) -> Option<
 
 fn check_verification_age(state: &ClusterState, target: &BackupTarget, now: Timestamp) -> Option<Finding> {
     let name = &target.name;
-    let has_backups =
-        state.series.iter().any(|((_, target_name), series)| target_name == name && series.newest != Timestamp::NEVER);
-    let message = match &target.verified {
+    let has_backups = state
+        .backup_series
+        .iter()
+        .any(|((_, target_name), series)| target_name == name && series.last_success_at != Timestamp::NEVER);
+    let message = match &target.last_trial_restore {
         None => format!("no backup in {name} has ever been verified"),
-        Some(last_verification) if last_verification.at.plus_secs(MONTH_MINUTES * 60) < now => {
+        Some(last_verification) if last_verification.ended_at.plus_secs(MONTH_MINUTES * 60) < now => {
             format!("no backup in {name} was verified for a month")
         }
         Some(_) => return None,

@@ -31,8 +31,8 @@ pub fn host_files(
         |(pool, (free, total)): (String, (u64, u64))| json!({"pool": pool, "free": free, "total": total});
     let host = json!({
         "hostname": facts.hostname, "os": [facts.os_name, facts.os_version], "kernel": facts.kernel_version,
-        "architecture": facts.kernel_architecture, "engines": facts.drivers, "storage_drivers": facts.storage_drivers,
-        "features": facts.features, "cpus": facts.cpus, "load": load.load1, "memory_total": facts.memory_total,
+        "architecture": facts.kernel_architecture, "engines": facts.engine_versions, "storage_drivers": facts.storage_driver_versions,
+        "features": facts.features, "cpus": facts.cpu_count, "load": load.load1, "memory_total": facts.memory_total,
         "memory_available": load.memory_available, "pools": Vec::from_iter(telemetry.pool_space().into_iter().map(describe_space)),
     });
     [("host.json".to_owned(), format!("{host:#}\n")), (LOG_FILE_NAME.to_owned(), log)].into()
@@ -75,7 +75,7 @@ fn describe_cluster(state: &ClusterState, raft_status: &RaftStatus, secrets: &mu
             "id": member.id, "name": member.name, "health": member.health, "duty": member.duty, "roles": member.roles,
             "groups": member.groups, "version": announcement.version, "feature_level": announcement.feature_level,
             "api_address": announcement.api_address, "cluster_address": announcement.cluster_address, "cpus": announcement.cpus,
-            "memory": announcement.memory, "engines": announcement.drivers, "config": secrets.redact_config(&member.config),
+            "memory": announcement.memory_bytes, "engines": announcement.engine_versions, "config": secrets.redact_config(&member.config),
         }));
     }
     for project in state.projects.values() {
@@ -83,8 +83,8 @@ fn describe_cluster(state: &ClusterState, raft_status: &RaftStatus, secrets: &mu
     }
     json!({
         "feature_level": state.feature_level, "config": secrets.redact_config(&state.config), "members": members,
-        "projects": projects, "asked": raft_status.me, "leader": raft_status.leader, "term": raft_status.term,
-        "voters": raft_status.voters, "stale": raft_status.stale, "last_log": raft_status.last_log, "applied": raft_status.applied.0,
+        "projects": projects, "asked": raft_status.local_id, "leader": raft_status.leader, "term": raft_status.term,
+        "voters": raft_status.voters, "stale": raft_status.is_view_stale, "last_log": raft_status.last_log_index, "applied": raft_status.applied_index.0,
     })
 }
 
@@ -123,7 +123,7 @@ fn describe_instances_and_profiles(state: &ClusterState, secrets: &mut SecretScr
         let spec = &instance.spec;
         instances.push(json!({
             "id": instance.id, "name": instance.name, "project": instance.project, "type": spec.kind.as_str(),
-            "member": instance.placement.owner().map(|(member, _)| member), "intent": instance.run.intent,
+            "member": instance.placement.owner().map(|(member, _)| member), "intent": instance.desired_run.intent,
             "phase": instance.report.as_ref().map(|report| report.phase), "profiles": spec.profiles,
             "config": secrets.redact_config(&spec.config), "devices": describe_devices(&spec.devices, secrets),
         }));
@@ -149,7 +149,7 @@ fn describe_warnings(state: &ClusterState, secrets: &SecretScrubber) -> Value {
         json!({
             "type": warning.cause.kind.as_str(), "object": warning.cause.entity, "project": warning.cause.project,
             "member": warning.cause.node, "status": warning.status.as_str(), "count": warning.count,
-            "last_seen_at": clock::text(warning.last_seen), "message": is_open.then(|| secrets.scrub(&warning.message)),
+            "last_seen_at": clock::to_rfc3339(warning.last_seen), "message": is_open.then(|| secrets.scrub(&warning.message)),
         })
     };
     state.warnings.values().map(describe_warning).collect()

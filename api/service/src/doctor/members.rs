@@ -21,9 +21,9 @@ const MAX_NAMED_INSTANCES: usize = 5;
 pub enum HostCheckResponse {
     /// The result, with the times at which the request was sent and the response received, on the clock of the
     /// requesting member.
-    Checked { checkup: Checkup, sent: Timestamp, received: Timestamp },
+    Checked { checkup: Checkup, sent_at: Timestamp, received_at: Timestamp },
     /// The member has not answered, for this reason.
-    Missing(String),
+    Unanswered(String),
 }
 
 /// Answers by the name of the member.
@@ -44,7 +44,7 @@ pub(crate) fn merge_host_checkups(
                     .extend(checkup.findings.iter().map(|finding| finding.clone().with_location(name)));
                 combined_checkup.hosts.extend(checkup.hosts.values().next().map(|host| (name.clone(), host.clone())));
             }
-            HostCheckResponse::Missing(why) => {
+            HostCheckResponse::Unanswered(why) => {
                 let member = state.members.values().find(|member| member.name.as_str() == name);
                 let instances_note = member.map(|member| describe_instances(state, member.id)).unwrap_or_default();
                 let message = format!("the member does not answer: {why}{instances_note}");
@@ -65,13 +65,13 @@ pub(crate) fn merge_host_checkups(
 
 /// Describes which instances of an unresponsive member were taken over, and which are still on it.
 fn describe_instances(state: &ClusterState, node: NodeId) -> String {
-    // `placed` records why the instance is on its member.
+    // `placement_reason` records why the instance is on its member.
     let was_taken_over = |instance: &&Instance| {
         instance
             .pending
-            .placed
+            .placement_reason
             .as_ref()
-            .is_some_and(|placement| placement.cause == Cause::Failover && placement.from == Some(node))
+            .is_some_and(|placement| placement.cause == Cause::Failover && placement.previous_owner == Some(node))
     };
     let taken_over_text = join_names(state.instances.values().filter(was_taken_over));
     let remaining_text = join_names(state.undeleted_instances_on(node).filter(|instance| instance.should_run()));
@@ -90,7 +90,11 @@ fn join_names<'a>(instances: impl Iterator<Item = &'a Instance>) -> Option<Strin
 }
 
 /// Adds the differences between members.
-pub(crate) fn compare(state: &ClusterState, responses: &HostCheckResponses, combined_checkup: &mut Checkup) {
+pub(crate) fn add_member_differences(
+    state: &ClusterState,
+    responses: &HostCheckResponses,
+    combined_checkup: &mut Checkup,
+) {
     // Record that this check has run. Its findings come from `merge_host_checkups`.
     combined_checkup.add("members", []);
     combined_checkup.add("releases", check_releases(state));
@@ -109,7 +113,7 @@ pub(crate) fn compare(state: &ClusterState, responses: &HostCheckResponses, comb
 fn check_releases(state: &ClusterState) -> Option<Finding> {
     let mut releases: BTreeMap<(&str, u32), Vec<&str>> = BTreeMap::new();
     // An awaited member was admitted, but has not responded yet.
-    for member in state.members.values().filter(|member| !member.awaited) {
+    for member in state.members.values().filter(|member| !member.awaits_first_contact) {
         let release = (member.announced.version.as_str(), member.announced.feature_level);
         releases.entry(release).or_default().push(member.name.as_str());
     }
@@ -124,7 +128,7 @@ fn check_releases(state: &ClusterState) -> Option<Finding> {
 
 /// Reports a member's clock skew, counting only the part that network latency cannot explain.
 fn check_clock_skew(response: &HostCheckResponse) -> Option<Finding> {
-    let HostCheckResponse::Checked { checkup, sent: sent_at, received: received_at } = response else { return None };
+    let HostCheckResponse::Checked { checkup, sent_at, received_at } = response else { return None };
     let host = checkup.hosts.values().next()?;
     // `began` and `ended` are readings of the checked member's clock, before and after its checks.
     let micros_ahead = host.ended.saturating_sub(received_at.0);
@@ -145,7 +149,7 @@ fn check_ports(hosts: &BTreeMap<String, Examined>, responses: &HostCheckResponse
         for (destination, link) in host
             .links
             .iter()
-            .filter(|(destination, _)| !matches!(responses.get(*destination), Some(HostCheckResponse::Missing(_))))
+            .filter(|(destination, _)| !matches!(responses.get(*destination), Some(HostCheckResponse::Unanswered(_))))
         {
             for (severity, port, why) in [(ERROR, "cluster", &link.cluster_error), (WARNING, "API", &link.api_error)] {
                 if !why.is_empty() {
@@ -188,10 +192,10 @@ pub(crate) fn check_quorum(
     let member_name = |node: &NodeId| state.members.get(node).map(|member| member.name.as_str());
     let voters: BTreeSet<&str> = raft_status.voters.iter().filter_map(member_name).collect();
     let unresponsive_count =
-        voters.iter().filter(|voter| matches!(responses.get(**voter), Some(HostCheckResponse::Missing(_)))).count();
+        voters.iter().filter(|voter| matches!(responses.get(**voter), Some(HostCheckResponse::Unanswered(_)))).count();
     let message = if unresponsive_count > 0 && unresponsive_count * 2 >= voters.len() {
         format!("{unresponsive_count} of {} voters do not answer, so no majority can accept changes", voters.len())
-    } else if raft_status.stale {
+    } else if raft_status.is_view_stale {
         "the member that was asked has no contact with a leader: it refuses changes, and its state may be old".into()
     } else {
         let message = "a cluster of two members cannot be relied on to survive the failure of one";

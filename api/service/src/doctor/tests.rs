@@ -40,22 +40,22 @@ impl Bed {
             // A slow answer is no sign of a wrong clock.
             answers.insert(
                 name.into(),
-                HostCheckResponse::Checked { checkup, sent: days_ago(1), received: NOW.plus_secs(4) },
+                HostCheckResponse::Checked { checkup, sent_at: days_ago(1), received_at: NOW.plus_secs(4) },
             );
         }
         let me = NodeId(1);
         let learners = Vec::new();
         let applied = Version(1);
         let standing = RaftStatus {
-            me,
+            local_id: me,
             leader: Some(me),
             term: 1,
             voters,
             learners,
-            last_contact: None,
-            stale: false,
-            last_log: 1,
-            applied,
+            since_leader_contact: None,
+            is_view_stale: false,
+            last_log_index: 1,
+            applied_index: applied,
         };
         Bed { state, standing, answers }
     }
@@ -110,9 +110,9 @@ fn members_are_compared() {
 fn silent_members_are_reported_once_and_may_end_the_quorum() {
     let mut bed = Bed::new();
     bed.host("node1").links.insert("node3".into(), Link { cluster_error: "refused".into(), ..Link::default() });
-    bed.answers.insert("node3".into(), HostCheckResponse::Missing("refused".into()));
+    bed.answers.insert("node3".into(), HostCheckResponse::Unanswered("refused".into()));
     bed.expect(&["error [members] (node3)"]);
-    bed.answers.insert("node2".into(), HostCheckResponse::Missing("refused".into()));
+    bed.answers.insert("node2".into(), HostCheckResponse::Unanswered("refused".into()));
     bed.expect(&["error [members] (node2)", "error [members] (node3)", "error [quorum]: 2 of 3 voters"]);
     bed.answers.retain(|name, _| name == "node3");
     assert!(build_checkup(&bed.state, &bed.standing, &bed.answers, Some("node3"), NOW).passed.is_empty());
@@ -121,14 +121,14 @@ fn silent_members_are_reported_once_and_may_end_the_quorum() {
 #[test]
 fn a_lost_member_is_one_finding_that_says_what_has_failed_over() {
     let mut bed = Bed::new();
-    bed.answers.insert("node3".into(), HostCheckResponse::Missing("refused".into()));
+    bed.answers.insert("node3".into(), HostCheckResponse::Unanswered("refused".into()));
     bed.state.members.get_mut(&NodeId(3)).unwrap().health = Health::Offline { since: NOW };
     let mut web = testing::instance("web");
-    let placed = Placed { cause: instance::Cause::Failover, from: Some(NodeId(3)), why: String::new() };
-    web.pending.placed = Some(Box::new(placed));
+    let placed = Placed { cause: instance::Cause::Failover, previous_owner: Some(NodeId(3)), why: String::new() };
+    web.pending.placement_reason = Some(Box::new(placed));
     bed.state.instances.insert(web.id, web);
     bed.expect(&["error [members] (node3): the member does not answer: refused; other members have taken over web"]);
-    bed.state.failover.fenced.insert(NodeId(3), NOW);
+    bed.state.failover.fenced_members.insert(NodeId(3), NOW);
     assert!(bed.checkup().findings[0].text(usize::MAX).contains("it is fenced"));
 }
 
@@ -187,8 +187,10 @@ fn backups_must_be_recent_and_verified() {
         (days_ago(2), None, &["error [backups]: the backup of", unverified]),
         (days_ago(2), Some("full".to_owned()), &["error [backups]: Backup failure", unverified]),
     ] {
-        let last = Some(Run { id: SnapshotId(id.0), at, failed });
-        bed.state.series.insert((id, target.name.clone()), Series { last, newest: at, ..Series::new(id) });
+        let last = Some(Run { id: SnapshotId(id.0), ended_at: at, failure: failed });
+        bed.state
+            .backup_series
+            .insert((id, target.name.clone()), Series { last_attempt: last, last_success_at: at, ..Series::new(id) });
         bed.expect(expected);
     }
 }

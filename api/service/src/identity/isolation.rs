@@ -19,7 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 async fn is_isolated(cluster: &dyn Cluster) -> bool {
     let raft_status = cluster.raft_status();
     // The status is stale if there is no leader, or the leader has been silent for longer than an election timeout.
-    if !raft_status.stale || raft_status.last_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER) {
+    if !raft_status.is_view_stale
+        || raft_status.since_leader_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER)
+    {
         return false;
     }
     let quorum_read = async {
@@ -34,7 +36,7 @@ async fn is_isolated(cluster: &dyn Cluster) -> bool {
 ///
 /// # Errors
 /// The member has had no leader for too long.
-pub async fn check(cluster: &dyn Cluster) -> Result<(), Error> {
+pub async fn check_rights_are_recent(cluster: &dyn Cluster) -> Result<(), Error> {
     if is_isolated(cluster).await {
         return Err(Error::NoQuorum(
             "this member has no contact with a leader, so it cannot check your rights: use another member, or the Unix \
@@ -45,7 +47,7 @@ pub async fn check(cluster: &dyn Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits until [`check`] fails.
+/// Waits until [`check_rights_are_recent`] fails.
 pub(super) async fn wait_until_isolated(cluster: &dyn Cluster) {
     while !is_isolated(cluster).await {
         sleep(POLL_INTERVAL).await;

@@ -49,7 +49,7 @@ impl RightsLease {
         // Callers on the host itself have no credential in the replicated state, and untrusted callers have no rights
         // to lose. `caller.login` is the session of a browser.
         let is_on_unix_socket = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
-        if is_on_unix_socket || self.caller.access == Trust::Untrusted {
+        if is_on_unix_socket || self.caller.trust == Trust::Untrusted {
             return local_login::wait_until_ended(self.local_login.clone()).await;
         }
         if matches!(self.need, Need::Nothing | Need::View | Need::Inspect) || self.caller.protocol == Protocol::Cluster
@@ -103,7 +103,7 @@ impl RightsLease {
     fn remaining_validity(&self, view: &StateView) -> Option<Duration> {
         let (trust, rights) = self.caller.trust_and_rights(self.need, view);
         let remaining_time =
-            rights.until.map(|expires_at| Duration::from_micros(expires_at.0.saturating_sub(clock::now().0)));
+            rights.expires_at.map(|expires_at| Duration::from_micros(expires_at.0.saturating_sub(clock::now().0)));
         let mut remaining_time = remaining_time.unwrap_or(Duration::MAX);
         // The OpenID Connect provider does not report that it has removed a user, so a stream lasts no longer than a
         // login would.

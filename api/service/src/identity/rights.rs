@@ -23,7 +23,7 @@ impl Trust {
             Trust::Projects(view.projects.keys().cloned().collect())
         } else {
             Trust::Projects(
-                rights.projects.keys().filter(|project| rights.has_in_project(need, project)).cloned().collect(),
+                rights.project_needs.keys().filter(|project| rights.has_in_project(need, project)).cloned().collect(),
             )
         }
     }
@@ -64,7 +64,7 @@ impl Principal {
 
     /// Returns the trusted certificate of a TLS caller.
     pub(super) fn certificate<'a>(&self, view: &'a StateView) -> Option<&'a Certificate> {
-        super::certificate(view, &self.id()?)
+        super::trusted_certificate(view, &self.id()?)
     }
 
     /// Returns the rights that the state grants the caller; `None` if the state does not authenticate it. The expiry of
@@ -96,10 +96,10 @@ impl Principal {
     /// ignored: a project manager has rights on all tenants' projects, and its requests must survive the deletion of
     /// any of them.
     pub(super) fn keeps_trust(&self, current_trust: &Trust, view: &StateView) -> bool {
-        // `access` is the caller's recorded trust. `checked_at` is the state version that its rights were read from, or
+        // `access` is the caller's recorded trust. `rights_version` is the state version that its rights were read from, or
         // `None` if `access` describes them fully.
         current_trust
-            .includes(&self.access, |project| self.checked_at.is_some() && !view.projects.contains_key(project))
+            .includes(&self.trust, |project| self.rights_version.is_some() && !view.projects.contains_key(project))
     }
 }
 
@@ -114,12 +114,12 @@ impl Identity {
             !self.is_from_member && principal.id().is_some_and(|id| view.access.identities.contains_key(&id));
         let is_described_by_trust = matches!(principal.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster)
             && principal.login.is_none();
-        if principal.checked_at.is_some()
-            || principal.access != Trust::Untrusted && (has_record || !is_described_by_trust)
+        if principal.rights_version.is_some()
+            || principal.trust != Trust::Untrusted && (has_record || !is_described_by_trust)
         {
             let (trust, rights) = principal.trust_and_rights(need, view);
-            principal.checked_at = (trust != Trust::Untrusted).then_some(view.version);
-            principal.access = trust;
+            principal.rights_version = (trust != Trust::Untrusted).then_some(view.version);
+            principal.trust = trust;
             self.rights = Arc::new(rights);
         }
         self
@@ -138,12 +138,12 @@ impl Identity {
         if !self.principal.keeps_trust(&trust, newer_view) {
             return Err(Error::NotTrusted);
         }
-        if self.principal.checked_at.is_some() {
+        if self.principal.rights_version.is_some() {
             if self.rights.has_anywhere(self.required_right) && !rights.has_anywhere(self.required_right) {
                 return Err(Error::NotTrusted);
             }
-            self.principal.access = trust;
-            self.principal.checked_at = Some(newer_view.version);
+            self.principal.trust = trust;
+            self.principal.rights_version = Some(newer_view.version);
             self.rights = Arc::new(rights);
         }
         Ok(())

@@ -32,7 +32,7 @@ fn find(call: &Call, name: &str) -> Result<Alias, Error> {
     let not_found = || Error::NotFound("Image alias".into());
     let name = AliasName::new(name).map_err(|_| not_found())?;
     let scope = call.image_scope()?;
-    let mut aliases = call.view.aliases.values().filter(|alias| alias.name == name);
+    let mut aliases = call.view.image_aliases.values().filter(|alias| alias.name == name);
     aliases.find(|alias| is_visible(call, &scope, alias)).cloned().ok_or_else(not_found)
 }
 
@@ -50,7 +50,7 @@ fn url_with_project(id: &AliasKey) -> String {
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Alias> {
     let scope = call.image_scope()?;
-    let aliases = call.view.aliases.values().filter(|a| is_visible(&call, &scope, a));
+    let aliases = call.view.image_aliases.values().filter(|a| is_visible(&call, &scope, a));
     filter.select(aliases.map(|a| (url_with_project(&a.id()), render(&call, a))))
 }
 

@@ -31,10 +31,10 @@ fn render(image: ListedImage) -> wire::Image {
         public: image.offer.public,
         properties: image.offer.properties,
         aliases: image.aliases.into_iter().map(to_alias).collect(),
-        created_at: clock::text(image.built_at),
-        uploaded_at: clock::text(image.built_at),
-        expires_at: clock::text(image.offer.expires_at),
-        last_used_at: clock::text(basalt_model::Timestamp::NEVER),
+        created_at: clock::to_rfc3339(image.built_at),
+        uploaded_at: clock::to_rfc3339(image.built_at),
+        expires_at: clock::to_rfc3339(image.offer.expires_at),
+        last_used_at: clock::to_rfc3339(basalt_model::Timestamp::NEVER),
         ..wire::Image::default()
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn copy_to_project(call: Call, post: &Post, secret: &str, image: Imag
     }
     call.continue_in_operation(spec, |call, _| async move {
         pull::add_from_other_project(&call.tasks, &image, &options).await?;
-        call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
+        call.publish_project_event("image-retrieved", pull::image_url(&image.fingerprint), &image.project);
         register::apply_options(&call, &image.fingerprint, &options).await
     })
 }

@@ -36,13 +36,13 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     };
     check_aliases_free(&mut call, &options).await?;
     // Checked last, so that the user does not stop the guest for a request that then fails for another reason.
-    let may_be_running = instance.runs() || !instance.is_settled();
+    let may_be_running = instance.is_running_or_frozen() || !instance.is_settled();
     if snapshot.is_none() && may_be_running {
         // `running::PUBLISH` is the error message for an instance that is running.
         return Err(Error::Refused(running::PUBLISH.into()));
     }
     call.forward_unless_local(node)?;
-    call.trace_instance("published-as-image", &instance);
+    call.audit_instance_action("published-as-image", &instance);
     let request = PublishRequest {
         instance: instance.id,
         snapshot,
@@ -66,7 +66,7 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
 async fn check_aliases_free(call: &mut Call, options: &ImageOptions) -> Result<(), Error> {
     let find_taken_alias = |view: &StateView| {
         let alias_key = |name: &AliasName| AliasKey { project: options.project.clone(), name: name.clone() };
-        options.aliases.iter().find(|name| view.aliases.contains_key(&alias_key(name)))
+        options.aliases.iter().find(|name| view.image_aliases.contains_key(&alias_key(name)))
     };
     if find_taken_alias(&call.view).is_none() {
         return Ok(());

@@ -69,7 +69,7 @@ async fn add_aliases_and_publish(
     options: &ImageOptions,
 ) -> OperationResult {
     pull::add_aliases(&call.tasks, fingerprint, options).await?;
-    call.publish_project_event("image-created", pull::url(fingerprint), &options.project);
+    call.publish_project_event("image-created", pull::image_url(fingerprint), &options.project);
     Ok(Map::from_iter([("fingerprint".into(), json!(fingerprint)), ("size".into(), json!(size.to_string()))]))
 }
 

@@ -27,12 +27,12 @@ impl ImageScope {
 }
 
 impl Call {
-    /// Returns the default options for an image that this request adds. For a restricted client, `tenant` records the
+    /// Returns the default options for an image that this request adds. For a restricted client, `tenant_project` records the
     /// request's project, which may use the images of the default project instead of its own.
     pub fn default_image_options(&self) -> Result<ImageOptions, Error> {
         let project = self.project()?;
         let tenant = if self.caller.has_full_access() { None } else { Some(project) };
-        Ok(ImageOptions { tenant, ..ImageOptions::for_project(self.image_project()?) })
+        Ok(ImageOptions { tenant_project: tenant, ..ImageOptions::for_project(self.image_project()?) })
     }
 
     /// Whether the caller may only cache downloads, because its project shares the images of the default project. Other
@@ -82,7 +82,7 @@ impl Call {
         if !self.parameters.all_projects {
             return self.image_scope();
         }
-        let visible_projects = self.projects()?;
+        let visible_projects = self.listed_projects()?;
         let visible_projects = if self.caller.is_trusted() { visible_projects } else { Vec::new() };
         Ok(ImageScope {
             project: None,

@@ -67,7 +67,7 @@ impl Call {
 pub async fn create(call: Call, fingerprint: String) -> Outcome {
     let image = call.find_image(&fingerprint)?;
     call.check_download(&image)?;
-    call.publish_project_event("image-secret-created", pull::url(&image.fingerprint), &image.project);
+    call.publish_project_event("image-secret-created", pull::image_url(&image.fingerprint), &image.project);
     let purpose = SecretPurpose::Download(image.id());
     start_token_operation(&call, &image.fingerprint, purpose)
 }
@@ -88,7 +88,7 @@ fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: Secret
     let spec = OperationSpec {
         class: Class::Token,
         description: "Image download token",
-        resources: vec![("images", pull::url(fingerprint))],
+        resources: vec![("images", pull::image_url(fingerprint))],
         project: Some(call.project()?),
         may_cancel: true,
         ..OperationSpec::default()
@@ -123,7 +123,7 @@ pub async fn push(call: Call, fingerprint: String, body: ExportPost) -> Outcome 
     };
     let spec = OperationSpec {
         description: "Sending image",
-        resources: vec![("images", pull::url(&image.fingerprint))],
+        resources: vec![("images", pull::image_url(&image.fingerprint))],
         project: Some(call.project()?),
         may_cancel: true,
         ..OperationSpec::default()
@@ -131,7 +131,7 @@ pub async fn push(call: Call, fingerprint: String, body: ExportPost) -> Outcome 
     call.continue_in_operation(spec, |call, handle| async move {
         let notify = |progress_text: String| handle.set_progress("upload_progress", progress_text);
         call.tasks.remotes.push(&image, &target, &notify).await?;
-        call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
+        call.publish_project_event("image-retrieved", pull::image_url(&image.fingerprint), &image.project);
         Ok(Map::new())
     })
 }

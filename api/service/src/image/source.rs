@@ -71,7 +71,7 @@ pub(crate) fn parse_instance_source(call: &Call, source: &Source, kind: &str) ->
 
 /// Returns the options of an image that is downloaded for an instance, or for a caller that may only cache images
 /// because its project shares those of the default project.
-pub(crate) fn cache_options(call: &Call, remote_image: &RemoteImage) -> Result<ImageOptions, Error> {
+pub(crate) fn cached_image_options(call: &Call, remote_image: &RemoteImage) -> Result<ImageOptions, Error> {
     let updates_cached = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
     Ok(ImageOptions {
         cached: true,
@@ -164,7 +164,7 @@ fn parse_image_type(text: &str) -> Result<Option<Kind>, Error> {
 
 fn start_download(call: Call, post: Post, remote_image: RemoteImage) -> Outcome {
     let options = if call.may_only_cache_images()? && post.aliases.is_empty() && !post.public {
-        let default_options = cache_options(&call, &remote_image)?;
+        let default_options = cached_image_options(&call, &remote_image)?;
         ImageOptions { auto_update: default_options.auto_update && post.auto_update, ..default_options }
     } else {
         parse_options(&call, &post, Some(&remote_image.source))?

@@ -91,7 +91,7 @@ pub(crate) fn build_spec(
     let mut spec = Spec {
         kind: source_spec.kind,
         architecture: source_spec.architecture.clone(),
-        origin: Origin::Copy(Box::new(CopyOf { source: instance.id, point: source_snapshot, snapshots })),
+        origin: Origin::Copy(Box::new(CopyOf { source: instance.id, source_snapshot, snapshot_id_pairs: snapshots })),
         description: if body.description.is_empty() {
             source_spec.description.clone()
         } else {
@@ -103,7 +103,7 @@ pub(crate) fn build_spec(
         profiles: spec::resolve_profiles(&call.view, project, &profile_names)?,
     };
     // Remove or disable the devices that refer to deleted objects.
-    set_aside::devices(&call.view, project, &mut spec, unusable_devices.keys());
+    set_aside::disable_own_devices(&call.view, project, &mut spec, unusable_devices.keys());
     // Preserve the traffic filters and security keys that the source has from its profiles. Another project has
     // different profiles, and the settings of a deleted profile are known only from the instance.
     let has_same_profiles = body
@@ -112,13 +112,13 @@ pub(crate) fn build_spec(
         .is_none_or(|names| names.iter().map(String::as_str).eq(source_spec.profiles.iter().map(ProfileName::as_str)));
     if has_same_profiles {
         let security_source = if deleted_profiles.is_empty() { &source_spec } else { &instance.spec };
-        protection::keep_filters(
+        protection::keep_traffic_filters(
             &call.view,
             project,
             &mut spec,
             &call.view.expanded_devices(&instance.project, security_source),
         );
-        protection::keep_security(
+        protection::keep_security_keys(
             &call.view,
             project,
             &mut spec,
@@ -160,7 +160,7 @@ pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>,
 pub(crate) fn lost_interface_warning(view: &StateView, copy: &Instance) -> Option<String> {
     let Origin::Copy(copy_origin) = &copy.spec.origin else { return None };
     let source = view.instances.get(&copy_origin.source)?;
-    let source_spec = match copy_origin.point {
+    let source_spec = match copy_origin.source_snapshot {
         Some(snapshot_id) => &view.snapshots.get(&(source.id, snapshot_id))?.spec,
         None => &source.spec,
     };
@@ -170,7 +170,7 @@ pub(crate) fn lost_interface_warning(view: &StateView, copy: &Instance) -> Optio
 /// Returns the id of each snapshot to copy, paired with its new id in the copy. Ids grow with time, so the copy's
 /// snapshots keep the order of the source's.
 pub(crate) fn assign_snapshot_ids(call: &Call, source: &Instance) -> Vec<(SnapshotId, SnapshotId)> {
-    let ready_snapshots = call.view.snapshots_of(source.id).filter(|s| s.is_ready());
+    let ready_snapshots = call.view.snapshots_of_instance(source.id).filter(|s| s.is_ready());
     ready_snapshots.map(|s| (s.id, SnapshotId(uuid::Uuid::now_v7()))).collect()
 }
 

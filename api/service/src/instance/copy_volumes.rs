@@ -40,7 +40,7 @@ use crate::{host_access, volume_resource, wait};
 const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 struct NewVolume {
-    source: VolumeId,
+    source_volume_id: VolumeId,
     record: CustomVolume,
     snapshots: Vec<Snapshot<VolumeSpec>>,
 }
@@ -50,7 +50,7 @@ pub(super) struct VolumeCopies {
     source: Instance,
     volumes: Vec<NewVolume>,
     /// A simulated state in which the new volumes already exist.
-    pub(super) preview: StateView,
+    pub(super) simulated_view: StateView,
     pub(super) warnings: Vec<String>,
 }
 
@@ -75,8 +75,12 @@ impl VolumeCopies {
                 warnings.push(shared_volumes::host_path_warning(&name, &path));
             }
         }
-        let mut copies =
-            VolumeCopies { source, volumes: Vec::new(), preview: view.clone(), warnings: omission_warnings(warnings) };
+        let mut copies = VolumeCopies {
+            source,
+            volumes: Vec::new(),
+            simulated_view: view.clone(),
+            warnings: omission_warnings(warnings),
+        };
         let devices = view.expanded_devices(&instance.project, &instance.spec);
         for volume in view.volumes_of(&source_at_copy_time) {
             let mut volume_devices = devices.clone();
@@ -116,7 +120,7 @@ impl VolumeCopies {
         let pool = self.choose_pool(instance, source);
         let may_keep_name = view.volume_project(&instance.project) != source.project;
         let name = new_volumes::choose_free_name(
-            &self.preview,
+            &self.simulated_view,
             &pool,
             &instance.project,
             instance.name.as_str(),
@@ -148,15 +152,15 @@ impl VolumeCopies {
         self.apply_to_preview(&Command::Volume(ready_report))?;
         self.warnings
             .push(format!("the copy of storage volume {}/{} is named {pool}/{name}", source.pool, source.name));
-        self.volumes.push(NewVolume { source: source.id, record: record.clone(), snapshots });
+        self.volumes.push(NewVolume { source_volume_id: source.id, record: record.clone(), snapshots });
         Ok(record)
     }
 
     /// Returns the pool for the copy of `volume`: the pool of the copy's root disk if that differs from the source's,
     /// or else the volume's pool.
     fn choose_pool(&self, instance: &Instance, volume: &CustomVolume) -> PoolName {
-        let source_root_pool = self.preview.root_pool(&self.source.project, &self.source.spec);
-        match self.preview.root_pool(&instance.project, &instance.spec) {
+        let source_root_pool = self.simulated_view.root_pool(&self.source.project, &self.source.spec);
+        match self.simulated_view.root_pool(&instance.project, &instance.spec) {
             Some(pool) if source_root_pool.as_ref() != Some(&pool) => pool,
             Some(_) | None => volume.pool.clone(),
         }
@@ -166,7 +170,7 @@ impl VolumeCopies {
     fn choose_owner(&self, call: &Call, instance: &Instance, volume: &CustomVolume) -> Result<NodeId, Error> {
         match self.volumes.first() {
             Some(first_volume) => Ok(first_volume.record.owner),
-            None => owner::choose_preferring(&call.view, &instance.project, &instance.target, volume.owner),
+            None => owner::choose_preferring(&call.view, &instance.project, &instance.placement_target, volume.owner),
         }
     }
 
@@ -183,10 +187,10 @@ impl VolumeCopies {
     }
 
     fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
-        self.preview.check_new_snapshots(command).map_err(Error::Forbidden)?;
-        let mut state = ClusterState::clone(&self.preview);
+        self.simulated_view.check_new_snapshots(command).map_err(Error::Forbidden)?;
+        let mut state = ClusterState::clone(&self.simulated_view);
         state.apply(command)?;
-        self.preview = StateView::new(self.preview.version, Arc::new(state));
+        self.simulated_view = StateView::new(self.simulated_view.version, Arc::new(state));
         Ok(())
     }
 
@@ -201,7 +205,7 @@ impl VolumeCopies {
         let mut created_volumes = Vec::new();
         let copy_steps = async {
             self.snapshot_sources(call, &mut instance, &mut temporary_snapshots).await?;
-            for NewVolume { source, record, snapshots } in &self.volumes {
+            for NewVolume { source_volume_id: source, record, snapshots } in &self.volumes {
                 let create_command =
                     VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
                 let creation = async {
@@ -244,9 +248,10 @@ impl VolumeCopies {
         temporary_snapshots: &mut Vec<(VolumeId, SnapshotId)>,
     ) -> Result<(), Error> {
         let Origin::Copy(copy) = &mut instance.spec.origin else { return Ok(()) };
-        let may_be_written = call.view.group_of(&self.source).instances.iter().any(|user| user.may_run());
-        // `copy.point` is the snapshot to copy from, if the request has named one.
-        if copy.point.is_some() || !may_be_written || call.view.volumes_to_back_up(&self.source).is_empty() {
+        let may_be_written =
+            call.view.instance_group_of(&self.source).instances.iter().any(|user| user.is_running_or_starting());
+        // `copy.source_snapshot` is the snapshot to copy from, if the request has named one.
+        if copy.source_snapshot.is_some() || !may_be_written || call.view.volumes_to_back_up(&self.source).is_empty() {
             return Ok(());
         }
         let id = SnapshotId(uuid::Uuid::now_v7());
@@ -260,14 +265,14 @@ impl VolumeCopies {
         call.tasks.propose(Command::Snapshot(create_command)).await?;
         wait::snapshot::taken_or_delete(&call.tasks, self.source.id.into(), id).await?;
         temporary_snapshots.push((self.source.id.into(), id));
-        copy.point = Some(id);
+        copy.source_snapshot = Some(id);
         let view = call.latest_view();
         for volume in call.view.volumes_of(&self.source) {
             let Some(volume_snapshot) = self.simultaneous_snapshot(&view, id, volume.id) else { continue };
             temporary_snapshots.push((volume.id, volume_snapshot));
-            let new_volume = self.volumes.iter_mut().find(|new_volume| new_volume.source == volume.id);
+            let new_volume = self.volumes.iter_mut().find(|new_volume| new_volume.source_volume_id == volume.id);
             if let Some(volume::Origin::Copy(copy)) = new_volume.map(|new_volume| &mut new_volume.record.origin) {
-                copy.point = Some(volume_snapshot);
+                copy.source_snapshot = Some(volume_snapshot);
             }
         }
         Ok(())

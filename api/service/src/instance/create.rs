@@ -17,7 +17,7 @@ use super::{copy, refresh, restore, size, volatile};
 use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::Error;
-use crate::image::source::cache_options;
+use crate::image::source::cached_image_options;
 use crate::instance_resource::creation_operation_spec;
 use crate::operation::OperationSpec;
 use crate::outcome::{self, Outcome};
@@ -29,7 +29,7 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     }
     if body.source.kind == "copy"
         && body.source.refresh
-        && let Some(target) = refresh::find_target(&call, &body)?
+        && let Some(target) = refresh::find_copy_to_refresh(&call, &body)?
     {
         return refresh::refresh(call, target, body).await;
     }
@@ -43,15 +43,15 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     check_project_requirements(&call, &instance)?;
     let mut volume_copies = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
-    // `preview` is a simulated state in which the new volumes already exist.
-    let view = volume_copies.as_ref().map_or(&call.view, |volume_copies| &volume_copies.preview);
+    // `simulated_view` is a simulated state in which the new volumes already exist.
+    let view = volume_copies.as_ref().map_or(&call.view, |volume_copies| &volume_copies.simulated_view);
     let mut warnings = spec::warnings(view, &instance.project, &instance.spec, None);
     warnings.extend(omissions.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
     warnings.extend(volume_copies.iter_mut().flat_map(|volume_copies| volume_copies.warnings.drain(..)));
     if let Origin::Copy(copy) = &instance.spec.origin
         && let Some(source) = call.view.instances.get(&copy.source)
     {
-        call.trace_instance("read-for-copy", source);
+        call.audit_instance_action("read-for-copy", source);
     }
     let id = instance.id;
     let name = instance.name.clone();
@@ -93,9 +93,10 @@ pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Re
 fn defer_start(call: &Call, instance: &mut Instance) -> bool {
     let key = &keys::instance::SNAPSHOTS_SCHEDULE;
     let schedule = key.of(&call.view.expanded_config(&instance.project, &instance.spec));
-    let is_deferred = instance.run.intent == Intent::Running && schedule.is_some_and(|schedule| schedule.at_start);
+    let is_deferred =
+        instance.desired_run.intent == Intent::Running && schedule.is_some_and(|schedule| schedule.includes_startup);
     if is_deferred {
-        instance.run.intent = Intent::Stopped;
+        instance.desired_run.intent = Intent::Stopped;
     }
     is_deferred
 }
@@ -124,7 +125,7 @@ fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImag
     }
     body.name = name.to_string();
     let operation_spec = OperationSpec { may_cancel: true, ..creation_operation_spec(&name, &project) };
-    let options = cache_options(&call, &remote_image)?;
+    let options = cached_image_options(&call, &remote_image)?;
     let response = call.continue_in_operation(operation_spec, |call, handle| async move {
         let mut call = call;
         let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
@@ -181,9 +182,9 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
         created_at: now,
         last_used_at: if body.start { now } else { Timestamp::NEVER },
         generation: Generation(1),
-        target: allowed_target(call, &project)?,
-        run: Run { intent: if body.start { Intent::Running } else { Intent::Stopped }, ..Run::stopped() },
-        placement: Placement::Unplaced { refused: None },
+        placement_target: allowed_target(call, &project)?,
+        desired_run: Run { intent: if body.start { Intent::Running } else { Intent::Stopped }, ..Run::stopped() },
+        placement: Placement::Unplaced { refusal: None },
         report: None,
         pending: Default::default(),
         project,

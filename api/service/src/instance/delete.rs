@@ -45,7 +45,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         id: instance.id,
         intent: Intent::Deleted,
         restart: false,
-        stop: StopMode { force: offline_error.is_some(), timeout_secs: None },
+        stop_mode: StopMode { force: offline_error.is_some(), timeout_secs: None },
         at: clock::now(),
     });
     match &offline_error {
@@ -67,7 +67,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 }
 
 fn start_deletion(call: &Call, instance: Instance) -> Outcome {
-    let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
+    let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
     let operation_spec = call.instance_operation("Deleting instance", &instance);
     call.continue_in_operation(operation_spec, |call, _| async move {
         wait::gone(&call.tasks, instance.id, request_number).await?;

@@ -51,7 +51,7 @@ fn find_local_image(call: &Call, source: &Source) -> Result<Image, Error> {
         view.find_image(&project, &source.fingerprint)
     } else if !source.alias.is_empty() {
         let name = AliasName::new(source.alias.as_str()).map_err(|e| Error::invalid("source.alias", e))?;
-        view.aliases.get(&AliasKey { project, name }).map(Alias::image)
+        view.image_aliases.get(&AliasKey { project, name }).map(Alias::image)
     } else if !source.properties.is_empty() {
         let has_properties = |image: &&Image| source.properties.iter().all(|(k, v)| image.properties.get(k) == Some(v));
         view.images_of(&project).filter(has_properties).max_by_key(|i| i.created_at).map(Image::id)

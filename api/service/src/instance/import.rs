@@ -44,7 +44,7 @@ use translate::{ForeignSpec, Translated};
 #[derive(Debug, Clone)]
 pub struct ImportOptions {
     pub project: ProjectName,
-    pub target: Target,
+    pub placement_target: Target,
     /// Empty to use the name in the file.
     pub name: String,
     pub pool: String,
@@ -68,11 +68,11 @@ pub enum Purpose {
 pub struct Upload {
     pub instance: Box<dyn BackupFile>,
     /// Either none, or those of all volumes that were exported with the instance.
-    pub volumes: Vec<Box<dyn BackupFile>>,
+    pub volume_files: Vec<Box<dyn BackupFile>>,
     /// Whether to ignore the volumes that the instance's file encloses.
     pub without_volumes: bool,
     /// The keys, devices and profiles that a move changes.
-    pub changes: wire::Put,
+    pub move_changes: wire::Put,
 }
 
 impl std::fmt::Debug for Upload {
@@ -88,7 +88,7 @@ pub async fn restore(
     upload: Upload,
     received_bytes: Option<ReceivedBytes>,
 ) -> Outcome {
-    let Upload { instance: mut file, volumes: mut volume_files, without_volumes, changes } = upload;
+    let Upload { instance: mut file, mut volume_files, without_volumes, move_changes: changes } = upload;
     if options.purpose == Purpose::Move {
         file.mark_as_move();
     }
@@ -189,7 +189,7 @@ pub(crate) fn adapt_to_cluster(
         let instance = Box::new(Instance { spec: spec.clone(), ..record.clone() });
         Command::Instance(InstanceCommand::Import { instance, snapshots: Vec::new() })
     };
-    omissions.extend(set_aside::refused_settings(view, &record.project, &mut instance.spec, import_command));
+    omissions.extend(set_aside::disable_refused_settings(view, &record.project, &mut instance.spec, import_command));
     let warnings = omission_warnings(omissions);
     if options.purpose == Purpose::Move && !warnings.is_empty() {
         return Err(Error::Refused(format!(
@@ -222,12 +222,12 @@ pub(crate) fn build_records(
         "virtual-machine" => Kind::VirtualMachine,
         _ => Kind::Container,
     };
-    let ImportOptions { project, target, name, pool, .. } = options.clone();
+    let ImportOptions { project, placement_target: target, name, pool, .. } = options.clone();
     let pool = choose_pool(&call.view, &project, &pool, index)?;
     let old_name = old_name(index, saved_instance);
     let name = if name.is_empty() { old_name } else { &name };
     let destination = translate::ImportDestination { view: &call.view, project: &project, pool: &pool, kind };
-    let Translated { mut spec, left_out: mut omissions } = destination.translate(&ForeignSpec::from(saved_instance));
+    let Translated { mut spec, mut omissions } = destination.translate(&ForeignSpec::from(saved_instance));
     // Keep or regenerate the UUIDs and MAC addresses, and drop the fixed addresses that are taken.
     omissions.extend(destination.assign_identity(
         &mut spec,
@@ -244,7 +244,7 @@ pub(crate) fn build_records(
         let saved_snapshot = index.config.snapshots.iter().find(|snapshot| snapshot.name == *snapshot_name);
         let translation =
             destination.translate(&saved_snapshot.map_or_else(|| ForeignSpec::from(saved_instance), ForeignSpec::from));
-        omissions.extend(translation.left_out);
+        omissions.extend(translation.omissions);
         let created_at = saved_snapshot.map_or(now, |snapshot| parse_time_or_never(&snapshot.created_at));
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
@@ -265,8 +265,8 @@ pub(crate) fn build_records(
         last_used_at: Timestamp::NEVER,
         generation: Generation(1),
         spec,
-        target,
-        run: Run::stopped(),
+        placement_target: target,
+        desired_run: Run::stopped(),
         placement: Placement::On { node: call.local_member_id(), epoch: Epoch(1) },
         report: None,
         pending: Default::default(),

@@ -35,7 +35,7 @@ pub(crate) fn requested_memory_handling(
         )),
         (Some(Action::Stop), true) => check_can_save(state, instance).map(|()| Memory::Save),
         // Clients set `stateful` if they have seen saved memory and want to resume from it.
-        (Some(Action::Start), false) if instance.spec.saved_memory().is_some() => Ok(Memory::Forget),
+        (Some(Action::Start), false) if instance.spec.saved_memory_id().is_some() => Ok(Memory::DiscardSaved),
         (Some(Action::Start), _) | (_, false) => Ok(Memory::Usual),
         (_, true) => Err(Error::invalid("stateful", "applies only to start and stop")),
     }

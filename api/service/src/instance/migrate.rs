@@ -34,7 +34,7 @@ struct MoveProposal {
     command: Command,
     /// The target, project, name and spec of the instance after the move.
     plan: MovePlan,
-    guest: GuestEffect,
+    guest_effect: GuestEffect,
 }
 
 /// What happens to the guest of an instance that is moved.
@@ -63,7 +63,9 @@ impl MoveProposal {
         // The current owner, if the instance stays on it. Otherwise the leader chooses a member that fits the plan's
         // target.
         let unchanged_owner = match call.target() {
-            Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owning_member(instance)),
+            Some(_) => {
+                named_member(&call.view, &plan.placement_target).filter(|node| Some(*node) == owning_member(instance))
+            }
             None => owning_member(instance),
         };
         if plan.project != instance.project
@@ -78,7 +80,7 @@ impl MoveProposal {
         }
         let is_unchanged =
             (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
-        let runs_without_move = instance.runs() && instance.placement.moving().is_none();
+        let runs_without_move = instance.is_running_or_frozen() && instance.placement.current_move().is_none();
         if is_unchanged && runs_without_move && unchanged_owner.is_some() && call.target().is_some() {
             return Err(Error::Refused(format!("Instance {} is on that member already", instance.name)));
         }
@@ -93,16 +95,16 @@ impl MoveProposal {
                     id,
                     to: unchanged_owner,
                     plan: boxed_plan,
-                    expect: expected_generation,
-                    budget_ms,
+                    expected_generation,
+                    cutover_budget_ms: budget_ms,
                     may_restart: false,
                 }
             }
             GuestEffect::MustStop(_) | GuestEffect::NotRunning => {
-                InstanceCommand::Move { id, to: unchanged_owner, plan: boxed_plan, expect: expected_generation }
+                InstanceCommand::Move { id, to: unchanged_owner, plan: boxed_plan, expected_generation }
             }
         });
-        Ok(MoveProposal { command, plan, guest })
+        Ok(MoveProposal { command, plan, guest_effect: guest })
     }
 }
 
@@ -116,8 +118,8 @@ fn guest_effect(
     unchanged_owner: Option<NodeId>,
 ) -> GuestEffect {
     let must_stop = |why: &str| GuestEffect::MustStop(why.to_owned());
-    match view.bound_device(&plan.project, &plan.spec) {
-        _ if !instance.runs() => GuestEffect::NotRunning,
+    match view.first_member_bound_device(&plan.project, &plan.spec) {
+        _ if !instance.is_running_or_frozen() => GuestEffect::NotRunning,
         _ if unchanged_owner.is_some() => {
             must_stop("it stays on its member, where nothing else can change while it is running")
         }
@@ -137,7 +139,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
         Some(_) => call.ports.telemetry.live_states().await.remove(&instance.id).unwrap_or_default().downtime,
         None => Downtime::default(),
     };
-    let MoveProposal { mut command, plan, guest } =
+    let MoveProposal { mut command, plan, guest_effect: guest } =
         MoveProposal::from_request(&call, &instance, &body, measured_downtime)?;
     let is_live = matches!(guest, GuestEffect::KeepsRunning);
     if let GuestEffect::MustStop(why) = guest {
@@ -152,7 +154,8 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     let new_epoch = propose_move(&call, &instance, command).await?;
     if let (Some(Choice { node, why }), Some(epoch)) = (planned_choice, new_epoch) {
         // This only records why the scheduler chose that member, and is refused if the move has already ended.
-        let _ = call.propose(Command::Instance(InstanceCommand::Choose { id: instance.id, epoch, node, why })).await;
+        let _ =
+            call.propose(Command::Instance(InstanceCommand::ChooseMember { id: instance.id, epoch, node, why })).await;
     }
     // The operation stays in the project of the request, where the client looks for it.
     let operation_spec = OperationSpec {
@@ -187,17 +190,17 @@ pub(crate) async fn move_running(
     target_member: NodeId,
     handle: &OperationHandle,
 ) -> Result<(), Error> {
-    let Instance { id, generation, target, project, name, spec, .. } = instance.clone();
+    let Instance { id, generation, placement_target: target, project, name, spec, .. } = instance.clone();
     let url = format!("/1.0/instances/{name}");
-    let plan = Box::new(MovePlan { target, project, name, spec });
+    let plan = Box::new(MovePlan { placement_target: target, project, name, spec });
     let target_member = Some(target_member);
     let expected_generation = Some(generation);
     let move_command = InstanceCommand::MoveRunning {
         id,
         to: target_member,
         plan,
-        expect: expected_generation,
-        budget_ms: None,
+        expected_generation,
+        cutover_budget_ms: None,
         may_restart: false,
     };
     if let Some(new_epoch) = propose_move(call, instance, Command::Instance(move_command)).await? {
@@ -211,7 +214,7 @@ pub(crate) async fn move_running(
 /// the move is done.
 async fn propose_move(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
     // If the instance's shared pool is reported as failed, give the members time to check it again.
-    wait::pool::await_recovery(&call.tasks, instance.id.into()).await;
+    wait::pool::await_pool_recovery(&call.tasks, instance.id.into()).await;
     call.propose(command).await?;
     // A quick move may have ended by now.
     let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
@@ -235,16 +238,16 @@ async fn wait_for_move(
 /// Aborts a migration when it is dropped, which happens when the operation is cancelled.
 struct AbortGuard {
     call: Call,
-    abort: Option<InstanceCommand>,
+    abort_command: Option<InstanceCommand>,
 }
 
 impl AbortGuard {
     fn new(call: &Call, id: InstanceId, target_epoch: Epoch) -> Self {
-        AbortGuard { call: call.clone(), abort: Some(abort_command(id, target_epoch)) }
+        AbortGuard { call: call.clone(), abort_command: Some(abort_command(id, target_epoch)) }
     }
 
     fn disarm(mut self) {
-        self.abort = None;
+        self.abort_command = None;
     }
 }
 
@@ -255,7 +258,7 @@ impl Drop for AbortGuard {
         if is_stopping {
             return;
         }
-        let Some(abort) = self.abort.take() else { return };
+        let Some(abort) = self.abort_command.take() else { return };
         let call = self.call.clone();
         self.call.tasks.spawner.spawn("abort move", async move {
             if let Err(error) = call.propose(Command::Instance(abort)).await {
@@ -272,7 +275,7 @@ pub(crate) fn abort_command(id: InstanceId, target_epoch: Epoch) -> InstanceComm
 
 /// Deletes the snapshots that an instance had before its move. They are kept until the move has succeeded.
 async fn delete_snapshots(call: &Call, id: InstanceId, url: &str, project: &ProjectName) -> Result<(), Error> {
-    let snapshots: Vec<Snapshot> = call.view.snapshots_of(id).cloned().collect();
+    let snapshots: Vec<Snapshot> = call.view.snapshots_of_instance(id).cloned().collect();
     for snapshot in snapshots {
         match call.propose(Command::Snapshot(SnapshotCommand::Delete { instance: id, id: snapshot.id })).await {
             Ok(_) | Err(Error::NotFound(_)) => {}
@@ -307,11 +310,11 @@ fn build_move_plan(call: &Call, instance: &Instance, body: &Rename) -> Result<Mo
     };
     let target = match call.target() {
         Some(_) => new_instance::allowed_target(call, &project)?,
-        None => instance.target.clone(),
+        None => instance.placement_target.clone(),
     };
     let spec = planned_spec(call, instance, &project, body)?;
     check_foreign_volumes(&call.view, instance, &project, &spec, body)?;
-    Ok(MovePlan { target, project, name, spec })
+    Ok(MovePlan { placement_target: target, project, name, spec })
 }
 
 /// Refuses a move after which the instance would write to the volume of another instance, only because that volume has

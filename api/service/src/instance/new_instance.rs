@@ -52,7 +52,7 @@ fn parse_target(call: &Call) -> Result<Target, Error> {
         Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(Target::Any),
         Some((_, Some(group))) => {
             let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;
-            if call.view.groups.contains_key(&name) {
+            if call.view.cluster_groups.contains_key(&name) {
                 Ok(Target::Group(name))
             } else {
                 Err(Error::NotFound(format!("Cluster group {group:?}")))

@@ -10,7 +10,7 @@ impl Call {
     /// been created or placed through another member, so the quorum is consulted before either is reported.
     ///
     /// # Errors
-    /// The instance does not exist, has no owner, or is on another member ([`Error::Elsewhere`], which forwards the
+    /// The instance does not exist, has no owner, or is on another member ([`Error::ForwardTo`], which forwards the
     /// request); or the request can change something (`can_write`), and the change would be lost because the root file
     /// system is being replaced.
     pub async fn find_instance_or_forward(&mut self, name: &str) -> Result<Instance, Error> {

@@ -18,7 +18,8 @@ use crate::outcome::{self, ObjectResult};
 /// Explains why an instance is on its member. Returns `None` for an instance without an owner, and for one that was
 /// placed below feature level 10.
 pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
-    let Some(Placed { cause, from: source_member, why }) = instance.pending.placed.as_deref() else {
+    let Some(Placed { cause, previous_owner: source_member, why }) = instance.pending.placement_reason.as_deref()
+    else {
         // An instance with the highest epoch 0 has never been moved or rebuilt.
         let is_imported = instance.spec.origin == Origin::External && instance.pending.highest_epoch == Epoch(0);
         let cause = "import".into();
@@ -42,7 +43,7 @@ pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
             ("failover", format!("Taken over when {source_member} was lost"), Some(default_reason))
         }
     };
-    let default_reason = if load::is_visible_to(&call.caller) { default_reason } else { None };
+    let default_reason = if load::may_see_load(&call.caller) { default_reason } else { None };
     let reason = default_reason.map(|default_reason| if why.is_empty() { default_reason } else { why.as_str() });
     Some(Placement { cause: cause.into(), message, reason: reason.unwrap_or_default().into() })
 }

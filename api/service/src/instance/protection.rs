@@ -19,7 +19,7 @@ const FILTER_KEYS: [&str; 4] = [
 /// Adds to the interfaces that `spec` inherits from profiles the traffic filters that they had in `saved_devices`, the
 /// expanded devices at the time of the snapshot, backup or copy. An additional interface that would bypass the filters
 /// is masked: overridden by a device of type `none`.
-pub(crate) fn keep_filters(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_devices: &Devices) {
+pub(crate) fn keep_traffic_filters(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_devices: &Devices) {
     let was_filtered = saved_devices.values().any(is_filtered);
     for (name, properties) in view.expanded_devices(project, spec) {
         if !is_interface(&properties) || spec.devices.contains_key(&name) {
@@ -76,7 +76,7 @@ fn with_filters_of(saved_interface: &Map, mut properties: Map) -> Map {
 
 /// Sets the security keys for which the profiles of `spec` are less strict than `saved_config`, the expanded configuration at
 /// the time of saving.
-pub(crate) fn keep_security(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_config: &Map) {
+pub(crate) fn keep_security_keys(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_config: &Map) {
     // Old backup files do not record the expanded configuration.
     if saved_config.is_empty() {
         return;

@@ -12,7 +12,7 @@ use serde_json::Map;
 use super::{delete, image_source, stopped, volatile};
 use crate::call::Call;
 use crate::error::{Error, fail_if_some};
-use crate::image::source::cache_options;
+use crate::image::source::cached_image_options;
 use crate::operation::{OperationHandle, OperationSpec};
 use crate::outcome::{OperationResult, Outcome};
 use crate::{pull, wait};
@@ -33,10 +33,10 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
         return start_wait_operation(&call, instance, epoch);
     };
     // Everything except the image is checked before the response.
-    if call.view.snapshots_of(instance.id).next().is_some() {
+    if call.view.snapshots_of_instance(instance.id).next().is_some() {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
-    let options = cache_options(&call, &remote_image)?;
+    let options = cached_image_options(&call, &remote_image)?;
     let empty_spec = Spec { origin: Origin::Empty, ..instance.spec.clone() };
     // `running::REBUILD` is the error message for an instance that is running.
     stopped::require_stopped(&call, &instance, &rebuild_command(&instance, empty_spec), running::REBUILD)?;
@@ -86,7 +86,13 @@ fn rebuild_command(instance: &Instance, mut spec: Spec) -> Command {
     volatile::renew_generation_uuid(&mut spec.config);
     let id = instance.id;
     let expect = Some(instance.generation);
-    let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too: false, at: clock::now(), expect };
+    let rebuild = InstanceCommand::Rebuild {
+        id,
+        spec: Box::new(spec),
+        deletes_snapshots: false,
+        at: clock::now(),
+        expected_generation: expect,
+    };
     Command::Instance(rebuild)
 }
 

@@ -19,7 +19,7 @@ use crate::spec;
 pub(super) async fn reconnect_interfaces(call: &Call, instance: &Instance) -> Vec<String> {
     let mut warnings = Vec::new();
     // Saved memory depends on the devices that the guest had.
-    if instance.spec.saved_memory().is_some() {
+    if instance.spec.saved_memory_id().is_some() {
         return warnings;
     }
     for name in instance.spec.devices.keys() {
@@ -42,12 +42,12 @@ async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
     if former_addresses.is_empty() {
         return Vec::new();
     }
-    let warnings = addresses::reassign(call, id, &former_addresses).await;
+    let warnings = addresses::reassign_saved_addresses(call, id, &former_addresses).await;
     // The former addresses are removed last, so that the next start repeats the work after a crash.
     if let Some((_, epoch)) = instance.placement.owner() {
         let removed_keys = former_addresses.keys().map(|name| (last_ipv4_key(name), None)).collect();
         if let Err(error) =
-            call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set: removed_keys })).await
+            call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, changes: removed_keys })).await
         {
             tracing::warn!(instance = %id, %error, "cannot forget the former addresses; trying again at the next start");
         }
@@ -75,7 +75,7 @@ async fn connect_interface(call: &Call, id: InstanceId, name: &str) -> Result<()
     new_spec.devices.extend(interface);
     let new_spec = spec::complete(&view, &instance.project, new_spec, Some(&instance.spec))?;
     let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, new_spec));
-    let update = InstanceCommand::UpdateSpec { id, expect: Some(instance.generation), spec };
+    let update = InstanceCommand::UpdateSpec { id, expected_generation: Some(instance.generation), spec };
     call.propose(Command::Instance(update)).await?;
     call.publish_instance_event("instance-updated", instance);
     Ok(())

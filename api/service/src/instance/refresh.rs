@@ -22,7 +22,7 @@ use crate::wait;
 pub(crate) const RUNNING_ERROR: &str = "Cannot refresh a running instance";
 
 /// Returns the instance to refresh; `None` if it does not exist and has to be copied instead.
-pub(crate) fn find_target(call: &Call, body: &Post) -> Result<Option<Instance>, Error> {
+pub(crate) fn find_copy_to_refresh(call: &Call, body: &Post) -> Result<Option<Instance>, Error> {
     let project = call.project()?;
     let name = InstanceName::new(body.name.as_str()).ok();
     Ok(name.and_then(|name| call.view.instance(&project, &name).cloned()))
@@ -49,9 +49,9 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     };
     let (refreshed_spec, warnings) = plan_configuration(&call, &source, &target, &body)?;
     // Records in the audit log that the source was read.
-    call.trace_instance("read-for-copy", &source);
-    // `point` is the snapshot to copy; `None` copies the current content.
-    let content = CopyOf { source: source.id, point: source_snapshot, snapshots };
+    call.audit_instance_action("read-for-copy", &source);
+    // `source_snapshot` is the snapshot to copy; `None` copies the current content.
+    let content = CopyOf { source: source.id, source_snapshot, snapshot_id_pairs: snapshots };
     outcome::with_warnings(
         refresh_in_place(call, target, content, obsolete_snapshots, refreshed_spec, body.source).await,
         warnings,
@@ -67,12 +67,12 @@ fn snapshot_differences(
     target: &Instance,
     exclude_older: bool,
 ) -> (Vec<(SnapshotId, SnapshotId)>, Vec<SnapshotId>) {
-    let source_snapshots = call.view.snapshots_of_any(source.id.into());
-    let target_snapshots = call.view.snapshots_of_any(target.id.into());
+    let source_snapshots = call.view.snapshots_of_any_volume(source.id.into());
+    let target_snapshots = call.view.snapshots_of_any_volume(target.id.into());
     let comparison = crate::snapshot_identity::compare_with_source(source_snapshots, target_snapshots, exclude_older);
     let mut missing_snapshots = copy::assign_snapshot_ids(call, source);
-    missing_snapshots.retain(|(id, _)| comparison.missing.contains(id));
-    (missing_snapshots, comparison.obsolete)
+    missing_snapshots.retain(|(id, _)| comparison.missing_in_copy.contains(id));
+    (missing_snapshots, comparison.obsolete_in_copy)
 }
 
 /// Returns the spec that `target` gets, and warnings. If the spec is `None`, only the content is refreshed.
@@ -167,12 +167,7 @@ async fn refresh_in_place(
     let build_command = |expected_generation| {
         let source = Box::new(source.clone());
         let obsolete_snapshots = obsolete_snapshots.clone();
-        Command::Instance(InstanceCommand::Refresh {
-            id,
-            source,
-            obsolete: obsolete_snapshots,
-            expect: expected_generation,
-        })
+        Command::Instance(InstanceCommand::Refresh { id, source, obsolete_snapshots, expected_generation })
     };
     stopped::require_stopped(&call, &target, &build_command(None), RUNNING_ERROR)?;
     // Try the command on a copy of the state first: a refresh that is refused must not grow the root disk.
@@ -203,7 +198,7 @@ async fn refresh_in_place(
 /// Checks that the source can be copied. `copies_current_state` means that its current state is copied, not a snapshot.
 fn check_source(call: &Call, source: &Instance, copies_current_state: bool) -> Result<(), Error> {
     if copies_current_state
-        && source.runs()
+        && source.is_running_or_frozen()
         && source.spec.kind == Kind::VirtualMachine
         && !has_atomic_copy(call, source)
     {

@@ -13,7 +13,7 @@ use basalt_model::volume::DEFAULT_DISK_SIZE;
 use basalt_model::{Command, Generation, InstanceId, StateView};
 use basalt_types::Map;
 
-use super::restore::keep_data_protection;
+use super::restore::keep_backup_and_standby_settings;
 use super::volatile;
 use crate::call::Call;
 use crate::error::Error;
@@ -29,7 +29,7 @@ pub(crate) fn refreshed_spec(view: &StateView, copy: &Instance, mut new_spec: Sp
     for key in [instance::SECURITY_PROTECTION_DELETE.name(), instance::BOOT_AUTOSTART.name()] {
         copy_key(&mut new_spec.config, &current_spec.config, key);
     }
-    keep_data_protection(view, copy, &mut new_spec);
+    keep_backup_and_standby_settings(view, copy, &mut new_spec);
     if let Some(((name, requested_root), (_, current_root))) =
         view.root_device(project, &new_spec).zip(view.root_device(project, current_spec))
     {
@@ -105,7 +105,9 @@ pub(crate) fn unchanged_warning(copy: &Instance, why: &Error) -> String {
 async fn propose_spec(call: &Call, copy: &Instance, spec: Spec) -> Result<(), Error> {
     let expect = Some(copy.generation);
     let spec = Box::new(volatile::without_unchanged_volatile(&copy.spec, spec));
-    call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expect, spec })).await.map(drop)
+    call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expected_generation: expect, spec }))
+        .await
+        .map(drop)
 }
 
 /// Returns the size of the root disk in bytes. Without a configured size, a container's is unlimited.

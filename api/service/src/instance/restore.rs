@@ -33,7 +33,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
     let restored_snapshot = snapshot::find_of_instance(&call.view, instance, short_name)?;
     delete::check_replaceable(call, instance)?;
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
-    let saved_memory = if stateful { restored_snapshot.spec.saved_memory() } else { None };
+    let saved_memory = if stateful { restored_snapshot.spec.saved_memory_id() } else { None };
     if stateful && saved_memory.is_none() {
         return Err(Error::invalid("stateful", format!("snapshot {} has no memory", restored_snapshot.name)));
     }
@@ -83,8 +83,11 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
     let id = instance.id;
     let name = instance.name.clone();
     let project = instance.project.clone();
-    let request_and_intent =
-        call.latest_view().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
+    let request_and_intent = call
+        .latest_view()
+        .instances
+        .get(&id)
+        .map(|i| (i.pending.last_restore.map_or(0, |r| r.request_number), i.desired_run.intent));
 
     call.continue_in_operation(operation_spec, |call, handle| async move {
         handle.set_progress("restore_progress", format!("Restoring {}", restored_snapshot.name));
@@ -113,10 +116,11 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
 /// Withdraws the last start request of a guest that has powered off or failed to start, because the restore would
 /// repeat it. The state machine cannot do this, as its result must be the same on members of earlier releases.
 async fn withdraw_stale_start(call: &Call, instance: &Instance) -> Result<(), Error> {
-    let is_down = !instance.may_run() && !instance.current_report().is_some_and(Report::starts_by_itself);
+    let is_down =
+        !instance.is_running_or_starting() && !instance.current_report().is_some_and(Report::starts_by_itself);
     // A stop can delete an ephemeral instance.
-    if is_down && matches!(instance.run.intent, Intent::Running | Intent::Frozen) && !instance.spec.ephemeral {
-        call.force_run_intent(instance.id, Intent::Stopped).await?;
+    if is_down && matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen) && !instance.spec.ephemeral {
+        call.set_run_intent_forcibly(instance.id, Intent::Stopped).await?;
     }
     Ok(())
 }
@@ -127,7 +131,7 @@ fn restore_command(instance: &Instance, restored_snapshot: &Snapshot, spec: &Spe
         id: instance.id,
         snapshot: restored_snapshot.id,
         spec,
-        stop: FORCE_STOP,
+        stop_mode: FORCE_STOP,
     })
 }
 
@@ -154,7 +158,7 @@ fn adapt_disks_and_addresses(
             &unavailable_addresses,
             &instance.spec.devices,
         ));
-        warnings.extend(crate::backup::omission_warnings(set_aside::refused_settings(
+        warnings.extend(crate::backup::omission_warnings(set_aside::disable_refused_settings(
             view,
             &instance.project,
             spec,
@@ -189,9 +193,15 @@ pub(super) async fn start_and_wait(call: &Call, id: InstanceId) -> Result<(), Er
     let intent = Intent::Running;
     let stop = StopMode::default();
     let requested_at = clock::now();
-    call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: requested_at }))
-        .await?;
-    let request = call.latest_view().instances.get(&id).map_or(0, |instance| instance.run.request);
+    call.propose(Command::Instance(InstanceCommand::SetRun {
+        id,
+        intent,
+        restart: false,
+        stop_mode: stop,
+        at: requested_at,
+    }))
+    .await?;
+    let request = call.latest_view().instances.get(&id).map_or(0, |instance| instance.desired_run.request_number);
     wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::restored_not_started_error)
 }
 
@@ -216,20 +226,20 @@ fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snap
         keep_root_disk(view, project, current_spec, &mut spec);
     }
     let invalid_devices = devices_with_deleted_targets(view, project, &spec);
-    set_aside::devices(view, project, &mut spec, invalid_devices.keys());
+    set_aside::disable_own_devices(view, project, &mut spec, invalid_devices.keys());
     // The settings of a deleted profile are unknown, so preserve the instance's current traffic filters and security
     // keys instead.
     if !missing_profiles.is_empty() {
-        protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, current_spec));
-        protection::keep_security(view, project, &mut spec, &view.expanded_config(project, current_spec));
+        protection::keep_traffic_filters(view, project, &mut spec, &view.expanded_devices(project, current_spec));
+        protection::keep_security_keys(view, project, &mut spec, &view.expanded_config(project, current_spec));
     }
-    keep_data_protection(view, instance, &mut spec);
+    keep_backup_and_standby_settings(view, instance, &mut spec);
     (spec, describe_omissions(&missing_profiles, &invalid_devices))
 }
 
 /// Keeps the current settings for backups and standby copies, so that a restore or a refresh cannot silently disable
 /// them.
-pub(super) fn keep_data_protection(view: &StateView, instance: &Instance, spec: &mut Spec) {
+pub(super) fn keep_backup_and_standby_settings(view: &StateView, instance: &Instance, spec: &mut Spec) {
     let is_protection_key = |key: &str| key.starts_with("backups.") || key.starts_with("replication.");
     spec.config.retain(|key, _| !is_protection_key(key));
     let new_config = view.expanded_config(&instance.project, spec);

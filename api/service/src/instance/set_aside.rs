@@ -29,7 +29,13 @@ pub(crate) fn detach_or_mask(view: &StateView, project: &ProjectName, spec: &mut
 }
 
 /// Disconnects an interface, or detaches any other device.
-pub(crate) fn device(view: &StateView, project: &ProjectName, spec: &mut Spec, name: &str, properties: &Map) {
+pub(crate) fn disconnect_or_detach(
+    view: &StateView,
+    project: &ProjectName,
+    spec: &mut Spec,
+    name: &str,
+    properties: &Map,
+) {
     detach_or_mask(view, project, spec, name);
     if nic::TYPE.of(properties).is_none() {
         return;
@@ -45,7 +51,7 @@ pub(crate) fn device(view: &StateView, project: &ProjectName, spec: &mut Spec, n
 }
 
 /// Sets aside the named devices if `spec` defines them itself. Devices from profiles are not affected.
-pub(crate) fn devices<'a>(
+pub(crate) fn disable_own_devices<'a>(
     view: &StateView,
     project: &ProjectName,
     spec: &mut Spec,
@@ -53,7 +59,7 @@ pub(crate) fn devices<'a>(
 ) {
     for name in names {
         if let Some(properties) = spec.devices.get(name).cloned() {
-            device(view, project, spec, name, &properties);
+            disconnect_or_detach(view, project, spec, name, &properties);
         }
     }
 }
@@ -76,7 +82,7 @@ pub(super) fn with_type(mut properties: Map, kind: &str) -> Map {
 /// Sets aside the keys and devices for which the cluster would refuse the command that `build_command` makes from
 /// `spec`, and returns them with the reasons. `spec` is unchanged if the refusal has another cause, such as a quota or
 /// a name that is in use.
-pub(crate) fn refused_settings(
+pub(crate) fn disable_refused_settings(
     view: &StateView,
     project: &ProjectName,
     spec: &mut Spec,
@@ -118,7 +124,13 @@ pub(crate) fn refused_settings(
         match find_refusal(&candidate) {
             None => accepted_spec = candidate,
             Some(why) => {
-                device(view, project, &mut accepted_spec, &name, local_device.unwrap_or(&expanded_device));
+                disconnect_or_detach(
+                    view,
+                    project,
+                    &mut accepted_spec,
+                    &name,
+                    local_device.unwrap_or(&expanded_device),
+                );
                 omitted_settings.push(format!("device {name}: {}", Error::from(why)));
             }
         }

@@ -35,7 +35,11 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
         if body.stateful {
             return Err(Error::invalid("with_volumes", "cannot be combined with stateful"));
         }
-        saved_disks::check_allowed(&call.view, &instance, &basalt_model::keys::project::RESTRICTED_SNAPSHOTS)?;
+        saved_disks::check_volume_project_restriction(
+            &call.view,
+            &instance,
+            &basalt_model::keys::project::RESTRICTED_SNAPSHOTS,
+        )?;
     }
     if body.stateful {
         memory::check_can_save(&call.view, &instance)?;

@@ -20,29 +20,37 @@ use crate::{instance_resource, wait};
 struct StateChange {
     intent: Intent,
     restart: bool,
-    stop: StopMode,
+    stop_mode: StopMode,
     /// Whether a VM's memory is saved, or its saved memory is deleted.
-    memory: Memory,
+    memory_handling: Memory,
     /// Phase of the guest once the request has been executed.
     final_phase: Phase,
     description: &'static str,
-    event: &'static str,
+    event_action: &'static str,
 }
 
 fn parse_state_change(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<StateChange, Error> {
     let action =
         body.action.ok_or_else(|| Error::invalid("action", "is missing: start, stop, restart, freeze or unfreeze"))?;
     let memory = memory::requested_memory_handling(state, instance, body)?;
-    let is_running = instance.runs();
+    let is_running = instance.is_running_or_frozen();
     let is_frozen = instance.phase() == Some(Phase::Frozen);
     let starts_by_itself = instance.current_report().is_some_and(Report::starts_by_itself);
     // An instance that failed to start must accept a stop, because it cannot be renamed until then.
-    let has_failed = instance.phase() == Some(Phase::Failed) && instance.run.intent != Intent::Stopped;
+    let has_failed = instance.phase() == Some(Phase::Failed) && instance.desired_run.intent != Intent::Stopped;
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     let stop = stop_mode(body)?;
     let new_change = |intent, phase, description, event| {
         let restart = false;
-        StateChange { intent, restart, stop, memory, final_phase: phase, description, event }
+        StateChange {
+            intent,
+            restart,
+            stop_mode: stop,
+            memory_handling: memory,
+            final_phase: phase,
+            description,
+            event_action: event,
+        }
     };
     match action {
         Action::Start if is_running => refuse("The instance is already running"),
@@ -97,7 +105,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     let operation =
         call.continue_in_operation(call.instance_operation(change.description, &instance), |call, _| async move {
             wait::settled(&call.tasks, instance.id, request_number, change.final_phase).await?;
-            call.publish_instance_event(change.event, &instance);
+            call.publish_instance_event(change.event_action, &instance);
             Ok(Map::new())
         });
     outcome::with_warnings(operation, warnings)
@@ -106,7 +114,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
 /// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
 /// before deleting it.
 async fn stop_on_fenced_member(call: &Call, instance: &Instance) -> Outcome {
-    call.force_run_intent(instance.id, Intent::Stopped).await?;
+    call.set_run_intent_forcibly(instance.id, Intent::Stopped).await?;
     call.publish_instance_event("instance-stopped", instance);
     let operation_spec = call.instance_operation("Stopping instance", instance);
     call.completed_operation(operation_spec)
@@ -116,24 +124,25 @@ async fn stop_on_fenced_member(call: &Call, instance: &Instance) -> Outcome {
 async fn propose_change(call: &Call, instance: &Instance, change: StateChange) -> Result<u64, Error> {
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
     let id = instance.id;
-    let StateChange { intent, restart, stop, .. } = change;
+    let StateChange { intent, restart, stop_mode: stop, .. } = change;
     let requested_at = clock::now();
-    let command = match change.memory {
-        Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at: requested_at },
-        memory @ (Memory::Save | Memory::Forget) => {
-            InstanceCommand::SetRunAndMemory { id, intent, memory, at: requested_at }
+    let command = match change.memory_handling {
+        Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop_mode: stop, at: requested_at },
+        memory @ (Memory::Save | Memory::DiscardSaved) => {
+            InstanceCommand::SetRunAndMemory { id, intent, memory_action: memory, at: requested_at }
         }
     };
     call.propose(Command::Instance(command)).await?;
     // The proposal is already applied here; a later request of another user would only have a higher number.
-    Ok(call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request))
+    Ok(call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number))
 }
 
 /// Changes the state of all instances of a project; skips those that are already in the requested state.
 pub async fn put_bulk(call: Call, body: BulkState) -> Outcome {
     let project = call.project()?;
     let project_instances = call.view.instances.values().filter(|i| i.project == project);
-    let matching_instances = project_instances.filter(|i| call.parameters.kind.is_none_or(|k| k == i.spec.kind));
+    let matching_instances =
+        project_instances.filter(|i| call.parameters.instance_kind.is_none_or(|k| k == i.spec.kind));
     if body.state.action.is_none() {
         return Err(Error::invalid("state.action", "is missing: start, stop, restart, freeze or unfreeze"));
     }
@@ -168,7 +177,7 @@ async fn change_one_of_bulk(call: &Call, instance: Instance, change: StateChange
     };
     match completion.await {
         Ok(()) => {
-            call.publish_instance_event(change.event, &instance);
+            call.publish_instance_event(change.event_action, &instance);
             None
         }
         Err(error) => Some(format!("{}: {error}", instance.name)),

@@ -18,7 +18,7 @@ pub(crate) fn require_stopped(
     command: &Command,
     running_message: &str,
 ) -> Result<(), Error> {
-    if !instance.runs() {
+    if !instance.is_running_or_frozen() {
         return Ok(());
     }
     let mut state = ClusterState::clone(&call.view);
@@ -30,11 +30,11 @@ pub(crate) fn require_stopped(
 /// Marks an instance as stopped in a copy of the state.
 pub(crate) fn simulate_stop(state: &mut ClusterState, id: InstanceId) {
     if let Some(mut instance) = state.instances.get_mut(&id) {
-        let latest_request_number = instance.run.request;
-        instance.run.intent = Intent::Stopped;
+        let latest_request_number = instance.desired_run.request_number;
+        instance.desired_run.intent = Intent::Stopped;
         if let Some(report) = &mut instance.report {
             report.phase = Phase::Stopped;
-            report.request = latest_request_number;
+            report.request_number = latest_request_number;
         }
     }
 }

@@ -134,7 +134,7 @@ pub(crate) fn template_withdrawal_command(instance: &Instance, new_spec: &Spec) 
     }
     let (_, epoch) = instance.placement.owner()?;
     let removed_keys = [(APPLY_TEMPLATE_KEY.to_owned(), None)].into();
-    Some(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, set: removed_keys }))
+    Some(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, changes: removed_keys }))
 }
 
 /// Checks the configuration in a `PATCH`, or that of a new instance.

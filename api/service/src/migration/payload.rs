@@ -21,12 +21,12 @@ pub(super) fn build_payload(
     let source_snapshot = snapshot.map(|name| snapshot::find(volume, name)).transpose()?.map(|record| record.id);
     let pool = volume.pool_name().ok_or_else(|| Error::Refused("the instance has no root disk".into()))?;
     let payload_kind = match volume.record {
-        Record::Root(instance) => instance_kind(instance.spec.kind),
-        Record::Custom(custom_volume) => custom_kind(custom_volume.content),
+        Record::Root(instance) => kind_for_instance(instance.spec.kind),
+        Record::Custom(custom_volume) => kind_for_custom_volume(custom_volume.content),
     };
     let is_running = payload_kind == PayloadKind::Container
         && source_snapshot.is_none()
-        && volume.instance().is_some_and(Instance::runs);
+        && volume.instance().is_some_and(Instance::is_running_or_frozen);
     let (config, snapshots) = describe_for_export(view, volume, &saved_configuration(volume, source_snapshot), |_| {
         source_snapshot.is_none() && !without_snapshots
     });
@@ -53,14 +53,14 @@ fn saved_configuration(volume: Volume<'_>, source_snapshot: Option<SnapshotId>) 
     }
 }
 
-pub(crate) fn instance_kind(kind: Kind) -> PayloadKind {
+pub(crate) fn kind_for_instance(kind: Kind) -> PayloadKind {
     match kind {
         Kind::Container => PayloadKind::Container,
         Kind::VirtualMachine => PayloadKind::Vm,
     }
 }
 
-pub(crate) fn custom_kind(content: Content) -> PayloadKind {
+pub(crate) fn kind_for_custom_volume(content: Content) -> PayloadKind {
     match content {
         Content::Files => PayloadKind::Files,
         Content::Block | Content::Iso => PayloadKind::Disk,

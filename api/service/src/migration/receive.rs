@@ -69,7 +69,7 @@ pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: 
     match mode {
         Mode::Pull(peer) => {
             // Connect before responding: if this fails, clients try the next address of the other server.
-            let mut incoming = call.ports.migrations.open(Transport::Dialled(peer), payload_kind).await?;
+            let mut incoming = call.ports.migrations.open(Transport::Outgoing(peer), payload_kind).await?;
             let pending_records = request.create_records(&call, &mut *incoming).await;
             let (incoming, mut pending_records) = abort_transfer_on_error(incoming, pending_records).await?;
             let warnings = std::mem::take(&mut pending_records.warnings);

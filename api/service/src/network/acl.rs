@@ -26,7 +26,7 @@ fn to_wire(call: &Call, acl: &Acl) -> wire::Acl {
         config: acl.config.clone(),
         ingress: acl.ingress.iter().map(rule_to_wire).collect(),
         egress: acl.egress.iter().map(rule_to_wire).collect(),
-        used_by: call.visible_urls(call.view.acl_users(&acl.id())),
+        used_by: call.visible_urls(call.view.acl_user_urls(&acl.id())),
         project: acl.project.to_string(),
     }
 }
@@ -95,7 +95,7 @@ fn compute_etag(acl: &Acl) -> String {
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Acl> {
-    let projects = call.network_projects()?;
+    let projects = call.listed_network_projects()?;
     let acls = call.view.acls.values().filter(|acl| projects.contains(&acl.project));
     filter.select(acls.map(|acl| (url(&acl.id()), to_wire(&call, acl))))
 }
@@ -171,9 +171,10 @@ pub(crate) fn networks_using_acls(state: &ClusterState, acls: &BTreeSet<AclKey>)
     let interface_networks = state.instances.values().flat_map(|instance| {
         let devices = state.parsed_devices(&instance.project, &instance.spec).into_iter();
         devices.filter_map(|(_, device)| {
-            let nic = device.nic().filter(|nic| !nic.managed.acls.is_empty())?;
+            let nic = device.nic().filter(|nic| !nic.managed_settings.acls.is_empty())?;
             let network = state.resolve_network_name(&instance.project, nic.network()?);
-            let uses_acl = nic.managed.acls.iter().any(|name| acls.contains(&network.in_same_project(name.clone())));
+            let uses_acl =
+                nic.managed_settings.acls.iter().any(|name| acls.contains(&network.in_same_project(name.clone())));
             uses_acl.then_some(network)
         })
     });

@@ -23,7 +23,7 @@ fn to_wire(call: &Call, set: &AddressSet) -> wire::AddressSet {
         description: set.description.clone(),
         config: set.config.clone(),
         addresses: set.addresses.clone(),
-        used_by: call.visible_urls(call.view.address_set_users(&set.id())),
+        used_by: call.visible_urls(call.view.address_set_user_urls(&set.id())),
         project: set.project.to_string(),
     }
 }
@@ -58,7 +58,7 @@ fn trim_addresses(addresses: Vec<String>) -> Vec<String> {
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::AddressSet> {
-    let projects = call.network_projects()?;
+    let projects = call.listed_network_projects()?;
     let sets = call.view.address_sets.values().filter(|set| projects.contains(&set.project) && is_visible(&call, set));
     filter.select(sets.map(|set| (url(&set.id()), to_wire(&call, set))))
 }

@@ -15,7 +15,7 @@ use crate::outcome::{self, ObjectResult};
 use crate::render;
 
 pub async fn list(call: Call) -> ObjectResult<Vec<Allocation>> {
-    let projects = call.projects()?;
+    let projects = call.listed_projects()?;
     let instance_urls = instance_urls_by_mac(&call, &projects);
     let mut allocations = Vec::new();
     for network in call.view.networks.values() {
@@ -53,7 +53,7 @@ fn network_allocations(network: &Network) -> Vec<Allocation> {
     };
     let subnets = subnets.into_iter().flatten().map(|net| (net, None));
     // The router's address on the uplink belongs to the logical network, but is in the uplink's subnet.
-    let router_addresses = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
+    let router_addresses = [network.router_address.ipv4.map(IpAddr::V4), network.router_address.ipv6.map(IpAddr::V6)];
     let router_addresses = router_addresses.into_iter().flatten().map(|ip| (IpNet::from(ip), network.uplink()));
     subnets
         .chain(router_addresses)

@@ -29,7 +29,7 @@ fn to_wire(balancer: &Balancer) -> wire::Balancer {
         target_address: backend.target_address.to_string(),
     };
     wire::Balancer {
-        listen_address: balancer.listen.to_string(),
+        listen_address: balancer.listen_address.to_string(),
         location: String::new(),
         description: balancer.description.clone(),
         config: balancer.config.clone(),
@@ -76,7 +76,7 @@ pub async fn find_visible(
 ) -> Result<(NetworkKey, Balancer), Error> {
     let (network, balancer) = find(call, network_name, listen_address)?;
     let visible_balancers = super::shared::visible_balancers(call, &call.find_network(network_name)?).await;
-    if visible_balancers.iter().all(|other| other.listen != balancer.listen) {
+    if visible_balancers.iter().all(|other| other.listen_address != balancer.listen_address) {
         return Err(Error::NotFound("Network load balancer".into()));
     }
     Ok((network, balancer))
@@ -97,7 +97,7 @@ fn compute_etag(balancer: &Balancer) -> String {
 pub async fn list(call: Call, name: String) -> ListResult<wire::Balancer> {
     let network = call.find_network(&name)?;
     let balancers = super::shared::visible_balancers(&call, &network).await;
-    Ok(balancers.iter().map(|balancer| (url(&network.id(), balancer.listen), to_wire(balancer))).collect())
+    Ok(balancers.iter().map(|balancer| (url(&network.id(), balancer.listen_address), to_wire(balancer))).collect())
 }
 
 pub async fn get(call: Call, network_name: String, listen_address: String) -> ObjectResult<wire::Balancer> {
@@ -108,7 +108,7 @@ pub async fn get(call: Call, network_name: String, listen_address: String) -> Ob
 pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> Outcome {
     let network = call.find_network(&network_name)?.id();
     let balancer = Balancer {
-        listen: listen::parse_address("listen_address", &body.listen_address)?,
+        listen_address: listen::parse_address("listen_address", &body.listen_address)?,
         description: body.description,
         config: listen::clean_config(body.config)?,
         backends: parse_backends(body.backends)?,
@@ -116,11 +116,11 @@ pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> O
         generation: Generation(1),
     };
     // The balancer's ports must be used neither by the cluster itself nor, below, by a proxy device.
-    listen::check_cluster_ports(&call, &network, balancer.listen, &balancer_ranges(&balancer)).await?;
-    let location = url(&network, balancer.listen);
-    let event_source = path(&network, balancer.listen);
+    listen::check_cluster_ports(&call, &network, balancer.listen_address, &balancer_ranges(&balancer)).await?;
+    let location = url(&network, balancer.listen_address);
+    let event_source = path(&network, balancer.listen_address);
     let project = network.project.clone();
-    let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen: balancer.listen };
+    let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen_address: balancer.listen_address };
     listen::check_proxies(&call, &network, &balancer_ranges(&balancer), &BTreeSet::new())?;
     let expect = Expect::Absent;
     let command = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
@@ -160,7 +160,7 @@ pub async fn patch(call: Call, network_name: String, listen_address: String, bod
 
 async fn update(call: &Call, network: NetworkKey, current_balancer: &Balancer, balancer: Balancer) -> Outcome {
     call.check_etag(|| compute_etag(current_balancer))?;
-    let event_source = path(&network, current_balancer.listen);
+    let event_source = path(&network, current_balancer.listen_address);
     let project = network.project.clone();
     listen::check_proxies(call, &network, &balancer_ranges(&balancer), &balancer_ranges(current_balancer))?;
     let expect = Expect::Present(call.expected_generation(current_balancer.generation));
@@ -172,10 +172,10 @@ async fn update(call: &Call, network: NetworkKey, current_balancer: &Balancer, b
 }
 
 pub async fn delete(call: Call, network_name: String, listen_address: String) -> Outcome {
-    let (network, Balancer { listen: listen_address, .. }) = find(&call, &network_name, &listen_address)?;
+    let (network, Balancer { listen_address, .. }) = find(&call, &network_name, &listen_address)?;
     let event_source = path(&network, listen_address);
     let project = network.project.clone();
-    let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen: listen_address };
+    let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen_address };
     let commit = call.propose(Command::Network(removal)).await?;
     call.publish_project_event("network-load-balancer-deleted", event_source, &project);
     call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())

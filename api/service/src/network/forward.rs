@@ -24,7 +24,7 @@ fn to_wire(forward: &Forward) -> wire::Forward {
         target_address: port.target_address.to_string(),
     };
     wire::Forward {
-        listen_address: forward.listen.to_string(),
+        listen_address: forward.listen_address.to_string(),
         location: String::new(),
         description: forward.description.clone(),
         config: forward.config.clone(),
@@ -69,13 +69,14 @@ pub async fn list(call: Call, name: String) -> ListResult<wire::Forward> {
     let network = call.find_network(&name)?;
     // On a shared network, the caller sees only the ports that lead to its own instances.
     let forwards = super::shared::visible_forwards(&call, &network).await;
-    Ok(forwards.iter().map(|forward| (url(&network.id(), forward.listen), to_wire(forward))).collect())
+    Ok(forwards.iter().map(|forward| (url(&network.id(), forward.listen_address), to_wire(forward))).collect())
 }
 
 pub async fn get(call: Call, network_name: String, listen_address: String) -> ObjectResult<wire::Forward> {
     let (_, stored_forward) = find(&call, &network_name, &listen_address)?;
     let visible_forwards = super::shared::visible_forwards(&call, &call.find_network(&network_name)?).await;
-    let visible_forward = visible_forwards.into_iter().find(|forward| forward.listen == stored_forward.listen);
+    let visible_forward =
+        visible_forwards.into_iter().find(|forward| forward.listen_address == stored_forward.listen_address);
     let forward = visible_forward.ok_or_else(|| Error::NotFound("Network forward".into()))?;
     outcome::with_etag(to_wire(&forward), &compute_etag(&forward))
 }
@@ -83,19 +84,22 @@ pub async fn get(call: Call, network_name: String, listen_address: String) -> Ob
 pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Outcome {
     let network = call.find_network(&network_name)?.id();
     let forward = Forward {
-        listen: listen::parse_address("listen_address", &body.listen_address)?,
+        listen_address: listen::parse_address("listen_address", &body.listen_address)?,
         description: body.description,
         config: listen::clean_config(body.config)?,
         ports: parse_ports(body.ports)?,
         generation: Generation(1),
     };
-    listen::check_cluster_ports(&call, &network, forward.listen, &forward_ranges(&forward)).await?;
+    listen::check_cluster_ports(&call, &network, forward.listen_address, &forward_ranges(&forward)).await?;
     listen::check_proxies(&call, &network, &forward_ranges(&forward), &BTreeSet::new())?;
     call.check_network_can_apply(&network).await?;
-    let location = url(&network, forward.listen);
-    let event_source = path(&network, forward.listen);
+    let location = url(&network, forward.listen_address);
+    let event_source = path(&network, forward.listen_address);
     let project = network.project.clone();
-    let removal = Command::Network(NetworkCommand::RemoveForward { network: network.clone(), listen: forward.listen });
+    let removal = Command::Network(NetworkCommand::RemoveForward {
+        network: network.clone(),
+        listen_address: forward.listen_address,
+    });
     let boxed_forward = Box::new(forward.clone());
     let expect = Expect::Absent;
     let command = NetworkCommand::PutForward { network: network.clone(), forward: boxed_forward, expect };
@@ -132,10 +136,10 @@ pub async fn patch(call: Call, network_name: String, listen_address: String, bod
 
 async fn update(call: &Call, network: NetworkKey, current_forward: &Forward, forward: Forward) -> Outcome {
     call.check_etag(|| compute_etag(current_forward))?;
-    listen::check_cluster_ports(call, &network, forward.listen, &forward_ranges(&forward)).await?;
+    listen::check_cluster_ports(call, &network, forward.listen_address, &forward_ranges(&forward)).await?;
     listen::check_proxies(call, &network, &forward_ranges(&forward), &forward_ranges(current_forward))?;
     call.check_network_can_apply(&network).await?;
-    let event_source = path(&network, current_forward.listen);
+    let event_source = path(&network, current_forward.listen_address);
     let project = network.project.clone();
     let expect = Expect::Present(call.expected_generation(current_forward.generation));
     let command = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
@@ -147,11 +151,11 @@ async fn update(call: &Call, network: NetworkKey, current_forward: &Forward, for
 }
 
 pub async fn delete(call: Call, network_name: String, listen_address: String) -> Outcome {
-    let (network, Forward { listen: listen_address, .. }) = find(&call, &network_name, &listen_address)?;
+    let (network, Forward { listen_address, .. }) = find(&call, &network_name, &listen_address)?;
     call.check_network_can_apply(&network).await?;
     let event_source = path(&network, listen_address);
     let project = network.project.clone();
-    let removal = NetworkCommand::RemoveForward { network: network.clone(), listen: listen_address };
+    let removal = NetworkCommand::RemoveForward { network: network.clone(), listen_address };
     let commit = call.propose(Command::Network(removal)).await?;
     call.publish_project_event("network-forward-deleted", event_source, &project);
     call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())

@@ -54,7 +54,8 @@ pub(super) async fn cluster_dhcp_leases(call: &Call, network: &Network) -> Vec<L
     }
     if let Ok(project) = call.project() {
         let path = format!("/1.0/networks/{}/leases?project={project}", network.name);
-        let member_leases = call.query_other_members(|_| Some(path.clone()), members::metadata::<Vec<Lease>>).await;
+        let member_leases =
+            call.query_other_members(|_| Some(path.clone()), members::parse_response_metadata::<Vec<Lease>>).await;
         leases.extend(member_leases.into_iter().flatten());
     }
     leases
@@ -62,7 +63,7 @@ pub(super) async fn cluster_dhcp_leases(call: &Call, network: &Network) -> Vec<L
 
 async fn local_dhcp_leases(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease> {
     let dhcp_leases = call.ports.telemetry.leases(network).await;
-    let location = call.tasks.events.location();
+    let location = call.tasks.events.local_location_name();
     let to_wire = |(mac, address, hostname): (Mac, IpAddr, String)| Lease {
         hostname,
         hwaddr: mac.to_string(),
@@ -100,7 +101,11 @@ fn leases_from_state(call: &Call, network: &Network) -> Vec<Lease> {
             };
             let Some(nic) = device.nic().filter(is_on_network) else { continue };
             let mac = instance.spec.mac(&name, nic.mac);
-            let prefix = if uses_slaac && instance.runs() && !nic.filter.no_ipv6 { network.subnet6() } else { None };
+            let prefix = if uses_slaac && instance.is_running_or_frozen() && !nic.filter.is_ipv6_disabled {
+                network.subnet6()
+            } else {
+                None
+            };
             let slaac_address = prefix.zip(mac).and_then(|(prefix, mac)| eui64(prefix, mac));
             let addresses =
                 nic.addresses().map(|ip| (ip, "static")).chain(slaac_address.map(|ip| (IpAddr::V6(ip), "dynamic")));

@@ -14,12 +14,12 @@ use crate::render;
 /// Returns the state of a logical network, including the names of its router and switch in OVN's northbound database,
 /// and the router's addresses on its uplink.
 pub fn state(call: &Call, network: &Network) -> State {
-    let prefix = network::northbound_prefix(network.number);
+    let prefix = network::northbound_prefix(network.ovn_number);
     let subnets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
     let format_address = |ip: Option<IpAddr>| ip.map(|ip| ip.to_string()).unwrap_or_default();
     State {
         addresses: subnets.into_iter().flatten().map(|net| render::address(net.addr(), net.prefix_len())).collect(),
-        hwaddr: network::router_mac(call.view.cluster_id, network.number).to_string(),
+        hwaddr: network::router_mac(call.view.cluster_id, network.ovn_number).to_string(),
         mtu: i64::try_from(logical::BRIDGE_MTU.of(&network.config)).unwrap_or(i64::MAX),
         state: "up".into(),
         kind: "broadcast".into(),
@@ -27,8 +27,8 @@ pub fn state(call: &Call, network: &Network) -> State {
             chassis: String::new(),
             logical_router: format!("{prefix}-lr"),
             logical_switch: format!("{prefix}-ls-int"),
-            uplink_ipv4: format_address(network.router.ipv4.map(IpAddr::V4)),
-            uplink_ipv6: format_address(network.router.ipv6.map(IpAddr::V6)),
+            uplink_ipv4: format_address(network.router_address.ipv4.map(IpAddr::V4)),
+            uplink_ipv6: format_address(network.router_address.ipv6.map(IpAddr::V6)),
         }),
         ..State::default()
     }
@@ -38,7 +38,7 @@ pub fn state(call: &Call, network: &Network) -> State {
 /// instances that the caller may see.
 pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
     let subnets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
-    let mac = (!network.spans_cluster()).then(|| network::router_mac(call.view.cluster_id, network.number));
+    let mac = (!network.spans_cluster()).then(|| network::router_mac(call.view.cluster_id, network.ovn_number));
     let mut leases: Vec<Lease> = subnets
         .into_iter()
         .flatten()
@@ -56,7 +56,7 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
             port::addressed_ports_of(&call.view, instance).into_iter().filter(|p| p.network.is_same_network(network))
         {
             let (ipv4, ipv6) = port.addresses();
-            let fixed_addresses = [port.fixed.0.map(IpAddr::V4), port.fixed.1.map(IpAddr::V6)];
+            let fixed_addresses = [port.fixed_addresses.0.map(IpAddr::V4), port.fixed_addresses.1.map(IpAddr::V6)];
             leases.extend(ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).map(|ip| Lease {
                 hostname: instance.name.to_string(),
                 hwaddr: port.mac.map(|mac| mac.to_string()).unwrap_or_default(),
@@ -81,14 +81,14 @@ pub(crate) fn router_leases(call: &Call, uplink: &Network) -> Vec<Lease> {
     logical_networks
         .flat_map(|logical_network| {
             let addresses = logical_network
-                .router
+                .router_address
                 .ipv4
                 .map(IpAddr::V4)
                 .into_iter()
-                .chain(logical_network.router.ipv6.map(IpAddr::V6));
+                .chain(logical_network.router_address.ipv6.map(IpAddr::V6));
             addresses.map(|ip| Lease {
                 hostname: format!("{}.uplink", logical_network.name),
-                hwaddr: network::router_mac(call.view.cluster_id, logical_network.number).to_string(),
+                hwaddr: network::router_mac(call.view.cluster_id, logical_network.ovn_number).to_string(),
                 address: ip.to_string(),
                 kind: "uplink".into(),
                 location: String::new(),

@@ -22,7 +22,7 @@ fn to_wire(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
         target_project: peer.target.project.to_string(),
         target_network: peer.target.name.to_string(),
         status: if is_established { "Created" } else { "Pending" }.into(),
-        used_by: call.visible_urls(call.view.acls_naming_peer(&network.id(), Some(&peer.name))),
+        used_by: call.visible_urls(call.view.acl_urls_naming_peer(&network.id(), Some(&peer.name))),
         kind: "local".into(),
     }
 }

@@ -31,7 +31,7 @@ pub(crate) async fn unreachable_target_warnings(
     }
     // The DHCP leases tell on which member each target address is.
     let leases = lease::visible_leases(call, network).await;
-    let listen_address = forward.listen;
+    let listen_address = forward.listen_address;
     let warning_for = |target: IpAddr| {
         let target_leases = leases.iter().filter(|lease| lease.address.parse::<IpAddr>() == Ok(target));
         let target_members = target_leases.map(|lease| lease.location.as_str()).filter(|member| !member.is_empty());

@@ -78,12 +78,14 @@ pub(super) async fn leased_addresses(call: &Call, network: &Network) -> Vec<Allo
 pub(super) fn renumbering_warning(call: &Call, leased_addresses: &[Allocation]) -> Option<String> {
     let view = call.latest_view();
     let is_lost = |lease: &&Allocation| {
-        view.addresses.get(&(lease.instance, lease.device.clone())).is_some_and(|assigned| assigned.ipv4 != lease.ipv4)
+        view.nic_addresses
+            .get(&(lease.instance, lease.device.clone()))
+            .is_some_and(|assigned| assigned.ipv4 != lease.ipv4)
     };
     let affected_instances =
         leased_addresses.iter().filter(is_lost).filter_map(|lease| view.instances.get(&lease.instance));
-    let affected_instances =
-        affected_instances.filter(|instance| instance.may_run() && call.caller.is_allowed_in(&instance.project));
+    let affected_instances = affected_instances
+        .filter(|instance| instance.is_running_or_starting() && call.caller.is_allowed_in(&instance.project));
     let names: Vec<String> =
         affected_instances.map(|instance| format!("{} (project {})", instance.name, instance.project)).collect();
     let names = names.join(", ");

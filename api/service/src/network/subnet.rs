@@ -66,8 +66,10 @@ pub(crate) fn restart_warning(call: &Call, old_network: &Network) -> Option<Stri
         () if new_network.config_value(mtu_key) != old_network.config_value(mtu_key) => "MTU",
         () => return None,
     };
-    let running_instances =
-        view.instances.values().filter(|guest| guest.runs() && call.caller.is_allowed_in(&guest.project));
+    let running_instances = view
+        .instances
+        .values()
+        .filter(|guest| guest.is_running_or_frozen() && call.caller.is_allowed_in(&guest.project));
     let users = running_instances.filter(|guest| {
         let devices = view.parsed_devices(&guest.project, &guest.spec);
         devices
@@ -159,7 +161,8 @@ fn tunnel_mtu(view: &StateView) -> u32 {
     let link_mtu =
         cluster_addresses.iter().filter(|ip| !ip.is_loopback()).find_map(|ip| super::host::mtu_for_address(*ip));
     // A host name may stand for an address of either family.
-    let overhead = span::overhead(cluster_addresses.first().copied().unwrap_or(Ipv6Addr::UNSPECIFIED.into()));
+    let overhead =
+        span::tunnel_overhead_bytes(cluster_addresses.first().copied().unwrap_or(Ipv6Addr::UNSPECIFIED.into()));
     link_mtu.unwrap_or(ETHERNET_MTU).saturating_sub(overhead).max(MIN_IPV6_MTU)
 }
 

@@ -23,7 +23,7 @@ fn to_wire(call: &Call, zone: &Zone) -> wire::Zone {
         name: zone.name.to_string(),
         description: zone.description.clone(),
         config: visible_config(call, zone),
-        used_by: call.visible_urls(call.view.zone_users(&zone.name)),
+        used_by: call.visible_urls(call.view.zone_user_urls(&zone.name)),
         project: zone.project.to_string(),
     }
 }
@@ -68,7 +68,7 @@ fn url(zone: &Zone) -> String {
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Zone> {
-    let projects: BTreeSet<ProjectName> = call.projects()?.iter().map(|p| call.view.zone_project(p)).collect();
+    let projects: BTreeSet<ProjectName> = call.listed_projects()?.iter().map(|p| call.view.zone_project(p)).collect();
     let zones = call.view.zones.values().filter(|zone| projects.contains(&zone.project));
     filter.select(zones.map(|zone| (url(zone), to_wire(&call, &visible_part(&call, zone)))))
 }

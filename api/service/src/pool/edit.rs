@@ -66,7 +66,7 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
     );
     let update = PoolCommand::Update {
         name: pool.name.clone(),
-        expect: call.expected_generation(pool.generation),
+        expected_generation: call.expected_generation(pool.generation),
         description: body
             .description
             .unwrap_or_else(|| if replaces_all { String::new() } else { pool.description.clone() }),
@@ -95,8 +95,8 @@ async fn grow_loop_file(
     requested_config: &Map,
 ) -> Result<Option<(NodeId, String)>, Error> {
     let mut size = None;
-    // The value of a `local` key may differ between members.
-    for key in pool::TABLE.iter().filter(|entry| entry.local).map(|entry| entry.name) {
+    // The value of a `is_member_specific` key may differ between members.
+    for key in pool::TABLE.iter().filter(|entry| entry.is_member_specific).map(|entry| entry.name) {
         let old_value = current_config.get(key);
         let new_value = requested_config.get(key);
         // A request without a target omits the member-specific keys.

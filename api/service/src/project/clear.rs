@@ -29,11 +29,11 @@ pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Re
         check_deletable(call, instance)?;
     }
     for instance in &project_instances {
-        call.force_run_intent(instance.id, Intent::Deleted).await?;
-        call.trace_instance(AUDIT_ACTION, instance);
+        call.set_run_intent_forcibly(instance.id, Intent::Deleted).await?;
+        call.audit_instance_action(AUDIT_ACTION, instance);
     }
     for instance in project_instances {
-        let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
+        let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
         if let Err(error) = wait::gone(&call.tasks, instance.id, request).await {
             // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
             // is repeated.
@@ -48,9 +48,9 @@ pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Re
     for object in call.latest_view().objects_in_project(project) {
         let path = object.path();
         // Objects without a removal command need several commands, or are removed with the project.
-        let Some(removal) = object.removal else { continue };
+        let Some(removal) = object.removal_command else { continue };
         call.propose(removal).await?;
-        call.trace(AUDIT_ACTION, path.clone(), project);
+        call.audit_action(AUDIT_ACTION, path.clone(), project);
         if object.section == Section::Images {
             call.publish_project_event("image-deleted", path, project);
         }
@@ -66,7 +66,7 @@ async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Err
         let remove_devices = ProfileCommand::Update {
             project: project.clone(),
             name: profile.name.clone(),
-            expect: None,
+            expected_generation: None,
             description: profile.description.clone(),
             config: profile.config.clone(),
             devices: Devices::new(),

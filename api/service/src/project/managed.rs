@@ -28,7 +28,7 @@ const SAFE_RESTRICTIONS: [&str; 12] = [
 const RESTRICTIVE_VALUES: [&str; 5] = ["block", "mac", "managed", "required", "unprivileged"];
 
 /// Checks a change from `current_config`, which is empty for a new project, to `requested_config`.
-pub(super) fn check(requested_config: &Map, current_config: &Map) -> Result<(), Error> {
+pub(super) fn check_manager_config(requested_config: &Map, current_config: &Map) -> Result<(), Error> {
     let restricted_key = project::RESTRICTED;
     if !restricted_key.of(requested_config) {
         return Err(Error::Forbidden(format!(

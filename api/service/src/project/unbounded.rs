@@ -8,7 +8,7 @@ use crate::error::Error;
 
 /// Refuses a project that lacks a count limit for a resource whose data `limits.disk` does not count, unless
 /// `current_project`, the project before the change, lacks that limit too.
-pub(super) fn check(project: &Project, current_project: Option<&Project>) -> Result<(), Error> {
+pub(super) fn check_count_limits(project: &Project, current_project: Option<&Project>) -> Result<(), Error> {
     let already_unbounded = current_project.map(missing_count_limits).unwrap_or_default();
     let Some(resource) =
         missing_count_limits(project).into_iter().find(|resource| !already_unbounded.contains(resource))
@@ -18,7 +18,7 @@ pub(super) fn check(project: &Project, current_project: Option<&Project>) -> Res
     let why = format!(
         "{LIMITS_DISK} does not count the data of {}: set {} too, to bound it",
         resource.api_name(),
-        resource.key()
+        resource.limit_key()
     );
     Err(Error::invalid("config", why))
 }

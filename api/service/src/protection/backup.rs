@@ -25,22 +25,22 @@ pub(super) fn assess_volume(view: &ClusterState, id: VolumeId, due_times: &mut D
         );
     };
     let remedy = format!("an administrator can make a new one with `basalt backup run {target_name} NAME`");
-    let series = view.series.get(&(id, target_name.clone()));
+    let series = view.backup_series.get(&(id, target_name.clone()));
     if let Some(series) = series {
-        let damaged_count = series.contents().map_or(0, |contents| contents.damaged);
-        if series.newest != Timestamp::NEVER && series.last_good().is_none() {
+        let damaged_count = series.current_checked_contents().map_or(0, |contents| contents.damaged_count);
+        if series.last_success_at != Timestamp::NEVER && series.last_good_at().is_none() {
             let summary = if damaged_count > 0 { "Damaged" } else { "Deleted" };
             return verdict(Level::Bad, summary, format!("{target_name} has no backup that can be restored; {remedy}"));
         }
-        if failed_trial_time(series).is_some_and(|failed_at| failed_at >= series.newest) {
+        if failed_trial_time(series).is_some_and(|failed_at| failed_at >= series.last_success_at) {
             let reason = format!("an administrator finds the cause with `basalt backup verify {target_name} NAME`");
             return verdict(Level::Bad, "Trial restore failed", reason);
         }
-        if series.last.as_ref().is_some_and(|last_attempt| last_attempt.failed.is_some()) {
+        if series.last_attempt.as_ref().is_some_and(|last_attempt| last_attempt.failure.is_some()) {
             return verdict(Level::Bad, "Last backup failed", format!("`basalt warning list` has the cause; {remedy}"));
         }
     }
-    let Some(series) = series.filter(|series| series.newest != Timestamp::NEVER) else {
+    let Some(series) = series.filter(|series| series.last_success_at != Timestamp::NEVER) else {
         return verdict(Level::Warning, "No backup yet", format!("the first backup to {target_name} is not complete"));
     };
     if due_times.is_overdue(target, volume.config_value(BACKUPS_SCHEDULE.name()), Some(series), volume.created_at()) {
@@ -49,7 +49,7 @@ pub(super) fn assess_volume(view: &ClusterState, id: VolumeId, due_times: &mut D
     if target.owner.is_some_and(|owner| !view.is_online(owner)) {
         return verdict(Level::Warning, "Target offline", format!("the member that has {target_name} is offline"));
     }
-    if series.contents().is_some_and(|contents| contents.damaged > 0) {
+    if series.current_checked_contents().is_some_and(|contents| contents.damaged_count > 0) {
         return verdict(Level::Warning, "Partly damaged", format!("see `basalt backup list {target_name}`"));
     }
     if failed_trial_time(series).is_some() {
@@ -61,7 +61,7 @@ pub(super) fn assess_volume(view: &ClusterState, id: VolumeId, due_times: &mut D
 }
 
 fn failed_trial_time(series: &Series) -> Option<Timestamp> {
-    series.trial.as_ref().filter(|trial| trial.failed.is_some()).map(|trial| trial.at)
+    series.last_trial_restore.as_ref().filter(|trial| trial.failure.is_some()).map(|trial| trial.ended_at)
 }
 
 /// Assesses a backup target together with all the backups in it.
@@ -78,8 +78,12 @@ fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict 
     if target.owner.is_some_and(|owner| !view.is_online(owner)) {
         return verdict(Level::Bad, "Offline", "the member that has its directory is offline: bring it back");
     }
-    let target_series: Vec<&Series> =
-        view.series.iter().filter(|((_, target_name), _)| target_name == name).map(|(_, series)| series).collect();
+    let target_series: Vec<&Series> = view
+        .backup_series
+        .iter()
+        .filter(|((_, target_name), _)| target_name == name)
+        .map(|(_, series)| series)
+        .collect();
     let damaged_count = view.count_damaged_backups(name);
     if damaged_count > 0 {
         let reason = format!("check its storage, then delete what `basalt backup list {name}` shows as damaged");
@@ -91,15 +95,15 @@ fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict 
     }
     let failed_count = target_series
         .iter()
-        .filter(|series| series.last.as_ref().is_some_and(|last_attempt| last_attempt.failed.is_some()))
+        .filter(|series| series.last_attempt.as_ref().is_some_and(|last_attempt| last_attempt.failure.is_some()))
         .count();
     if failed_count > 0 {
         return verdict(Level::Bad, &format!("{failed_count} failed"), "`basalt warning list` has the causes");
     }
-    if target_series.iter().all(|series| series.last_good().is_none()) {
+    if target_series.iter().all(|series| series.last_good_at().is_none()) {
         return verdict(Level::Off, "No backups yet", "");
     }
-    if target.verified.is_none() {
+    if target.last_trial_restore.is_none() {
         return verdict(Level::Warning, "Never verified", format!("run `basalt backup verify {name}`"));
     }
     verdict(Level::Good, "Good", "")

@@ -15,14 +15,14 @@ fn configured_copy_count(view: &ClusterState, instance: &Instance) -> usize {
 }
 
 fn is_copy_current(view: &ClusterState, instance: &Instance, age_secs: u64) -> bool {
-    age_secs <= view.max_copy_age(instance).as_secs()
+    age_secs <= view.max_standby_copy_age(instance).as_secs()
 }
 
 /// Returns the ages in seconds of the standby copies on online members that are assigned to hold one; `None` if the
 /// ages are unknown.
 fn usable_copy_ages(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Option<Vec<u64>> {
     let view = assessor.view;
-    let reported_copies = assessor.copies?.get(&instance.id).into_iter().flatten();
+    let reported_copies = assessor.standby_copy_ages?.get(&instance.id).into_iter().flatten();
     let usable_copies =
         reported_copies.filter(|(member, _)| view.is_online(*member) && view.is_assigned_standby(*member, instance.id));
     Some(usable_copies.map(|(_, age)| *age).collect())
@@ -34,7 +34,7 @@ pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Inst
     if !is_automatic && configured_copy_count(view, instance) == 0 && !view.is_shared_volume(instance.id) {
         return verdict(Level::Off, "Off", "the instance is down while its member is");
     }
-    let is_unassigned = view.standbys_of(instance.id).next().is_none() && !view.is_shared_volume(instance.id);
+    let is_unassigned = view.standby_members_of(instance.id).next().is_none() && !view.is_shared_volume(instance.id);
     if is_unassigned && configured_copy_count(view, instance) > 0 {
         let reason = "no member keeps a standby copy so far; if that lasts, `basalt warning list` has the cause";
         return verdict(Level::Bad, "No copy yet", reason);
@@ -77,7 +77,7 @@ pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Inst
         let reason = "without its member, the voters that are online would be no majority: add or bring back a member";
         return verdict(Level::Bad, "Impossible", reason);
     }
-    if assessor.short_of_memory.contains(&instance.id) {
+    if assessor.instances_short_of_memory.contains(&instance.id) {
         return verdict(Level::Bad, "Impossible", "the other members do not have enough memory for it");
     }
     verdict(Level::Good, "Automatic", "")
@@ -92,7 +92,7 @@ pub(super) fn assess_standby_copies(assessor: &ProtectionAssessor<'_>, instance:
     if configured_count == 0 {
         return verdict(Level::Off, "No standby copy", "");
     }
-    if !view.standbys_of(instance.id).any(|member| view.is_online(member)) {
+    if !view.standby_members_of(instance.id).any(|member| view.is_online(member)) {
         return verdict(Level::Bad, "No copy", "no member that is online keeps one: see `basalt warning list`");
     }
     let Some(ages) = usable_copy_ages(assessor, instance) else {
@@ -101,7 +101,7 @@ pub(super) fn assess_standby_copies(assessor: &ProtectionAssessor<'_>, instance:
     if ages.is_empty() {
         return verdict(Level::Bad, "No copy yet", "the first copy is not complete, or its member does not answer");
     }
-    if let Some(why) = view.standby_copy_blocker(&view.group_of(instance)) {
+    if let Some(why) = view.standby_copy_blocker(&view.instance_group_of(instance)) {
         return verdict(Level::Bad, "Incomplete", why);
     }
     let current_count = ages.iter().filter(|age| is_copy_current(view, instance, **age)).count();

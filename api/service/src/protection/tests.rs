@@ -30,23 +30,26 @@ impl Bed {
             map(&[("replication.targets", "1"), ("replication.failover", "true"), ("backups.target", "nas")]);
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
         state.instances.insert(web.id, web.clone());
-        state.standbys.insert(web.id, [NodeId(2)].into());
+        state.standby_members.insert(web.id, [NodeId(2)].into());
         let mut target = testing::backup_target("nas");
-        target.verified = Some(Verified { at: NOW, what: "web".into(), failed: None });
+        target.last_trial_restore = Some(Verified { ended_at: NOW, restored_name: "web".into(), failure: None });
         let volume = VolumeId::from(web.id);
-        let last = Some(Run { id: SnapshotId(volume.0), at: NOW, failed: None });
-        state.series.insert((volume, target.name.clone()), Series { last, newest: NOW, ..Series::new(volume) });
+        let last = Some(Run { id: SnapshotId(volume.0), ended_at: NOW, failure: None });
+        state.backup_series.insert(
+            (volume, target.name.clone()),
+            Series { last_attempt: last, last_success_at: NOW, ..Series::new(volume) },
+        );
         state.backup_targets.insert(target.name.clone(), target);
         let standing = RaftStatus {
-            me: NodeId(1),
+            local_id: NodeId(1),
             leader: Some(NodeId(1)),
             term: 1,
             voters: MEMBERS.into(),
             learners: Vec::new(),
-            last_contact: None,
-            stale: false,
-            last_log: 1,
-            applied: Version(1),
+            since_leader_contact: None,
+            is_view_stale: false,
+            last_log_index: 1,
+            applied_index: Version(1),
         };
         Bed { state, standing, copies: [(web.id, vec![(NodeId(2), 5)])].into(), web }
     }
@@ -64,7 +67,7 @@ impl Bed {
 
     fn series(&mut self) -> &mut Series {
         let key = (VolumeId::from(self.web.id), testing::backup_target("nas").name);
-        self.state.series.get_mut(&key).unwrap()
+        self.state.backup_series.get_mut(&key).unwrap()
     }
 }
 
@@ -72,10 +75,10 @@ impl Bed {
 fn nothing_is_good_without_a_quorum() {
     let mut bed = Bed::new();
     assert_eq!(bed.levels(), [Level::Good; 4]);
-    bed.standing.stale = true;
-    bed.standing.last_contact = Some(Duration::from_secs(1));
+    bed.standing.is_view_stale = true;
+    bed.standing.since_leader_contact = Some(Duration::from_secs(1));
     assert_eq!(bed.levels(), [Level::Good; 4], "an election changes nothing");
-    bed.standing.last_contact = Some(LEADER_TIMEOUT);
+    bed.standing.since_leader_contact = Some(LEADER_TIMEOUT);
     assert_eq!(bed.levels(), [Level::Unknown; 4]);
 }
 
@@ -98,20 +101,20 @@ fn a_copy_must_exist_and_be_current() {
     assert_eq!(bed.levels()[..2], [Level::Bad; 2]);
     let unasked = ProtectionAssessor::new(&bed.state, &bed.standing, None, NOW).assess(&bed.web);
     assert_eq!([unasked.failover.level, unasked.standby.level], [Level::Unknown; 2]);
-    bed.state.standbys.remove(&bed.web.id);
+    bed.state.standby_members.remove(&bed.web.id);
     assert_eq!(bed.assess_at(NOW).failover.summary, "No copy yet");
 }
 
 #[test]
 fn a_damaged_backup_is_no_backup() {
     let mut bed = Bed::new();
-    bed.series().contents = Some(Contents { newest: NOW, last_good: None, damaged: 1 });
+    bed.series().checked_contents = Some(Contents { as_of_backup_at: NOW, last_good_at: None, damaged_count: 1 });
     assert_eq!(bed.levels()[2..], [Level::Bad; 2]);
-    bed.series().contents = Some(Contents { newest: NOW, last_good: Some(NOW), damaged: 1 });
+    bed.series().checked_contents = Some(Contents { as_of_backup_at: NOW, last_good_at: Some(NOW), damaged_count: 1 });
     assert_eq!(bed.levels()[2..], [Level::Warning, Level::Bad]);
-    bed.series().contents = Some(Contents { newest: NOW, last_good: None, damaged: 0 });
+    bed.series().checked_contents = Some(Contents { as_of_backup_at: NOW, last_good_at: None, damaged_count: 0 });
     assert_eq!(bed.assess_at(NOW).backup.summary, "Deleted");
-    bed.series().newest = NOW.plus_secs(1);
+    bed.series().last_success_at = NOW.plus_secs(1);
     assert_eq!(bed.levels()[2..], [Level::Good; 2], "a new backup supersedes the last check");
 }
 
@@ -119,7 +122,8 @@ fn a_damaged_backup_is_no_backup() {
 fn a_backup_must_be_recent_and_pass_its_trial() {
     let mut bed = Bed::new();
     assert_eq!(bed.assess_at(NOW.plus_secs(2 * 86_400)).backup.summary, "Overdue");
-    bed.series().trial = Some(Verified { at: NOW, what: "web".into(), failed: Some("/srv/secret is gone".into()) });
+    bed.series().last_trial_restore =
+        Some(Verified { ended_at: NOW, restored_name: "web".into(), failure: Some("/srv/secret is gone".into()) });
     assert_eq!(bed.levels()[2..], [Level::Bad; 2]);
     assert!(!bed.assess_at(NOW).backup.reason.contains("secret"), "tenants read it");
 }

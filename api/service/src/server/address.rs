@@ -25,9 +25,9 @@ const CLUSTER_ADDRESS_KEY: &str = "cluster.https_address";
 const DEFAULT_PORT: u16 = 8443;
 
 /// Returns the API address of this member, or before the cluster is initialised, the address that it would announce.
-pub fn api_address_of(call: &Call) -> String {
+pub fn local_api_address(call: &Call) -> String {
     if !call.view.is_initialised() {
-        return bootstrap::reachable_address(call.ports.listen);
+        return bootstrap::reachable_address(call.ports.api_listen_address);
     }
     let local_member = call.view.members.get(&call.local_member_id());
     local_member.map(|m| m.announced.api_address.clone()).unwrap_or_default()
@@ -39,12 +39,14 @@ pub fn api_address_of(call: &Call) -> String {
 /// # Errors
 /// The address is invalid, belongs to another member, or would not reach this member.
 pub(crate) fn take_new_address(call: &Call, requested_config: &mut Map) -> Result<Option<SocketAddr>, Error> {
-    let current_address = api_address_of(call);
+    let current_address = local_api_address(call);
     let mut new_address = None;
     for key in [HTTPS_ADDRESS_KEY, CLUSTER_ADDRESS_KEY] {
         let Some(value) = requested_config.remove(key).filter(|value| *value != current_address) else { continue };
         let address = parse(&value).ok_or_else(|| Error::invalid(key, format!("{value:?} is not an IP address")))?;
-        if let Some(address) = check_reachable(call.ports.listen, address).map_err(|why| Error::invalid(key, why))? {
+        if let Some(address) =
+            check_reachable(call.ports.api_listen_address, address).map_err(|why| Error::invalid(key, why))?
+        {
             new_address.get_or_insert(address);
         }
     }
@@ -109,7 +111,7 @@ pub(crate) async fn announce(call: &Call, address: SocketAddr) -> Result<(), Err
         call.view.members.get(&call.local_member_id()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
     let api_address = address.to_string();
     let host = api_address.rsplit_once(':').map_or("", |(host, _port)| host);
-    let cluster_address = cluster_address(host, call.ports.listen, call.ports.cluster_listen);
+    let cluster_address = cluster_address(host, call.ports.api_listen_address, call.ports.cluster_listen_address);
     let announcement = Announcement { api_address, cluster_address, ..local_member.announced.clone() };
     let command = MemberCommand::Announce { id: local_member.id, announcement: Box::new(announcement) };
     call.propose(Command::Member(command)).await?;

@@ -21,7 +21,7 @@ pub(super) fn warnings(
         .map(|current_instance| state.parsed_devices(project, &current_instance.spec))
         .unwrap_or_default();
     let old_devices: BTreeMap<String, Device> = old_devices.into_iter().collect();
-    let is_running = current_instance.is_some_and(Instance::runs);
+    let is_running = current_instance.is_some_and(Instance::is_running_or_frozen);
     let mut warnings = Vec::new();
     for (name, device) in state.parsed_devices(project, spec) {
         let Some(nic) = device.nic() else { continue };
@@ -84,7 +84,8 @@ mod tests {
         let phase = Phase::Running;
         present.placement = Placement::On { node: NodeId(1), epoch };
         let at = Timestamp(1);
-        present.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        present.report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at });
         let late = reported(&present, "eth0", "ipv4.address", "10.1.0.6");
         assert!(late.starts_with("device eth0: the instance gets 10.1.0.6 with its next DHCP request"), "{late}");
         assert_eq!(reported(&present, "eth0", "ipv4.address", "10.1.0.5"), "", "it has that");

@@ -12,9 +12,9 @@ pub fn warning(
     project: &ProjectName,
     spec: &Spec,
 ) -> Option<String> {
-    let new_interfaces = state.interfaces(project, spec);
+    let new_interfaces = state.interface_names(project, spec);
     let mut lost_interfaces: Vec<String> =
-        state.interfaces(old_project, old_spec).difference(&new_interfaces).cloned().collect();
+        state.interface_names(old_project, old_spec).difference(&new_interfaces).cloned().collect();
     lost_interfaces.retain(|name| !spec.devices.contains_key(name));
     let format_warning = || {
         format!(

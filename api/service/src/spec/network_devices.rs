@@ -20,7 +20,7 @@ pub(super) fn check(state: &ClusterState, devices: &Devices, current_devices: &D
         let refusal = match parse(properties) {
             Some(Device::Proxy(new_proxy)) => match old_device {
                 Some(Device::Proxy(old_proxy))
-                    if old_proxy.listen == new_proxy.listen && old_proxy.bind == new_proxy.bind =>
+                    if old_proxy.listen == new_proxy.listen && old_proxy.listening_side == new_proxy.listening_side =>
                 {
                     None
                 }
@@ -46,8 +46,8 @@ pub(super) fn check(state: &ClusterState, devices: &Devices, current_devices: &D
 /// Returns the error for a proxy that listens on a port that the cluster uses. The addresses of all members count,
 /// because the instance can move to any of them.
 fn cluster_port_conflict(state: &ClusterState, device: &Proxy) -> Option<(&'static str, String)> {
-    // `bind` is the side on which the proxy listens.
-    if device.bind != Side::Member {
+    // `listening_side` is the side on which the proxy listens.
+    if device.listening_side != Side::Member {
         return None;
     }
     let proxy_ranges = listen_ranges(&device.listen);
@@ -81,9 +81,9 @@ fn ineffective_address(state: &ClusterState, device: &Nic, all_devices: &Devices
     if is_managed || all_devices.values().any(|properties| proxy::NAT.of(properties)) {
         return None;
     }
-    let (key, filter_key) = if device.ipv4.is_some() && !device.filter.ipv4 {
+    let (key, filter_key) = if device.ipv4.is_some() && !device.filter.filters_ipv4 {
         (nic::IPV4_ADDRESS.name(), nic::SECURITY_IPV4_FILTERING.name())
-    } else if device.ipv6.is_some() && !device.filter.ipv6 {
+    } else if device.ipv6.is_some() && !device.filter.filters_ipv6 {
         (nic::IPV6_ADDRESS.name(), nic::SECURITY_IPV6_FILTERING.name())
     } else {
         return None;

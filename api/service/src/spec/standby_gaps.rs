@@ -10,8 +10,11 @@ pub(super) fn new_warnings(state: &ClusterState, spec: &Spec, current_instance: 
     let new_instance = Instance { spec: spec.clone(), ..current_instance.clone() };
     new_state.instances.insert(new_instance.id, new_instance.clone());
     let mut messages = Vec::new();
-    for instance in
-        new_state.group_of(&new_instance).instances.into_iter().filter(|i| i.project == current_instance.project)
+    for instance in new_state
+        .instance_group_of(&new_instance)
+        .instances
+        .into_iter()
+        .filter(|i| i.project == current_instance.project)
     {
         let old_warnings = state
             .instances

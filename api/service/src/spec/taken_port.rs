@@ -22,7 +22,7 @@ pub(super) fn describe_conflict(
     devices: &Devices,
     current_devices: &Devices,
 ) -> Option<String> {
-    if proxy.bind != Side::Member {
+    if proxy.listening_side != Side::Member {
         return None;
     }
     let proxy_ranges = listen_ranges(&proxy.listen);
@@ -128,21 +128,23 @@ fn parse_member_proxy(properties: &Map) -> Option<Proxy> {
         return None;
     }
     let Ok(Device::Proxy(proxy)) = device::parse(properties) else { return None };
-    (proxy.bind == Side::Member).then_some(proxy)
+    (proxy.listening_side == Side::Member).then_some(proxy)
 }
 
 /// Returns the port ranges on which a network forward listens.
 pub fn forward_ranges(forward: &Forward) -> BTreeSet<ListenRange> {
-    let ports =
-        forward.port_mappings().into_iter().map(|(transport, port, ..)| (transport, forward.listen, port, port));
-    let all_ports = [Transport::Tcp, Transport::Udp].map(|transport| (transport, forward.listen, 0, u16::MAX));
+    let ports = forward
+        .port_mappings()
+        .into_iter()
+        .map(|(transport, port, ..)| (transport, forward.listen_address, port, port));
+    let all_ports = [Transport::Tcp, Transport::Udp].map(|transport| (transport, forward.listen_address, 0, u16::MAX));
     if forward.default_target().is_some() { ports.chain(all_ports).collect() } else { ports.collect() }
 }
 
 /// Returns the port ranges on which a load balancer listens.
 pub fn balancer_ranges(balancer: &Balancer) -> BTreeSet<ListenRange> {
     let ports = balancer.port_mappings().into_iter();
-    ports.map(|(transport, port, _)| (transport, balancer.listen, port, port)).collect()
+    ports.map(|(transport, port, _)| (transport, balancer.listen_address, port, port)).collect()
 }
 
 pub(super) fn listen_ranges(listen: &Endpoint) -> Vec<ListenRange> {

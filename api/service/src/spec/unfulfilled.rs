@@ -98,7 +98,7 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     let mut faults = Vec::from_iter(failover_fault(state, project, spec));
     if spec.kind == Kind::Container {
         // The keys of the container that its project forbids.
-        let forbidden_settings = state.forbidden_escapes(project, &config);
+        let forbidden_settings = state.forbidden_container_keys(project, &config);
         faults.extend(forbidden_settings.into_iter().map(|(key, why)| (format!("config.{key}"), why)));
         faults.extend(unused_id_range(&spec.config, &config));
     }

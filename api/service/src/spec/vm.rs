@@ -87,7 +87,7 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     }
     let devices = state.expanded_devices(project, spec);
     let config = state.expanded_config(project, spec);
-    let mut faults = microvm::faults(spec, &config, &devices);
+    let mut faults = microvm::engine_conflicts(spec, &config, &devices);
     faults.extend(key_conflicts(&config));
     for (name, properties) in &devices {
         let fault = disk_fault(state, project, name, properties);
@@ -105,8 +105,9 @@ fn disk_fault(state: &ClusterState, project: &ProjectName, name: &str, propertie
             if let Some(message) = device::non_raw_image_error(drive.source.as_ref()) {
                 return Some((format!(".{SOURCE}"), message));
             }
-            let is_cd =
-                drive.is_for_agent() || drive.is_for_cloud_init() || drive.source.to_lowercase().ends_with(".iso");
+            let is_cd = drive.is_guest_agent_disk()
+                || drive.is_for_cloud_init()
+                || drive.source.to_lowercase().ends_with(".iso");
             drive.readonly && !is_cd
         }
         Device::Volume(disk) if disk.path.is_none() => {

@@ -25,7 +25,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
         return Err(Error::invalid("content_type", format!("must be {content}, as for the source")));
     }
     // Record the access to the source in the audit log.
-    call.trace_volume("read-for-copy", &source);
+    call.audit_volume_action("read-for-copy", &source);
     if body.source.refresh {
         let project = call.project()?;
         let target = find::by_name(&call.view, &pool.name, &project, &body.name, call.target()).cloned();
@@ -118,7 +118,7 @@ pub(crate) fn plan_copy(
 ) -> (CopyOf, Vec<Snapshot<VolumeSpec>>) {
     let id_pairs = snapshots.iter().map(|(source_id, record)| (*source_id, record.id)).collect();
     (
-        CopyOf { source, point: source_snapshot, snapshots: id_pairs, moves: false },
+        CopyOf { source, source_snapshot, snapshot_id_pairs: id_pairs, replaces_source: false },
         snapshots.into_iter().map(|(_, record)| record).collect(),
     )
 }
@@ -136,12 +136,12 @@ async fn refresh(
         return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
     }
     fail_if_some(wait::owner_offline_error(&call.view, target.id))?;
-    let SnapshotDifferences { missing: missing_snapshots, obsolete } =
+    let SnapshotDifferences { missing_in_copy: missing_snapshots, obsolete_in_copy: obsolete } =
         if source_snapshot.is_none() && !request_source.volume_only {
-            let source_snapshots = call.view.snapshots_of_any(source.id);
+            let source_snapshots = call.view.snapshots_of_any_volume(source.id);
             compare_with_source(
                 source_snapshots,
-                call.view.snapshots_of_any(target.id),
+                call.view.snapshots_of_any_volume(target.id),
                 request_source.refresh_exclude_older,
             )
         } else {
@@ -150,7 +150,12 @@ async fn refresh(
     let mut snapshots = copied_snapshots(&call.view, &source, target.id);
     snapshots.retain(|(id, _)| missing_snapshots.contains(id));
     let (copy, snapshots) = plan_copy(source.id, source_snapshot, snapshots);
-    let command = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots, obsolete };
+    let command = VolumeCommand::BeginJob {
+        id: target.id,
+        work: Work::Refresh(Box::new(copy)),
+        snapshots,
+        obsolete_snapshots: obsolete,
+    };
     let job_number = super::refresh::begin(&call, &target, &source.config, command).await?;
     call.continue_in_operation(copy_operation_spec(&call), |call, handle| async move {
         handle.set_progress("refresh_progress", format!("Refreshing {}", target.name));

@@ -43,7 +43,7 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
         // The editable fields of a root volume, its description and `user.*` keys, are called its notes.
         return notes::update(call, &instance, body, is_put).await;
     }
-    let volume = find::custom_or_forward(&mut call, params).await?;
+    let volume = find::custom_volume_or_forward(&mut call, params).await?;
 
     if let Some(name) = body.restore.as_deref().filter(|name| !name.is_empty()) {
         return restore(&call, &volume, name).await;
@@ -72,7 +72,7 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
     check_reservation(&call, &volume, &new_volume).await?;
     let update = VolumeCommand::Update {
         id: volume.id,
-        expect: call.expected_generation(volume.generation),
+        expected_generation: call.expected_generation(volume.generation),
         description: new_volume.description,
         config: new_volume.config,
     };
@@ -134,8 +134,8 @@ async fn check_content_fits(call: &Call, new_volume: &CustomVolume) -> Result<()
         return Ok(());
     }
     match volumes.usage(new_volume.id).await? {
-        Some(usage) if usage.used > size => {
-            let why = format!("is less than the {} bytes that the volume already contains", usage.used);
+        Some(usage) if usage.used_bytes > size => {
+            let why = format!("is less than the {} bytes that the volume already contains", usage.used_bytes);
             Err(Error::invalid("config.size", why))
         }
         Some(_) | None => Ok(()),
@@ -153,7 +153,7 @@ async fn check_reservation(call: &Call, current_volume: &CustomVolume, new_volum
     {
         return Ok(());
     }
-    let used_bytes = call.ports.volumes.usage(new_volume.id).await?.map_or(0, |usage| usage.used);
+    let used_bytes = call.ports.volumes.usage(new_volume.id).await?.map_or(0, |usage| usage.used_bytes);
     let missing_bytes = reserved_bytes(new_volume).saturating_sub(reserved_bytes(current_volume).max(used_bytes));
     match call.ports.telemetry.pool_space().get(new_volume.pool.as_str()) {
         Some((free_bytes, _)) if missing_bytes > *free_bytes => {
@@ -169,11 +169,11 @@ async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     let snapshot_name = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
     let restored_snapshot = snapshot::find_of_custom(&call.view, volume, snapshot_name)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
-    let command = VolumeCommand::Begin {
+    let command = VolumeCommand::BeginJob {
         id: volume.id,
         work: Work::Restore(restored_snapshot.id),
         snapshots: Vec::new(),
-        obsolete: Vec::new(),
+        obsolete_snapshots: Vec::new(),
     };
     let job_number = begin_job(call, volume, command).await?;
     wait::job::ended(&call.tasks, volume.id, job_number).await?;
@@ -192,7 +192,7 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
     if params.kind()? == Kind::Image {
         return delete_image(call, &params).await;
     }
-    let volume = find::custom(&call, &params)?;
+    let volume = find::custom_volume(&call, &params)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     check_released(&call, &volume).await?;
     // Refuses the first attempt to delete a volume after an incomplete copy of it.
@@ -226,7 +226,8 @@ fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
         let description = url.replace("/1.0/instances/", "instance ").replace("/1.0/profiles/", "profile ");
         description.replace("?project=", " of project ")
     };
-    let users: Vec<String> = call.visible_urls(call.latest_view().volume_users(id)).iter().map(describe_user).collect();
+    let users: Vec<String> =
+        call.visible_urls(call.latest_view().volume_user_urls(id)).iter().map(describe_user).collect();
     if users.is_empty() { error } else { Error::Refused(format!("{why}: detach it from {}", users.join(", "))) }
 }
 
@@ -234,7 +235,7 @@ fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
 pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
     let view = call.latest_view();
     // A volume that is being deleted no longer holds its name.
-    let deleted_volumes = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.holds_name());
+    let deleted_volumes = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.is_not_being_deleted());
     let deleted_volumes: Vec<VolumeId> = deleted_volumes.map(|volume| volume.id).collect();
     let all_removals = async {
         for id in deleted_volumes {

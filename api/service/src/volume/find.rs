@@ -13,14 +13,14 @@ use crate::wait::owner_offline_error;
 ///
 /// # Errors
 /// There is none of that name, or there are several, or users cannot change volumes of this kind.
-pub fn custom(call: &Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
+pub fn custom_volume(call: &Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
     // Refuses an unknown member in `target=`.
     call.remote_target_member()?;
-    custom_on_member(call, params, call.target())
+    custom_volume_on_member(call, params, call.target())
 }
 
-/// Like [`custom`], for the volume that `member` has.
-pub(crate) fn custom_on_member(
+/// Like [`custom_volume`], for the volume that `member` has.
+pub(crate) fn custom_volume_on_member(
     call: &Call,
     params: &VolumeParams,
     member: Option<&str>,
@@ -77,13 +77,13 @@ pub(crate) fn by_name<'a>(
 /// Returns the volume if this member owns it, or if its owner is offline: see [`check_local`].
 ///
 /// # Errors
-/// Same as [`custom`]; or the volume is [`Error::Elsewhere`].
-pub async fn custom_or_forward(call: &mut Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
+/// Same as [`custom_volume`]; or the volume is [`Error::ForwardTo`].
+pub async fn custom_volume_or_forward(call: &mut Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
     // The volume, or another one with its name, may just have been created or deleted through another member.
-    if custom(call, params).is_err() {
+    if custom_volume(call, params).is_err() {
         call.refresh_with_quorum().await?;
     }
-    let volume = custom(call, params)?;
+    let volume = custom_volume(call, params)?;
     if call.view.is_online(volume.owner) {
         call.forward_unless_local(volume.owner).map(|()| volume)
     } else {
@@ -93,7 +93,7 @@ pub async fn custom_or_forward(call: &mut Call, params: &VolumeParams) -> Result
 
 /// Returns the volume if this member has it, and the request may access its files.
 pub async fn for_file_access(call: &mut Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
-    let volume = custom_or_forward(call, params).await?;
+    let volume = custom_volume_or_forward(call, params).await?;
     check_local(call, &volume)?;
     if volume.stage != Stage::Ready {
         return Err(Error::Conflict(format!("storage volume {} is not there yet", volume.name)));
@@ -144,7 +144,8 @@ mod tests {
     #[test]
     fn a_volume_on_its_way_is_where_it_was() {
         let source = testing::volume("default", "data");
-        let copy = CopyOf { source: source.id, point: None, snapshots: Vec::new(), moves: true };
+        let copy =
+            CopyOf { source: source.id, source_snapshot: None, snapshot_id_pairs: Vec::new(), replaces_source: true };
         let incoming = CustomVolume {
             id: VolumeId(uuid::Uuid::from_u128(2)),
             owner: NodeId(2),

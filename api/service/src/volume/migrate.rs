@@ -21,7 +21,7 @@ pub(crate) async fn send(
     without_snapshots: bool,
     target: Option<Target>,
 ) -> Outcome {
-    let volume = find::custom_or_forward(&mut call, params).await?;
+    let volume = find::custom_volume_or_forward(&mut call, params).await?;
     find::check_local(&call, &volume)?;
     migration::send(&call, Volume::custom(&call.view, &volume), snapshot, without_snapshots, target)
 }
@@ -33,7 +33,7 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
         earlier_copy.as_ref().filter(|earlier_copy| earlier_copy.owner != call.local_member_id())
     {
         // The request is forwarded to the owner of the earlier copy.
-        return Err(Error::Elsewhere(earlier_copy.owner));
+        return Err(Error::ForwardTo(earlier_copy.owner));
     }
     let source = &mut body.source;
     let sender = Target {

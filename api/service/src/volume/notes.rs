@@ -20,14 +20,14 @@ use crate::{etag, spec};
 const MAX_BYTES: usize = 64 << 10;
 
 /// Returns the description and the configuration of the root volume of an instance.
-pub fn read(instance: &Instance) -> (String, Map) {
+pub fn description_and_config(instance: &Instance) -> (String, Map) {
     let json_text = VOLATILE_VOLUME_NOTES.text(&instance.spec.config);
     json_text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
 /// Returns the ETag of the root volume of an instance.
 pub fn compute_etag(instance: &Instance) -> String {
-    etag::of(&(&instance.name, read(instance)))
+    etag::of(&(&instance.name, description_and_config(instance)))
 }
 
 /// Changes the description and the keys. A `PUT` (`is_put`) replaces them, and a `PATCH` is merged into the stored
@@ -35,7 +35,7 @@ pub fn compute_etag(instance: &Instance) -> String {
 pub(super) async fn update(mut call: Call, instance: &Instance, body: Put, is_put: bool) -> Outcome {
     call.require_right(Need::Edit, &instance.project)?;
     call.check_etag(|| compute_etag(instance))?;
-    let (description, config) = if is_put { Default::default() } else { read(instance) };
+    let (description, config) = if is_put { Default::default() } else { description_and_config(instance) };
     let description = body.description.unwrap_or(description);
     let mut config = spec::config_after_patch(&config, body.config.unwrap_or_default());
     config.retain(|_, value| !value.is_empty());
@@ -52,7 +52,8 @@ pub(super) async fn update(mut call: Call, instance: &Instance, body: Put, is_pu
     let no_owner_error = || Error::Refused("the instance is not on a member yet".into());
     let (_, epoch) = instance.placement.owner().ok_or_else(no_owner_error)?;
     let changed_keys = [(VOLATILE_VOLUME_NOTES.to_string(), (!is_empty).then_some(text))].into();
-    call.propose(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, set: changed_keys })).await?;
+    call.propose(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, changes: changed_keys }))
+        .await?;
     call.publish_instance_event("instance-updated", instance);
     outcome::done()
 }

@@ -47,5 +47,5 @@ fn grow_command(copy: &CustomVolume, source_config: &Config) -> Option<Command> 
         return None;
     }
     let CustomVolume { id, generation, description, config, .. } = resized_copy;
-    Some(Command::Volume(VolumeCommand::Update { id, expect: Some(generation), description, config }))
+    Some(Command::Volume(VolumeCommand::Update { id, expected_generation: Some(generation), description, config }))
 }

@@ -23,8 +23,10 @@ pub async fn post(call: Call, params: VolumeParams, body: Change) -> Outcome {
     }
     let volume = match new_owner {
         // A single server reports the location of its volumes as "none".
-        Some(_) => find::custom_on_member(&call, &params, source_location(&body).filter(|member| *member != "none"))?,
-        None => find::custom(&call, &params)?,
+        Some(_) => {
+            find::custom_volume_on_member(&call, &params, source_location(&body).filter(|member| *member != "none"))?
+        }
+        None => find::custom_volume(&call, &params)?,
     };
     let owner = new_owner.unwrap_or(volume.owner);
     let pool = if body.pool.is_empty() { volume.pool.clone() } else { call.find_pool(&body.pool)?.name };
@@ -96,7 +98,7 @@ async fn relocate(call: Call, volume: CustomVolume, moved_volume: CustomVolume) 
     let moved_volume = CustomVolume {
         id,
         epoch: Epoch(1),
-        origin: Origin::Copy(Box::new(CopyOf { moves: true, ..copy })),
+        origin: Origin::Copy(Box::new(CopyOf { replaces_source: true, ..copy })),
         generation: Generation(1),
         stage: Stage::Pending,
         job: JobRecord::default(),

@@ -21,8 +21,8 @@ pub fn to_wire(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::
         description: snapshot.spec.description.clone(),
         content_type: volume.content.as_str().into(),
         config: snapshot.spec.config.clone(),
-        created_at: clock::text(snapshot.created_at),
-        expires_at: Some(clock::text(snapshot.expires_at)),
+        created_at: clock::to_rfc3339(snapshot.created_at),
+        expires_at: Some(clock::to_rfc3339(snapshot.expires_at)),
     }
 }
 
@@ -30,8 +30,8 @@ pub fn to_wire(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::
 pub fn root_to_wire(snapshot: &Snapshot) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
-        created_at: clock::text(snapshot.created_at),
-        expires_at: Some(clock::text(snapshot.expires_at)),
+        created_at: clock::to_rfc3339(snapshot.created_at),
+        expires_at: Some(clock::to_rfc3339(snapshot.expires_at)),
         ..wire::Snapshot::default()
     }
 }
@@ -44,7 +44,7 @@ pub async fn get(call: Call, params: VolumeParams, name: String) -> ObjectResult
         let record = record.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?}")))?;
         return outcome::without_etag(root_to_wire(record));
     }
-    let volume = find::custom(&call, &params)?;
+    let volume = find::custom_volume(&call, &params)?;
     let record = snapshot::find_of_custom(&call.view, &volume, &name)?;
     outcome::with_etag(to_wire(&volume, &record), &compute_etag(&record))
 }
@@ -55,7 +55,7 @@ fn compute_etag(snapshot: &Snapshot<VolumeSpec>) -> String {
 }
 
 pub async fn create(call: Call, params: VolumeParams, body: wire::SnapshotPost) -> Outcome {
-    let volume = find::custom(&call, &params)?;
+    let volume = find::custom_volume(&call, &params)?;
     let build_command = |NewSnapshot { id, name, created_at, expires_at }| {
         let spec = VolumeSpec { description: body.description.clone(), config: volume.config.clone() };
         let volume = volume.id;
@@ -76,7 +76,7 @@ pub async fn put(call: Call, params: VolumeParams, name: String, body: wire::Sna
 }
 
 pub async fn patch(call: Call, params: VolumeParams, name: String, body: wire::SnapshotPut) -> Outcome {
-    let volume = find::custom(&call, &params)?;
+    let volume = find::custom_volume(&call, &params)?;
     let record = snapshot::find_of_custom(&call.view, &volume, &name)?;
     call.check_etag(|| compute_etag(&record))?;
     let expires_at = body.expires_at.map(|text| clock::parse(&text).map_err(|e| Error::invalid("expires_at", e)));
@@ -99,11 +99,11 @@ pub async fn rename(call: Call, params: VolumeParams, name: String, body: wire::
         // `true` leaves out the volume's other snapshots.
         return migrate::send(call, &params, Some(&name), true, body.target).await;
     }
-    let volume = find::custom(&call, &params)?;
+    let volume = find::custom_volume(&call, &params)?;
     snapshot::rename(&call, Volume::custom(&call.view, &volume), &name, body.name).await
 }
 
 pub async fn delete(call: Call, params: VolumeParams, name: String) -> Outcome {
-    let volume = find::custom(&call, &params)?;
+    let volume = find::custom_volume(&call, &params)?;
     snapshot::delete(&call, Volume::custom(&call.view, &volume), &name).await
 }

@@ -30,7 +30,7 @@ pub async fn get(mut call: Call, params: VolumeParams) -> ObjectResult<wire::Sta
     };
     if let Some(owner) = volume.owner.filter(|owner| *owner != call.local_member_id() && call.view.is_online(*owner)) {
         // This error makes the API forward the request to the owner.
-        return Err(Error::Elsewhere(owner));
+        return Err(Error::ForwardTo(owner));
     }
     if volume.owner != Some(call.local_member_id()) {
         // The owner is unavailable. An empty state lets clients still show the rest of the volume.
@@ -42,7 +42,7 @@ pub async fn get(mut call: Call, params: VolumeParams) -> ObjectResult<wire::Sta
         Some(_) | None => None,
     };
     let usage = volumes.usage(volume.id).await?;
-    let usage = usage.map(|usage| wire::Usage { used: usage.used, total: limit.or(usage.size).unwrap_or(0) });
+    let usage = usage.map(|usage| wire::Usage { used: usage.used_bytes, total: limit.or(usage.size).unwrap_or(0) });
     outcome::without_etag(wire::State { usage })
 }
 
@@ -50,7 +50,7 @@ pub async fn get(mut call: Call, params: VolumeParams) -> ObjectResult<wire::Sta
 fn find_measured_volume(call: &Call, params: &VolumeParams) -> Result<Option<MeasuredVolume>, Error> {
     Ok(match params.kind()? {
         Kind::Custom => {
-            let volume = find::custom(call, params)?;
+            let volume = find::custom_volume(call, params)?;
             let size = volume.size();
             let is_file_system = volume.content == Content::Files;
             Some(MeasuredVolume { id: volume.id, owner: Some(volume.owner), pool: volume.pool, size, is_file_system })

@@ -23,7 +23,7 @@ pub async fn created_or_delete(tasks: &TaskContext, volume: VolumeId, id: Snapsh
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating backup: {reason}")))),
             Stage::Pending => owner_offline_error(view, volume).map(Err),
-            Stage::Deleting | Stage::Receiving | Stage::Former => deleted_result(),
+            Stage::Deleting | Stage::Receiving | Stage::Obsolete => deleted_result(),
         }
     })
     .await;

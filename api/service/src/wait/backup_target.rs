@@ -20,16 +20,20 @@ pub async fn saved(
     let series_key = (volume, backup_target.clone());
     until(tasks, |view| {
         let fail_with = |why: String| Some(Err(Error::Refused(why)));
-        let Some(series) = view.series.get(&series_key) else {
+        let Some(series) = view.backup_series.get(&series_key) else {
             return fail_with(
                 "the backup source was moved or deleted meanwhile, or the backup target was deleted".into(),
             );
         };
-        // `current` is the backup in progress, and `last` is the last attempt that has ended.
-        if series.current == Some(id) {
+        // `running_backup_id` is the backup in progress, and `last_attempt` is the last attempt that has ended.
+        if series.running_backup_id == Some(id) {
             return owner_offline_error(view, volume).map(Err);
         }
-        match series.last.as_ref().filter(|last_attempt| last_attempt.id == id).map(|last_attempt| &last_attempt.failed)
+        match series
+            .last_attempt
+            .as_ref()
+            .filter(|last_attempt| last_attempt.id == id)
+            .map(|last_attempt| &last_attempt.failure)
         {
             Some(None) => Some(Ok(())),
             Some(Some(why)) => fail_with(format!("Failed backing up: {why}")),

@@ -141,7 +141,15 @@ mod tests {
         before.placement = Placement::On { node: NodeId(1), epoch };
         assert!(!was_reported_before(&"device a: no".into(), &before));
         let reason = Some("could not change the running instance: device a: no; device b: no".into());
-        before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
+        before.report = Some(Report {
+            epoch,
+            generation,
+            phase,
+            is_root_created: true,
+            request_number: 0,
+            reason,
+            at: Timestamp(1),
+        });
         for (reason, expected) in [
             ("could not change the running instance: device a: no; device b: no", true),
             ("could not change the running instance: device b: no", true),
@@ -164,8 +172,8 @@ mod tests {
             epoch,
             generation: Generation(1),
             phase: Phase::Running,
-            made: true,
-            request: 0,
+            is_root_created: true,
+            request_number: 0,
             reason: Some(cpu.as_str().into()),
             at: Timestamp(1),
         });
@@ -192,7 +200,15 @@ mod tests {
         let mut before = testing::instance("v1");
         before.placement = Placement::On { node: NodeId(1), epoch };
         let reason = Some(old.into());
-        before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
+        before.report = Some(Report {
+            epoch,
+            generation,
+            phase,
+            is_root_created: true,
+            request_number: 0,
+            reason,
+            at: Timestamp(1),
+        });
         let mut after = before.spec.clone();
         after.devices.insert("cd".to_owned(), testing::map(&[("type", "disk")]));
         let reported = |reason: String| omit_old_problems(unapplied(&reason), &before, &after);

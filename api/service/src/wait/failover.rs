@@ -68,12 +68,14 @@ fn failover_result(
         if !instance.is_settled() && view.is_online(new_member) {
             return Err(format!("Starting {name}"));
         }
-        let is_down = instance.run.intent == Intent::Running && !instance.runs();
+        let is_down = instance.desired_run.intent == Intent::Running && !instance.is_running_or_frozen();
         let reported_reason = || instance.current_report()?.reason_text();
         let why = is_down.then(|| reported_reason().unwrap_or_else(|| "it did not start there".into()));
         return Ok(FailoverResult { id: instance.id, new_owner: Some(new_member), reason: why });
     }
-    if let Some(new_member) = instance.placement.moving().and_then(|current_move| view.members.get(&current_move.to?)) {
+    if let Some(new_member) =
+        instance.placement.current_move().and_then(|current_move| view.members.get(&current_move.to?))
+    {
         return Err(format!("Bringing {name} to {}", new_member.name));
     }
     let not_taken_over = |why: String| Ok(FailoverResult { id: instance.id, new_owner: None, reason: Some(why) });
@@ -82,7 +84,7 @@ fn failover_result(
     }
     // Unless the epoch has risen since the fence, a recorded failure belongs to an earlier move.
     let was_tried = instance.pending.highest_epoch > epoch_before_fence;
-    let failure = if was_tried { instance.pending.move_failed.as_ref() } else { None };
+    let failure = if was_tried { instance.pending.move_failure.as_ref() } else { None };
     match failure {
         Some(why) => not_taken_over(why.to_string()),
         None if !view.is_fenced(fenced_member) => not_taken_over("its member is back online".into()),

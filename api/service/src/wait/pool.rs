@@ -13,7 +13,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Gives the members time for another check if they have reported the shared pool of a volume as failed, so that a request
 /// is not refused for an outage that is over.
-pub(crate) async fn await_recovery(tasks: &TaskContext, volume: VolumeId) {
+pub(crate) async fn await_pool_recovery(tasks: &TaskContext, volume: VolumeId) {
     let recovered = async {
         let mut view = tasks.view();
         while has_failed_shared_pool(&view, volume) {

@@ -20,20 +20,23 @@ pub(super) fn migration_text(view: &StateView, current_move: &Move) -> String {
 }
 
 /// Returns the progress of the evacuation or restore ordered at `ordered_at`. That time identifies the order, and is
-/// stored in the field `order` of each instance's evacuation.
+/// stored in the field `ordered_at` of each instance's evacuation.
 pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option<String> {
-    let active_evacuation_of =
-        |i: &Instance| i.pending.evacuation.as_ref().filter(|t| t.order == ordered_at && t.is_in_progress()).cloned();
+    let active_evacuation_of = |i: &Instance| {
+        i.pending.evacuation.as_ref().filter(|t| t.ordered_at == ordered_at && t.is_in_progress()).cloned()
+    };
     let (instance, evacuation) = view.instances.values().find_map(|i| Some((i, active_evacuation_of(i)?)))?;
     let name = format!("{:?} in project {:?}", instance.name.as_str(), instance.project.as_str());
-    Some(match (instance.placement.moving(), evacuation.stage) {
+    Some(match (instance.placement.current_move(), evacuation.stage) {
         (Some(current_move), _) => match current_move.to.and_then(|node| view.members.get(&node)) {
             Some(member) => format!("Migrating {name} to {}", member.name),
             None => format!("Migrating {name}"),
         },
         (None, Stage::Arrived) => format!("Starting {name}"),
         // The guest was not asked to stop, so it is migrated while it runs.
-        (None, Stage::Leaving { moves: true, .. } | Stage::Returning) if instance.run.intent != Intent::Stopped => {
+        (None, Stage::Leaving { moves_away: true, .. } | Stage::Returning)
+            if instance.desired_run.intent != Intent::Stopped =>
+        {
             format!("Migrating {name}")
         }
         (None, Stage::Leaving { .. } | Stage::Returning | Stage::Idle) => format!("Stopping {name}"),
@@ -43,8 +46,8 @@ pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option
 /// Lists the instances that could not be moved as ordered at `ordered_at`, with the reasons.
 pub(super) fn evacuation_failures(view: &StateView, ordered_at: Timestamp) -> Option<String> {
     let describe_failure = |i: &Instance| {
-        let evacuation = i.pending.evacuation.as_ref().filter(|evacuation| evacuation.order == ordered_at)?;
-        Some(format!("{}: {}", i.name, evacuation.failed.as_ref()?))
+        let evacuation = i.pending.evacuation.as_ref().filter(|evacuation| evacuation.ordered_at == ordered_at)?;
+        Some(format!("{}: {}", i.name, evacuation.failure.as_ref()?))
     };
     let mut failures: Vec<String> = view.instances.values().filter_map(describe_failure).collect();
     failures.sort();

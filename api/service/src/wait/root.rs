@@ -33,7 +33,7 @@ pub async fn moved(
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
         if let Some(current_move) =
-            instance.placement.moving().filter(|current_move| current_move.target_epoch == new_epoch)
+            instance.placement.current_move().filter(|current_move| current_move.target_epoch == new_epoch)
         {
             if let Some(stage) = current_move.stage().filter(|stage| *stage != LiveStage::Copying) {
                 if !cutover.has_begun() {
@@ -66,9 +66,9 @@ pub async fn moved(
                 "The instance was moved to {member}, which is offline. {state}"
             ))));
         }
-        let is_down = match instance.run.intent {
+        let is_down = match instance.desired_run.intent {
             Intent::Running => instance.phase() != Some(Phase::Running),
-            Intent::Frozen => !instance.runs(),
+            Intent::Frozen => !instance.is_running_or_frozen(),
             Intent::Stopped | Intent::Deleted => false,
         };
         if is_live && cutover.has_begun() && is_down {
@@ -78,14 +78,14 @@ pub async fn moved(
             return Some(Err(Error::Refused(text)));
         }
         // A VM that stays paused has no downtime.
-        Some(Ok(if instance.run.intent == Intent::Frozen { None } else { cutover.metadata(Instant::now()) }))
+        Some(Ok(if instance.desired_run.intent == Intent::Frozen { None } else { cutover.metadata(Instant::now()) }))
     });
     with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), move_end).await
 }
 
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
 fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Error {
-    let why = match &instance.pending.move_failed {
+    let why = match &instance.pending.move_failure {
         Some(why) if why.has_cause(Cause::TargetRestarted) => "the agent of the target member was restarted".to_owned(),
         Some(why) => why.to_string(),
         None => "the move was aborted".to_owned(),
@@ -109,7 +109,7 @@ fn state_word(instance: &Instance) -> &'static str {
 
 /// Describes the last known state of a guest whose owner is offline.
 fn describe_offline_state(instance: &Instance) -> String {
-    if instance.run.intent == Intent::Running && !instance.is_settled() {
+    if instance.desired_run.intent == Intent::Running && !instance.is_settled() {
         "It may be paused or stopped for the move, and runs again when that member is back".to_owned()
     } else {
         format!("It was {} when that member last reported", state_word(instance))
@@ -136,10 +136,10 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             handle.set_progress(PROGRESS_KEY, "Rebuilding the root file system");
             return None;
         };
-        // A failed rebuild can leave the old root file system in place (`kept_root`). `report.made` means that a root
+        // A failed rebuild can leave the old root file system in place (`kept_root_epoch`). `report.is_root_created` means that a root
         // file system exists, whether old or new.
-        let unchanged_note = if instance.pending.kept_root.is_some() { ", which stays as it was" } else { "" };
-        match (report.made, report.phase) {
+        let unchanged_note = if instance.pending.kept_root_epoch.is_some() { ", which stays as it was" } else { "" };
+        match (report.is_root_created, report.phase) {
             (true, _) if unchanged_note.is_empty() => Some(Ok(())),
             (true, _) | (false, Phase::Failed) => {
                 let why = report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
@@ -160,11 +160,11 @@ pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, desired
     let request_result = settled(tasks, id, request, desired_phase).await;
     let view = tasks.view();
     let Some(instance) = view.instances.get(&id) else { return request_result };
-    match &instance.pending.restore_failed {
+    match &instance.pending.restore_failure {
         Some(why) => {
             Err(Error::Refused(format!("Failed restoring the root file system, which stays as it was: {why}")))
         }
-        None if desired_phase == Phase::Running && instance.pending.restore.is_none() => {
+        None if desired_phase == Phase::Running && instance.pending.last_restore.is_none() => {
             request_result.map_err(restored_not_started_error)
         }
         None => request_result,

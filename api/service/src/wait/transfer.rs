@@ -49,7 +49,7 @@ pub async fn transfer_progress(tasks: &TaskContext, volume: VolumeId) -> Option<
     let node = receiving_member(&view, volume)?;
     let name = &view.members.get(&node)?.name;
     // A root disk has the id of its instance.
-    let current_move = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.moving());
+    let current_move = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.current_move());
     let rounds = async {
         match current_move.and_then(Move::stage) {
             Some(LiveStage::Copying) => tasks.transfers.rounds(node, volume).await,
@@ -70,7 +70,7 @@ pub async fn transfer_progress(tasks: &TaskContext, volume: VolumeId) -> Option<
 }
 
 fn format_progress(label: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Option<String> {
-    let transfer_text = transfer.map(|Transfer { done: done_bytes, total: total_bytes, elapsed }| {
+    let transfer_text = transfer.map(|Transfer { done_bytes, total_bytes, elapsed }| {
         let text = speed::progress_text(label, done_bytes, Some(total_bytes).filter(|bytes| *bytes > 0), elapsed);
         match speed::time_left_text(done_bytes, total_bytes, elapsed) {
             Some(time_left) => format!("{text}, {time_left}"),
@@ -95,7 +95,7 @@ pub async fn count_copy_rounds(tasks: &TaskContext, id: InstanceId) -> Option<u6
 /// Returns the member to which a volume may be in transit.
 fn receiving_member(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
-        Some(instance) => match instance.placement.moving() {
+        Some(instance) => match instance.placement.current_move() {
             Some(moving) => moving.to,
             None if is_incoming(instance) => instance.placement.owner().map(|(node, _)| node),
             None => None,
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_last_changes_are_estimated_after_two_rounds() {
-        let transfer = Some(Transfer { done: 10, total: 20, elapsed: Duration::from_secs(1) });
+        let transfer = Some(Transfer { done_bytes: 10, total_bytes: 20, elapsed: Duration::from_secs(1) });
         let rounds = |count| Some(Rounds { count, last_duration: Duration::from_millis(420) });
         let reported = |transfer, rounds| format_progress("Copying to b", transfer, rounds).unwrap_or_default();
         assert_eq!(reported(transfer, rounds(1)), "Copying to b: 50% (10.00B/s), 1s left");

@@ -29,7 +29,7 @@ fn guest() -> (ServedFiles<Own>, Tree) {
 }
 
 fn to_write(create: u32) -> OpenOptions {
-    OpenOptions { read: true, write: true, create: Some(create), ..OpenOptions::default() }
+    OpenOptions { read: true, write: true, create_mode: Some(create), ..OpenOptions::default() }
 }
 
 #[tokio::test]
@@ -99,10 +99,15 @@ async fn links_and_owners() {
     files.open(tree, file, to_write(0o600)).await.unwrap();
     files.hard_link(tree, file, Path::new("/other")).await.unwrap();
     files.rename(tree, file, Path::new("/other"), true).await.unwrap();
-    let set = SetAttributes { uid: Some(7), mode: Some(0o4711), times: Some((5, 6)), ..SetAttributes::default() };
+    let set = SetAttributes {
+        uid: Some(7),
+        mode: Some(0o4711),
+        access_and_modify_times: Some((5, 6)),
+        ..SetAttributes::default()
+    };
     files.set_attributes(tree, Path::new("/other"), set).await.unwrap();
     let found = files.stat(tree, Path::new("/other"), false).await.unwrap();
-    assert_eq!((found.uid, found.gid, found.mode, found.modified), (7, 0, 0o4711, 6));
+    assert_eq!((found.uid, found.gid, found.mode, found.modified_at_secs), (7, 0, 0o4711, 6));
 }
 
 #[tokio::test]
@@ -111,7 +116,7 @@ async fn a_call_that_is_given_up_ends_its_stream() {
     let file = files.open(tree, Path::new("/file"), to_write(0o600)).await.unwrap();
     // Polled once: the request is sent, but the response is not read.
     assert!(futures_util::FutureExt::now_or_never(file.attributes()).is_none());
-    assert!(matches!(file.attributes().await, Err(FileError::Guest(_))));
+    assert!(matches!(file.attributes().await, Err(FileError::GuestUnreachable(_))));
     assert!(files.stat(tree, Path::new("/file"), true).await.is_ok());
 }
 
@@ -123,7 +128,15 @@ impl FileServers for ListingServer {
     async fn connect(&self, _: Tree) -> Result<Box<dyn ByteStream>, PortError> {
         let (client, mut server) = tokio::io::duplex(64 * 1024);
         let lists = self.0.clone();
-        let of = FileAttributes { kind: FileKind::File, mode: 0, uid: 0, gid: 0, size: 0, links: 1, modified: 0 };
+        let of = FileAttributes {
+            kind: FileKind::File,
+            mode: 0,
+            uid: 0,
+            gid: 0,
+            size: 0,
+            link_count: 1,
+            modified_at_secs: 0,
+        };
         tokio::spawn(async move {
             let mut reported = 0;
             while let Ok(length) = server.read_u32().await {
@@ -171,8 +184,8 @@ async fn names_of_a_guest_are_names_or_end_the_listing() {
     }
     for endless in [vec![], vec![&b"."[..], b".."], odd] {
         let (reported, mut listing) = list(vec![endless]).await;
-        assert!(matches!(reported, Err(FileError::Guest(_))), "{reported:?}");
-        assert!(matches!(listing.next(10).await, Err(FileError::Guest(_))), "the session has ended");
+        assert!(matches!(reported, Err(FileError::GuestUnreachable(_))), "{reported:?}");
+        assert!(matches!(listing.next(10).await, Err(FileError::GuestUnreachable(_))), "the session has ended");
     }
 }
 

@@ -8,16 +8,23 @@ use super::*;
 #[test]
 fn vms_have_the_metrics_of_incus() {
     let seen = LiveState { cpu_ns: 3_000_000_000, steal_ns: 500_000_000, memory_total: 100, ..LiveState::default() };
-    let root = LiveFileSystem { path: "/".into(), size: 9, free: 7, available: 5, ..LiveFileSystem::default() };
+    let root = LiveFileSystem {
+        path: "/".into(),
+        size_bytes: 9,
+        free_bytes: 7,
+        available_bytes: 5,
+        ..LiveFileSystem::default()
+    };
     let reported = LiveState {
         cpu_times: vec![LiveCpuTime { cpu: 1, mode: "iowait".into(), ns: 250_000_000 }],
-        memory_free: Some((20, 30)),
+        memory_free_and_available: Some((20, 30)),
         file_systems: vec![root],
         disk_total: 50,
         ..seen.clone()
     };
     let page = |live| {
-        let sample = InstanceSample { name: "v1".into(), project: "default".into(), kind: "virtual-machine", live };
+        let sample =
+            InstanceSample { name: "v1".into(), project: "default".into(), kind: "virtual-machine", live_state: live };
         render_page(NamingScheme::Incus, &[sample], None, None)
     };
     let own = "name=\"v1\",project=\"default\",type=\"virtual-machine\"}";
@@ -39,11 +46,17 @@ fn vms_have_the_metrics_of_incus() {
 #[test]
 fn labels_are_sorted_and_the_page_ends() {
     let memory_parts = [("active_anon", 3), ("active_file", 4)].map(|(part, bytes)| (part.to_owned(), bytes)).into();
-    let known = LiveState { memory: 10, memory_total: 100, memory_parts, cpus: 2, ..LiveState::default() };
-    let used = LiveDisk { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 };
+    let known = LiveState {
+        memory_used_bytes: 10,
+        memory_total: 100,
+        memory_bytes_by_use: memory_parts,
+        cpu_count: 2,
+        ..LiveState::default()
+    };
+    let used = LiveDisk { read_bytes: 1, read_count: 2, written_bytes: 3, write_count: 4 };
     let disks = [("vda".to_owned(), used)].into();
     let live = LiveState { cpu_user_ns: 1_500_000_000, disks, ..known };
-    let sample = InstanceSample { name: "c1".into(), project: "default".into(), kind: "container", live };
+    let sample = InstanceSample { name: "c1".into(), project: "default".into(), kind: "container", live_state: live };
     let all = [sample];
     let page = render_page(NamingScheme::Lxd, &all, Some(DaemonSample::default()), None);
     assert!(
@@ -62,8 +75,10 @@ fn labels_are_sorted_and_the_page_ends() {
     }
     // Unknown values are left out.
     assert!(!page.contains("lxd_memory_Cached_bytes"), "{page}");
-    let uncounted =
-        InstanceSample { live: LiveState { disks: BTreeMap::new(), ..all[0].live.clone() }, ..all[0].clone() };
+    let uncounted = InstanceSample {
+        live_state: LiveState { disks: BTreeMap::new(), ..all[0].live_state.clone() },
+        ..all[0].clone()
+    };
     assert!(!render_page(NamingScheme::Incus, &[uncounted], None, None).contains("incus_disk_"));
     assert!(page.ends_with("# EOF\n"));
     let ours = render_page(NamingScheme::Basalt, &all, Some(DaemonSample::default()), None);

@@ -19,7 +19,7 @@ pub(crate) fn routes() -> Vec<Route> {
             local::create,
             "Creates a local user, and returns its invitation.",
         )
-        .takes::<wire::UserPost>()
+        .takes_json::<wire::UserPost>()
         .returns::<wire::Link>(),
         Route::post(
             "/1.0/auth/identities/local/{name}/reset",
@@ -28,10 +28,10 @@ pub(crate) fn routes() -> Vec<Route> {
             local::reset,
             "Removes the password of a local user, and returns a link for choosing a new one.",
         )
-        .takes::<wire::UserReset>()
+        .takes_json::<wire::UserReset>()
         .returns::<wire::Link>(),
         Route::post("/1.0/auth/identities/bearer", trusted_callers, no_right, token::create, "Creates an API token.")
-            .takes::<wire::ApiTokenPost>()
+            .takes_json::<wire::ApiTokenPost>()
             .returns::<wire::ApiToken>(),
         Route::get("/1.0/auth/account", trusted_callers, no_right, get_account, "The credentials of the caller.")
             .returns::<wire::Account>(),
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
             set_password,
             "Changes the caller's password.",
         )
-        .takes::<wire::PasswordPut>()
+        .takes_json::<wire::PasswordPut>()
         .returns_nothing(),
         Route::post(
             "/1.0/auth/account/totp",
@@ -51,7 +51,7 @@ pub(crate) fn routes() -> Vec<Route> {
             enable_totp,
             "Offers a TOTP secret, or enrols it.",
         )
-        .takes::<wire::TotpPost>()
+        .takes_json::<wire::TotpPost>()
         .returns::<wire::TotpResult>(),
         Route::post(
             "/1.0/auth/account/totp/disable",
@@ -60,7 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
             disable_totp,
             "Removes the caller's second factor.",
         )
-        .takes::<wire::TotpPost>()
+        .takes_json::<wire::TotpPost>()
         .returns_nothing(),
     ]
 }

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. Those that change something are marked `without_quorum`, because some changes affect only this
+/// Returns the routes. Those that change something are marked `works_without_quorum`, because some changes affect only this
 /// member's memory. For other changes, the handlers ask the quorum themselves.
 pub(crate) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/1.0/auth/logins";
@@ -30,8 +30,8 @@ pub(crate) fn routes() -> Vec<Route> {
             create,
             "Logs in with a link or a password, and sets a cookie.",
         )
-        .without_quorum()
-        .takes::<wire::LoginPost>()
+        .works_without_quorum()
+        .takes_json::<wire::LoginPost>()
         .returns::<wire::LoginResult>(),
         Route::get(COLLECTION_PATH, trusted_callers, no_right, list, "The caller's logins.")
             .with_parameters(&[Parameter::All])
@@ -45,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
             delete,
             "Ends a login; `current` is that of the request.",
         )
-        .without_quorum()
+        .works_without_quorum()
         .returns_nothing(),
         Route::post(
             "/1.0/auth/links",
@@ -54,11 +54,11 @@ pub(crate) fn routes() -> Vec<Route> {
             create_link,
             "Creates a link that logs in as the caller, once.",
         )
-        .without_quorum()
+        .works_without_quorum()
         .returns::<wire::Link>(),
         Route::post("/1.0/auth/links/inspect", Access::Public, no_right, inspect_link, "Says whom a link logs in.")
-            .without_quorum()
-            .takes::<wire::LinkInspect>()
+            .works_without_quorum()
+            .takes_json::<wire::LinkInspect>()
             .returns::<wire::LinkInfo>(),
         Route::post(
             "/1.0/auth/tickets",
@@ -67,8 +67,8 @@ pub(crate) fn routes() -> Vec<Route> {
             create_ticket,
             "Lets a browser download one URL without the proof.",
         )
-        .without_quorum()
-        .takes::<wire::Ticket>()
+        .works_without_quorum()
+        .takes_json::<wire::Ticket>()
         .returns::<wire::Ticket>(),
     ]
 }

@@ -144,7 +144,7 @@ impl BackupFile for ClosedFile {
         snapshots: Vec<SnapshotId>,
         growth: GrowthAllowance,
     ) -> Box<dyn IncomingVolume> {
-        Box::new(DeferredVolume { file: *self, id, snapshots, growth })
+        Box::new(DeferredVolume { file: *self, id, snapshots, growth_allowance: growth })
     }
 }
 
@@ -155,13 +155,13 @@ struct DeferredVolume {
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
     /// How far the restored volume may exceed its size.
-    growth: GrowthAllowance,
+    growth_allowance: GrowthAllowance,
 }
 
 #[async_trait]
 impl IncomingVolume for DeferredVolume {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let DeferredVolume { file, id, snapshots, growth } = *self;
+        let DeferredVolume { file, id, snapshots, growth_allowance: growth } = *self;
         file.backups.open(file.input).await?.restore(id, snapshots, growth).deliver().await
     }
 }

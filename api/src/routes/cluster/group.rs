@@ -11,21 +11,21 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/cluster/groups", Access::Admin, Need::Inspect, list, "Groups of members.")
             .lists::<wire::Group>(),
         Route::post("/1.0/cluster/groups", Access::Admin, Need::Cluster, create, "Creates a group.")
-            .takes::<wire::Group>()
-            .creates(),
+            .takes_json::<wire::Group>()
+            .creates_object(),
         Route::get("/1.0/cluster/groups/{name}", Access::Admin, Need::Inspect, get, "A group.")
             .returns_editable::<wire::Group>(),
         Route::put("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, put, "Replaces a group.")
             .serialized_on_leader("groups")
-            .takes::<wire::GroupPut>()
-            .edits(),
+            .takes_json::<wire::GroupPut>()
+            .edits_object(),
         Route::patch("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, patch, "Changes a group.")
             .serialized_on_leader("groups")
-            .takes::<wire::GroupPut>()
-            .edits(),
+            .takes_json::<wire::GroupPut>()
+            .edits_object(),
         Route::post("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, rename, "Renames a group.")
-            .takes::<Rename>()
-            .creates(),
+            .takes_json::<Rename>()
+            .creates_object(),
         Route::delete("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, delete, "Removes a group.")
             .returns_nothing(),
     ]

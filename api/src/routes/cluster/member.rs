@@ -23,20 +23,20 @@ pub(crate) fn routes() -> Vec<Route> {
             create_join_token,
             "Creates a join token for a host.",
         )
-        .takes::<wire::MemberName>()
+        .takes_json::<wire::MemberName>()
         .starts_operation(),
         Route::get(OBJECT_PATH, Access::Admin, Need::Inspect, get, "A member.").returns_editable::<wire::Member>(),
         Route::put(OBJECT_PATH, Access::Admin, Need::Cluster, put, "Replaces the editable fields of a member.")
             .serialized_on_leader(MEMBERS_LOCK)
-            .takes::<wire::MemberPut>()
-            .edits(),
+            .takes_json::<wire::MemberPut>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, Access::Admin, Need::Cluster, patch, "Changes a member.")
             .serialized_on_leader(MEMBERS_LOCK)
-            .takes::<wire::MemberPut>()
-            .edits(),
+            .takes_json::<wire::MemberPut>()
+            .edits_object(),
         Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a member.")
-            .takes::<wire::MemberName>()
-            .creates(),
+            .takes_json::<wire::MemberName>()
+            .creates_object(),
         Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a member from the cluster.")
             .with_parameters(&[Parameter::Force])
             .returns_nothing(),
@@ -55,7 +55,7 @@ pub(crate) fn routes() -> Vec<Route> {
             set_state,
             "Evacuates, restores or fences a member.",
         )
-        .takes::<wire::MemberStatePost>()
+        .takes_json::<wire::MemberStatePost>()
         .starts_operation(),
         Route::post(
             "/1.0/cluster/members/{name}/plan",
@@ -64,8 +64,8 @@ pub(crate) fn routes() -> Vec<Route> {
             plan_state_change,
             "Previews evacuating, restoring or fencing a member.",
         )
-        .without_quorum()
-        .takes::<wire::MemberStatePost>()
+        .works_without_quorum()
+        .takes_json::<wire::MemberStatePost>()
         .returns::<Vec<basalt_types::migration::Plan>>(),
     ]
 }

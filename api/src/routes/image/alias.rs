@@ -6,7 +6,7 @@ use basalt_types::network::Rename;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. `Access::Owner` admits a restricted client only if its project has its own images instead of
+/// Returns the routes. `Access::ProjectWithOwn` admits a restricted client only if its project has its own images instead of
 /// sharing those of the default project. With `Access::Public`, the handler hides private images from untrusted
 /// callers.
 pub(crate) fn routes() -> Vec<Route> {
@@ -16,47 +16,47 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Alias>(),
         Route::post(
             "/1.0/images/aliases",
-            Access::Owner(ProjectFeature::Images),
+            Access::ProjectWithOwn(ProjectFeature::Images),
             Need::Edit,
             create,
             "Creates an alias.",
         )
-        .takes::<wire::Alias>()
-        .creates(),
+        .takes_json::<wire::Alias>()
+        .creates_object(),
         Route::get("/1.0/images/aliases/{name}", Access::Public, Need::Nothing, get, "An alias.")
             .returns_editable::<wire::Alias>(),
         Route::put(
             "/1.0/images/aliases/{name}",
-            Access::Owner(ProjectFeature::Images),
+            Access::ProjectWithOwn(ProjectFeature::Images),
             Need::Edit,
             put,
             "Replaces an alias.",
         )
         .serialized_on_leader("aliases")
-        .takes::<wire::AliasPut>()
-        .edits(),
+        .takes_json::<wire::AliasPut>()
+        .edits_object(),
         Route::patch(
             "/1.0/images/aliases/{name}",
-            Access::Owner(ProjectFeature::Images),
+            Access::ProjectWithOwn(ProjectFeature::Images),
             Need::Edit,
             patch,
             "Changes an alias.",
         )
         .serialized_on_leader("aliases")
-        .takes::<wire::AliasPut>()
-        .edits(),
+        .takes_json::<wire::AliasPut>()
+        .edits_object(),
         Route::post(
             "/1.0/images/aliases/{name}",
-            Access::Owner(ProjectFeature::Images),
+            Access::ProjectWithOwn(ProjectFeature::Images),
             Need::Edit,
             rename,
             "Renames an alias.",
         )
-        .takes::<Rename>()
-        .creates(),
+        .takes_json::<Rename>()
+        .creates_object(),
         Route::delete(
             "/1.0/images/aliases/{name}",
-            Access::Owner(ProjectFeature::Images),
+            Access::ProjectWithOwn(ProjectFeature::Images),
             Need::Edit,
             delete,
             "Removes an alias.",

@@ -44,7 +44,7 @@ async fn get(call: HttpCall, fingerprint: String) -> Reply {
         let secret = call.query("secret").unwrap_or_default();
         call.image_secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
     }
-    call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
+    call.publish_project_event("image-retrieved", pull::image_url(&image.fingerprint), &image.project);
     Ok(response)
 }
 

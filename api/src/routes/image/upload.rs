@@ -30,7 +30,7 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        // The rule is not `Access::Owner`, because a project that shares the images of the default project may cache
+        // The rule is not `Access::ProjectWithOwn`, because a project that shares the images of the default project may cache
         // downloads there.
         Route::post(
             "/1.0/images",
@@ -39,7 +39,7 @@ pub(crate) fn routes() -> Vec<Route> {
             post,
             "Adds an image from the files in the body, or from another server, a URL or an instance.",
         )
-        .takes::<Post>()
+        .takes_json::<Post>()
         .takes_raw(OCTET_STREAM)
         .starts_operation(),
     ]
@@ -118,7 +118,7 @@ async fn add_from_source(call: HttpCall, body: Body) -> Reply {
     let (request, _reservation) = call.api.body_buffers.read(&call.caller, Request::new(body)).await?;
     let post: Post = read_json(request.into_body()).await?;
     match source::post((*call).clone(), post.clone()).await {
-        Err(Error::Elsewhere(node)) => forward_to_owner(&call, node, &post).await,
+        Err(Error::ForwardTo(node)) => forward_to_owner(&call, node, &post).await,
         outcome => reply::from_accepted_change(outcome?),
     }
 }

@@ -19,12 +19,12 @@ pub(super) fn routes() -> Vec<Route> {
             create,
             "Creates a backup of an instance for download.",
         )
-        .takes::<wire::Post>()
+        .takes_json::<wire::Post>()
         .starts_operation(),
         Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A backup of an instance.")
             .returns::<wire::Backup>(),
         Route::post(OBJECT_PATH, Access::Projects, Need::Protect, rename, "Renames a backup.")
-            .takes::<wire::Rename>()
+            .takes_json::<wire::Rename>()
             .starts_operation(),
         Route::delete(OBJECT_PATH, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
         // `Need::Guest` is the right to access the data of guests.

@@ -40,11 +40,11 @@ pub(crate) fn routes() -> Vec<Route> {
             "Attaches to a console. For `vga` (SPICE) and `vnc` (RFB), each viewer connection needs a websocket \
              with the secret `0`.",
         )
-        .without_quorum()
-        .takes::<Console>()
+        .works_without_quorum()
+        .takes_json::<Console>()
         .starts_operation(),
         Route::delete("/{name}/console", Access::Projects, Need::Console, clear_log, "Clears the console log.")
-            .without_quorum()
+            .works_without_quorum()
             .returns_nothing(),
     ]
 }
@@ -115,8 +115,13 @@ fn start_text_session(
         let (control_secret, control_socket) = handle.expect_socket();
         handle.set_private_metadata("fds", json!({"0": data_secret, "control": control_secret}));
         async move {
-            let session =
-                console::Session { id, terminal_size, data_socket, control_socket, ended: session_ended.clone() };
+            let session = console::Session {
+                id,
+                terminal_size,
+                data_socket,
+                control_socket,
+                session_ended: session_ended.clone(),
+            };
             caller_rights.run_stream(&session_ended, console::run(&*api.ports.guests, session)).await
         }
     })

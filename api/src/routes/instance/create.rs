@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .with_target()
         .with_parameters(&[Parameter::Files, Parameter::Move, Parameter::ShareDisks, Parameter::WithoutVolumes])
-        .takes::<Post>()
+        .takes_json::<Post>()
         .takes_raw(OCTET_STREAM)
         .starts_operation(),
     ]

@@ -19,8 +19,8 @@ use crate::stream::exec::{self, Sockets};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::post("/{name}/exec", Access::Projects, Need::Guest, exec, "Runs a program in the guest.")
-            .without_quorum()
-            .takes::<Exec>()
+            .works_without_quorum()
+            .takes_json::<Exec>()
             .starts_operation(),
     ]
 }

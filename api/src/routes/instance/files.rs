@@ -4,7 +4,7 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 use crate::stream::files;
 
-/// Returns the routes. `Need::Guest` is the right to access the data of guests. `without_quorum` marks routes that
+/// Returns the routes. `Need::Guest` is the right to access the data of guests. `works_without_quorum` marks routes that
 /// change nothing in the cluster's state.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -19,12 +19,12 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_raw(OCTET_STREAM)
         .lists::<files::Entry>(),
         Route::post("/{name}/files", Access::Projects, Need::Guest, post, "Writes a file, a link or a directory.")
-            .without_quorum()
+            .works_without_quorum()
             .with_parameters(&[Parameter::Path])
             .takes_raw(OCTET_STREAM)
             .returns_nothing(),
         Route::delete("/{name}/files", Access::Projects, Need::Guest, delete, "Removes a file or an empty directory.")
-            .without_quorum()
+            .works_without_quorum()
             .with_parameters(&[Parameter::Path])
             .returns_nothing(),
         Route::get(
@@ -37,6 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .with_parameters(&[Parameter::Path, Parameter::Details, Parameter::Follow])
         .returns_raw(OCTET_STREAM)
         .lists::<files::Entry>(),
-        Route::get("/{name}/sftp", Access::Projects, Need::Guest, sftp, "The guest's files by SFTP.").upgrades("SFTP"),
+        Route::get("/{name}/sftp", Access::Projects, Need::Guest, sftp, "The guest's files by SFTP.")
+            .upgrades_to_protocol("SFTP"),
     ]
 }

@@ -35,11 +35,23 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
         let header_text = |name: &str| prefixed_utf8_header(&call.headers, name).map(str::to_owned);
         let purpose = if changes.is_some() { Purpose::Move } else { Purpose::Restore };
         let share_disks = call.flag("share-disks");
-        ImportOptions { project, target, name: header_text("name")?, pool: header_text("pool")?, purpose, share_disks }
+        ImportOptions {
+            project,
+            placement_target: target,
+            name: header_text("name")?,
+            pool: header_text("pool")?,
+            purpose,
+            share_disks,
+        }
     };
     let changes = changes.unwrap_or_default();
     let import = |instance, volumes, received_bytes| {
-        restore((*call).clone(), options, Upload { instance, volumes, without_volumes, changes }, received_bytes)
+        restore(
+            (*call).clone(),
+            options,
+            Upload { instance, volume_files: volumes, without_volumes, move_changes: changes },
+            received_bytes,
+        )
     };
     match file_lengths {
         Some(lengths) => several::receive(&call, &lengths, |(instance, volumes)| import(instance, volumes, None)).await,

@@ -21,8 +21,8 @@ pub(crate) fn routes() -> Vec<Route> {
             put,
             "Replaces the image metadata of an instance.",
         )
-        .takes::<ImageMetadata>()
-        .edits(),
+        .takes_json::<ImageMetadata>()
+        .edits_object(),
         Route::patch(
             "/{name}/metadata",
             Access::Projects,
@@ -30,8 +30,8 @@ pub(crate) fn routes() -> Vec<Route> {
             patch,
             "Changes the image metadata of an instance.",
         )
-        .takes::<ImageMetadata>()
-        .edits(),
+        .takes_json::<ImageMetadata>()
+        .edits_object(),
         Route::get(
             "/{name}/metadata/templates",
             Access::Projects,

@@ -13,7 +13,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/{name}/snapshots", Access::Projects, Need::View, list, "Snapshots of an instance.")
             .lists::<basalt_types::instance::Snapshot>(),
         Route::post("/{name}/snapshots", Access::Projects, Need::Protect, create, "Creates a snapshot.")
-            .takes::<SnapshotPost>()
+            .takes_json::<SnapshotPost>()
             .starts_operation(),
         Route::get("/{name}/snapshots/{snapshot}", Access::Projects, Need::View, get, "A snapshot.")
             .returns_editable::<basalt_types::instance::Snapshot>(),
@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
             put,
             "Sets the expiry of a snapshot.",
         )
-        .takes::<SnapshotPut>()
+        .takes_json::<SnapshotPut>()
         .edits_in_operation(),
         Route::patch(
             "/{name}/snapshots/{snapshot}",
@@ -33,7 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
             patch,
             "Changes the expiry of a snapshot.",
         )
-        .takes::<SnapshotPut>()
+        .takes_json::<SnapshotPut>()
         .edits_in_operation(),
         Route::post(
             "/{name}/snapshots/{snapshot}",
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
             rename,
             "Renames a snapshot, or sends it to another server.",
         )
-        .takes::<Rename>()
+        .takes_json::<Rename>()
         .starts_operation(),
         Route::delete("/{name}/snapshots/{snapshot}", Access::Projects, Need::Protect, delete, "Deletes a snapshot.")
             .starts_operation(),

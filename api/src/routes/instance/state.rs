@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
             put_bulk,
             "Starts, stops, restarts, freezes or unfreezes all instances of a project.",
         )
-        .takes::<BulkState>()
+        .takes_json::<BulkState>()
         .starts_operation(),
         Route::get("/{name}/state", Access::Projects, Need::View, get, "The live state of an instance.")
             .returns::<State>(),
@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
             put,
             "Starts, stops, restarts, freezes or unfreezes.",
         )
-        .takes::<StatePut>()
+        .takes_json::<StatePut>()
         .starts_operation(),
     ]
 }

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route};
 
-/// `Access::Projects` admits all trusted clients. `Access::Owner` admits a restricted client only if its project has
+/// `Access::Projects` admits all trusted clients. `Access::ProjectWithOwn` admits a restricted client only if its project has
 /// its own networks, instead of sharing those of the default project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -18,45 +18,45 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Acl>(),
         Route::post(
             "/1.0/network-acls",
-            Access::Owner(ProjectFeature::Networks),
+            Access::ProjectWithOwn(ProjectFeature::Networks),
             Need::Edit,
             create,
             "Creates an access control list.",
         )
-        .takes::<wire::Acl>()
-        .creates(),
+        .takes_json::<wire::Acl>()
+        .creates_object(),
         Route::get("/1.0/network-acls/{name}", Access::Projects, Need::View, get, "An access control list.")
             .returns_editable::<wire::Acl>(),
         Route::put(
             "/1.0/network-acls/{name}",
-            Access::Owner(ProjectFeature::Networks),
+            Access::ProjectWithOwn(ProjectFeature::Networks),
             Need::Edit,
             put,
             "Replaces a list.",
         )
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::patch(
             "/1.0/network-acls/{name}",
-            Access::Owner(ProjectFeature::Networks),
+            Access::ProjectWithOwn(ProjectFeature::Networks),
             Need::Edit,
             patch,
             "Changes a list.",
         )
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::post(
             "/1.0/network-acls/{name}",
-            Access::Owner(ProjectFeature::Networks),
+            Access::ProjectWithOwn(ProjectFeature::Networks),
             Need::Edit,
             rename,
             "Renames an unused list.",
         )
-        .takes::<Rename>()
-        .creates(),
+        .takes_json::<Rename>()
+        .creates_object(),
         Route::delete(
             "/1.0/network-acls/{name}",
-            Access::Owner(ProjectFeature::Networks),
+            Access::ProjectWithOwn(ProjectFeature::Networks),
             Need::Edit,
             delete,
             "Removes an unused list.",
@@ -76,7 +76,7 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Returns the packets logged by the rules of an ACL on all members; omits members that do not respond.
 async fn get_log(call: HttpCall, name: String) -> Reply {
     let acl = find(&call, &name)?;
-    let mut entries = call.ports.telemetry.acl_log(acl.number).await?;
+    let mut entries = call.ports.telemetry.acl_log(acl.ovn_number).await?;
     let url = format!("{}/log{}", path(&acl.id()), acl.project.query_suffix());
     entries.extend(call.query_other_members(|_| Some(url.clone()), parse_log).await.into_iter().flatten());
     entries.sort_by(|a, b| a.time.cmp(&b.time));

@@ -8,24 +8,26 @@ use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     /// Unrestricted clients, and restricted ones whose project has its own networks.
-    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/network-address-sets/{name}";
     vec![
         Route::get("/1.0/network-address-sets", Access::Projects, Need::View, list, "Address sets.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::AddressSet>(),
         Route::post("/1.0/network-address-sets", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates an address set.")
-            .takes::<wire::AddressSet>()
-            .creates(),
+            .takes_json::<wire::AddressSet>()
+            .creates_object(),
         Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "An address set.")
             .returns_editable::<wire::AddressSet>(),
-        Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a set.").takes::<wire::Put>().edits(),
+        Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a set.")
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a set.")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::post(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a set that no rule references.")
-            .takes::<Rename>()
-            .creates(),
+            .takes_json::<Rename>()
+            .creates_object(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a set that no rule references.")
             .returns_nothing(),
     ]

@@ -7,7 +7,7 @@ use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     /// Unrestricted clients, and restricted ones whose project has its own networks.
-    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/load-balancers/{listen}";
     vec![
         Route::get(
@@ -25,16 +25,16 @@ pub(crate) fn routes() -> Vec<Route> {
             create,
             "Creates a load balancer.",
         )
-        .takes::<wire::Balancer>()
-        .creates(),
+        .takes_json::<wire::Balancer>()
+        .creates_object(),
         Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A load balancer.")
             .returns_editable::<wire::Balancer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a load balancer.")
-            .takes::<wire::BalancerPut>()
-            .edits(),
+            .takes_json::<wire::BalancerPut>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a load balancer.")
-            .takes::<wire::BalancerPut>()
-            .edits(),
+            .takes_json::<wire::BalancerPut>()
+            .edits_object(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a load balancer.")
             .returns_nothing(),
     ]

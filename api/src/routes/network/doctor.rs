@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_model::NodeId;
 use basalt_model::network::{Network, NetworkKind};
-use basalt_service::members::metadata;
+use basalt_service::members::parse_response_metadata;
 use basalt_types::diagnosis::{Diagnosis, Host};
 
 use crate::call::HttpCall;
@@ -33,20 +33,22 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let local_member = call.local_member_id();
     let mut hosts = BTreeMap::new();
     // A host that is not an OVN chassis takes no part in the network.
-    if call.caller.is_from_member || call.view.members.get(&local_member).is_some_and(|m| m.announced.chassis.is_some())
+    if call.caller.is_from_member
+        || call.view.members.get(&local_member).is_some_and(|m| m.announced.ovn_chassis.is_some())
     {
-        hosts.insert(call.local_member_name(), call.ports.diagnostics.switch_state().await);
+        hosts.insert(call.local_member_name(), call.ports.network_diagnostics.switch_state().await);
     }
     if call.caller.is_from_member {
         return reply::sync(Diagnosis { hosts, ..Diagnosis::default() });
     }
-    let other_chassis = call.view.members.values().filter(|m| m.id != local_member && m.announced.chassis.is_some());
+    let other_chassis =
+        call.view.members.values().filter(|m| m.id != local_member && m.announced.ovn_chassis.is_some());
     let shared_call = &call;
     let shared_network = &network;
     let requests = other_chassis
         .map(|m| async move { (m.name.to_string(), switch_report(shared_call, shared_network, m.id).await) });
     hosts.extend(futures_util::future::join_all(requests).await);
-    let findings = call.ports.diagnostics.diagnose(&network, &hosts).await;
+    let findings = call.ports.network_diagnostics.diagnose(&network, &hosts).await;
     let is_healthy = findings.iter().all(|finding| finding.severity != "error");
     reply::sync(Diagnosis { healthy: is_healthy, findings, hosts })
 }
@@ -67,6 +69,6 @@ async fn switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Host
 async fn request_switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Result<Host, Error> {
     let path = format!("/1.0/networks/{}/doctor{}", network.name, network.project.query_suffix());
     let (_, bytes) = call.get_from_member(node, &path).await?;
-    let host = metadata::<Diagnosis>(&bytes)?.hosts.into_values().next();
+    let host = parse_response_metadata::<Diagnosis>(&bytes)?.hosts.into_values().next();
     host.ok_or_else(|| Error::Internal("the member did not report on its switch".into()))
 }

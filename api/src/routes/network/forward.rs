@@ -7,21 +7,21 @@ use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     // Unrestricted clients, and restricted ones whose project has its own networks.
-    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/forwards/{listen}";
     vec![
         Route::get("/1.0/networks/{name}/forwards", Access::Projects, Need::View, list, "Forwards of a network.")
             .lists::<wire::Forward>(),
         Route::post("/1.0/networks/{name}/forwards", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a forward.")
-            .takes::<wire::Forward>()
-            .creates(),
+            .takes_json::<wire::Forward>()
+            .creates_object(),
         Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a forward.")
-            .takes::<wire::ForwardPut>()
-            .edits(),
+            .takes_json::<wire::ForwardPut>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a forward.")
-            .takes::<wire::ForwardPut>()
-            .edits(),
+            .takes_json::<wire::ForwardPut>()
+            .edits_object(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a forward.").returns_nothing(),
     ]
 }

@@ -29,16 +29,16 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn get(call: HttpCall, name: String, listen_address: String) -> Reply {
     let (network, balancer) = balancer::find_visible(&call, &name, &listen_address).await?;
     // OVN 23.03 does not check load balancers with an IPv6 address, because its health checks find the backends by ARP.
-    if balancer.health_check().is_none() || balancer.listen.is_ipv6() {
+    if balancer.health_check().is_none() || balancer.listen_address.is_ipv6() {
         return reply::sync(BalancerState::default());
     }
     if let Some(node) = packet_path::member_with_ovn_access(&call).await {
         // This error makes the API forward the request to that member.
-        return Err(Error::Elsewhere(node));
+        return Err(Error::ForwardTo(node));
     }
     let network = call.find_network(network.name.as_str())?;
     let addresses: Vec<_> = balancer.backends.iter().map(|backend| backend.target_address).collect();
-    let port_checks = call.ports.diagnostics.health_checks(&call.view, &network, &addresses).await?;
+    let port_checks = call.ports.network_diagnostics.health_checks(&call.view, &network, &addresses).await?;
     let named_health_of =
         |backend: &Backend| (backend.name.clone(), health_of_backend(&balancer, backend, &port_checks));
     reply::sync(BalancerState { backend_health: balancer.backends.iter().map(named_health_of).collect() })

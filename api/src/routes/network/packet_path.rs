@@ -21,7 +21,7 @@ pub(crate) async fn logical_network_state(call: &HttpCall, network: &Network) ->
             Err(error) => tracing::debug!(%node, %error, "cannot forward the request: using local data"),
         }
     }
-    let ovn_state = call.ports.diagnostics.traffic_path(&call.view, network).await;
+    let ovn_state = call.ports.network_diagnostics.traffic_path(&call.view, network).await;
     let mut state = logical::state(call, network);
     if let Some(ovn) = &mut state.ovn {
         ovn.chassis = ovn_state
@@ -36,12 +36,12 @@ pub(crate) async fn logical_network_state(call: &HttpCall, network: &Network) ->
 
 /// Returns another member that can query OVN, if this one cannot.
 pub(super) async fn member_with_ovn_access(call: &HttpCall) -> Option<NodeId> {
-    if call.caller.is_from_member || call.ports.diagnostics.has_southbound_database().await {
+    if call.caller.is_from_member || call.ports.network_diagnostics.has_southbound_database().await {
         return None;
     }
     let local_member = call.local_member_id();
     let mut other_chassis =
-        call.view.members.values().filter(|m| m.id != local_member && m.announced.chassis.is_some());
+        call.view.members.values().filter(|m| m.id != local_member && m.announced.ovn_chassis.is_some());
     other_chassis.find(|m| call.view.is_online(m.id)).map(|m| m.id)
 }
 
@@ -61,7 +61,7 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
             project: port.instance.project.to_string(),
             device: port.device.clone(),
             addresses: port
-                .address
+                .allocated_addresses
                 .iter()
                 .flat_map(|allocation| allocation.addresses())
                 .map(|ip| ip.to_string())
@@ -75,7 +75,7 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
     ports.sort_by(|a, b| (&a.project, &a.instance, &a.device).cmp(&(&b.project, &b.instance, &b.device)));
     PacketPath {
         uplink: network.uplink().map(|uplink| uplink.name.to_string()).unwrap_or_default(),
-        gateways: ovn_state.gateways.iter().map(to_gateway).collect(),
+        gateways: ovn_state.gateway_chassis.iter().map(to_gateway).collect(),
         ports,
         // Why the state in OVN is unknown; empty if it is known.
         lacking: ovn_state.southbound_error.clone().unwrap_or_default(),
@@ -86,12 +86,17 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
 fn chassis_location(call: &HttpCall, ovn_state: &TrafficPath, chassis: &str) -> String {
     match member_with_chassis(&call.view, chassis) {
         Some(name) => name,
-        None => ovn_state.hosts.get(chassis).filter(|host| !host.is_empty()).map_or(chassis, String::as_str).to_owned(),
+        None => ovn_state
+            .host_names_by_chassis
+            .get(chassis)
+            .filter(|host| !host.is_empty())
+            .map_or(chassis, String::as_str)
+            .to_owned(),
     }
 }
 
 /// Returns the name of the member with this chassis.
 fn member_with_chassis(state: &ClusterState, chassis: &str) -> Option<String> {
-    let has_chassis = |m: &&basalt_model::member::Member| m.announced.chassis.as_deref() == Some(chassis);
+    let has_chassis = |m: &&basalt_model::member::Member| m.announced.ovn_chassis.as_deref() == Some(chassis);
     state.members.values().find(has_chassis).map(|m| m.name.to_string())
 }

@@ -8,7 +8,7 @@ use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     /// Unrestricted clients, and restricted ones whose project has its own networks.
-    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/peers/{peer}";
     vec![
         Route::get("/1.0/networks/{name}/peers", Access::Projects, Need::View, list, "Peerings of a network.")
@@ -20,16 +20,16 @@ pub(crate) fn routes() -> Vec<Route> {
             create,
             "Creates one side of a peering.",
         )
-        .takes::<wire::Peer>()
-        .creates(),
+        .takes_json::<wire::Peer>()
+        .creates_object(),
         Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "One side of a peering.")
             .returns_editable::<wire::Peer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces one side of a peering.")
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes one side of a peering.")
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes one side of a peering.")
             .returns_nothing(),
     ]

@@ -38,7 +38,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// Returns the route with which members ask each other what they have applied.
-pub(super) fn applied_routes() -> Vec<Route> {
+pub(super) fn applied_version_routes() -> Vec<Route> {
     let summary = "For members only: waits until this member has applied a state version to a part of its host.";
     let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, Need::View, get_apply_errors, summary);
     vec![route.returns::<BTreeMap<String, String>>()]

@@ -63,19 +63,19 @@ async fn get(call: HttpCall) -> Reply {
     let remote_owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.local_member_id());
     if let Some(node) = remote_owner
         && !call.caller.is_from_member
-        && !call.ports.diagnostics.can_trace().await
+        && !call.ports.network_diagnostics.can_trace().await
     {
         // This error makes the API forward the request to the owner.
-        return Err(Error::Elsewhere(node));
+        return Err(Error::ForwardTo(node));
     }
     let trace_request = TraceRequest {
-        port: port.name(),
-        network: port.network.number,
+        source_logical_port: port.name(),
+        network_number: port.network.ovn_number,
         destination,
         payload,
         port_names: port_labels(&call),
     };
-    let mut trace = call.ports.diagnostics.trace(trace_request).await?;
+    let mut trace = call.ports.network_diagnostics.trace(trace_request).await?;
     trace.location = call.local_member_name();
     if !call.caller.has_full_access() {
         // The raw trace names interfaces of other projects.

@@ -16,16 +16,16 @@ pub(crate) fn routes() -> Vec<Route> {
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Zone>(),
         Route::post("/1.0/network-zones", Access::Admin, Need::Cluster, create, "Creates a network zone.")
-            .takes::<wire::Zone>()
-            .creates(),
+            .takes_json::<wire::Zone>()
+            .creates_object(),
         Route::get("/1.0/network-zones/{zone}", Access::Projects, Need::View, get, "A network zone.")
             .returns_editable::<wire::Zone>(),
         Route::put("/1.0/network-zones/{zone}", Access::Admin, Need::Cluster, put, "Replaces a zone.")
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::patch("/1.0/network-zones/{zone}", Access::Admin, Need::Cluster, patch, "Changes a zone.")
-            .takes::<Put>()
-            .edits(),
+            .takes_json::<Put>()
+            .edits_object(),
         Route::delete("/1.0/network-zones/{zone}", Access::Admin, Need::Cluster, delete, "Removes an unused zone.")
             .returns_nothing(),
     ]

@@ -14,7 +14,7 @@ use crate::call::HttpCall;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route, has_file_body};
 
 /// Access rule of requests that change volumes. A restricted client may change the volumes of its own projects.
-const VOLUME_EDITORS: Access = Access::Owner(ProjectFeature::Volumes);
+const VOLUME_EDITORS: Access = Access::ProjectWithOwn(ProjectFeature::Volumes);
 
 pub(crate) fn routes() -> Vec<Route> {
     let relative_routes = vec![
@@ -22,7 +22,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Volume>(),
         Route::post("", VOLUME_EDITORS, Need::Edit, post, "Creates a storage volume.")
-            .takes::<wire::Post>()
+            .takes_json::<wire::Post>()
             .takes_raw(OCTET_STREAM)
             .returns_nothing()
             .starts_operation(),
@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates a storage volume: empty, as a copy (local or from another server), or from a backup file or \
              an ISO image.",
         )
-        .takes::<wire::Post>()
+        .takes_json::<wire::Post>()
         .takes_raw(OCTET_STREAM)
         .returns_nothing()
         .starts_operation(),
@@ -51,11 +51,11 @@ pub(crate) fn routes() -> Vec<Route> {
             edit::put,
             "Replaces a volume's configuration, or restores a snapshot.",
         )
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::patch("/{kind}/{volume}", VOLUME_EDITORS, Need::Edit, edit::patch, "Changes a volume.")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::post(
             "/{kind}/{volume}",
             VOLUME_EDITORS,
@@ -63,8 +63,8 @@ pub(crate) fn routes() -> Vec<Route> {
             relocate::post,
             "Renames a volume, or moves it to another pool, project, member or server.",
         )
-        .takes::<wire::Change>()
-        .creates()
+        .takes_json::<wire::Change>()
+        .creates_object()
         .starts_operation(),
         Route::delete(
             "/{kind}/{volume}",

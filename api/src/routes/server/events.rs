@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .served_while_joining()
             .in_project()
             .with_parameters(&[Parameter::AllProjects, Parameter::Type])
-            .upgrades("a websocket"),
+            .upgrades_to_protocol("a websocket"),
     ]
 }
 
@@ -49,7 +49,7 @@ struct EventFilter {
 impl EventFilter {
     fn accepts(&self, view: &StateView, event: &SerializedEvent) -> bool {
         let is_project_visible = match event.project.as_str() {
-            "" => self.has_full_access || self.uses_shared_object(view, &event.source),
+            "" => self.has_full_access || self.uses_shared_object(view, &event.source_url),
             name => self.projects.as_ref().is_none_or(|projects| projects.iter().any(|p| p.as_str() == name)),
         };
         is_project_visible && self.kinds.contains(&event.kind)
@@ -81,7 +81,7 @@ struct Listener {
     /// events.
     reported_version: Option<Version>,
     /// The stream ends with this lease on the caller's access rights.
-    lease: RightsLease,
+    rights_lease: RightsLease,
     caller: Identity,
 }
 
@@ -141,8 +141,12 @@ async fn listen(call: HttpCall) -> Reply {
     let lease = call.rights_lease();
     let caller = call.caller.clone();
     Ok(upgrade.on_upgrade(move |socket| async move {
-        let mut listener =
-            Listener { socket, reported_version: (!from_all_members).then(Version::default), lease, caller };
+        let mut listener = Listener {
+            socket,
+            reported_version: (!from_all_members).then(Version::default),
+            rights_lease: lease,
+            caller,
+        };
         for event in missed_events.iter().filter(|event| event_filter.accepts(&api.latest_view(), event)) {
             if listener.notify(&api, event).await.is_err() {
                 return;
@@ -163,7 +167,7 @@ fn parse_filter(call: &HttpCall) -> Result<EventFilter, Error> {
         .filter(|k| call.caller.has_full_access() || !matches!(k, Kind::Logging | Kind::NetworkAcl))
         .collect();
     let sees_all_projects = call.flag("all-projects") && call.caller.has_full_access();
-    let projects = if sees_all_projects { None } else { Some(call.projects()?.into_iter().collect()) };
+    let projects = if sees_all_projects { None } else { Some(call.listed_projects()?.into_iter().collect()) };
     Ok(EventFilter { kinds, projects, has_full_access: call.caller.has_full_access() })
 }
 
@@ -187,7 +191,7 @@ async fn stream_events(
     let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
     let mut unanswered_pings = 0;
     let shutdown = api.tasks.spawner.shutdown();
-    let lease = listener.lease.clone();
+    let lease = listener.rights_lease.clone();
     let lease_ended = lease.wait_until_ended();
     tokio::pin!(lease_ended);
     loop {

@@ -37,7 +37,7 @@ async fn get(call: HttpCall) -> Reply {
     let allowed_projects = call.caller.metrics_projects(&call.view);
     let is_visible = |project: &_| allowed_projects.is_none_or(|projects| projects.contains(project));
     let live_states = call.ports.telemetry.local_live_states();
-    let local_instances = call.view.assigned_to(local_member);
+    let local_instances = call.view.instances_owned_by(local_member);
     let local_instances: Vec<_> = local_instances
         .filter(|i| is_visible(&i.project) && requested_project.as_ref().is_none_or(|p| *p == i.project))
         .collect();
@@ -48,7 +48,7 @@ async fn get(call: HttpCall) -> Reply {
                 name: i.name.to_string(),
                 project: i.project.to_string(),
                 kind: i.spec.kind.as_str(),
-                live: live_states.get(&i.id)?.clone(),
+                live_state: live_states.get(&i.id)?.clone(),
             })
         })
         .collect();
@@ -56,8 +56,8 @@ async fn get(call: HttpCall) -> Reply {
     let is_unrestricted = allowed_projects.is_none();
     let daemon = is_unrestricted.then(|| DaemonSample {
         uptime_secs: call.api.started_at.elapsed().as_secs_f64(),
-        operations: call.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),
-        warnings: warning::count_unresolved(&call),
+        operation_count: call.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),
+        warning_count: warning::count_unresolved(&call),
     });
     let registry = is_unrestricted.then_some(&call.api.registry);
     let mut text = protection::render_instance_verdicts(&call, &call.api.standby_copy_cache, &local_instances);

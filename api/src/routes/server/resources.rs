@@ -19,7 +19,7 @@ async fn get(call: HttpCall) -> Reply {
     call.forward_to_target()?;
     let host = call.ports.membership.host_facts();
     let load = call.ports.telemetry.load(call.local_member_id()).unwrap_or_default();
-    let cores = (0..u64::from(host.cpus)).map(|number| Core {
+    let cores = (0..u64::from(host.cpu_count)).map(|number| Core {
         core: number,
         die: 0,
         threads: vec![Thread { id: i64::try_from(number).unwrap_or(i64::MAX), online: true, ..Thread::default() }],
@@ -29,7 +29,7 @@ async fn get(call: HttpCall) -> Reply {
             architecture: host.kernel_architecture,
             // The CPU topology is not read: all CPUs are shown as one socket.
             sockets: vec![Socket { cores: cores.collect(), ..Socket::default() }],
-            total: u64::from(host.cpus),
+            total: u64::from(host.cpu_count),
         },
         memory: Memory {
             used: host.memory_total.saturating_sub(load.memory_available),

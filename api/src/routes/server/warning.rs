@@ -16,8 +16,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/warnings/{id}", Access::Admin, Need::Inspect, get, "A warning.")
             .returns_editable::<wire::Warning>(),
         Route::put("/1.0/warnings/{id}", Access::Admin, Need::Cluster, put, "Marks a warning as acknowledged or new.")
-            .takes::<wire::Put>()
-            .edits(),
+            .takes_json::<wire::Put>()
+            .edits_object(),
         Route::patch(
             "/1.0/warnings/{id}",
             Access::Admin,
@@ -25,8 +25,8 @@ pub(crate) fn routes() -> Vec<Route> {
             put,
             "Marks a warning as acknowledged or new.",
         )
-        .takes::<wire::Put>()
-        .edits(),
+        .takes_json::<wire::Put>()
+        .edits_object(),
         Route::delete("/1.0/warnings/{id}", Access::Admin, Need::Cluster, delete, "Deletes a warning.")
             .returns_nothing(),
     ]

@@ -58,7 +58,7 @@ pub(super) async fn list_entries(
             mode,
             uid: attributes.uid,
             gid: attributes.gid,
-            modified: attributes.modified,
+            modified: attributes.modified_at_secs,
         }
     };
     let mut entries = read(files, tree, path, max_bytes, to_entry).await?;

@@ -21,8 +21,8 @@ pub(super) async fn receive(
     new_attributes: SetAttributes,
     body: Body,
 ) -> Result<(), Error> {
-    let content = Arc::clone(upload.content());
-    let is_overwriting = upload.existing().is_some();
+    let content = Arc::clone(upload.new_content_file());
+    let is_overwriting = upload.existing_file().is_some();
     let (body_end_sender, body_end_receiver) = oneshot::channel();
     let (outcome_sender, outcome) = oneshot::channel();
     // Commit or discard in a separate task: this future is dropped if the client disconnects.

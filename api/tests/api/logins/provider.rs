@@ -33,7 +33,7 @@ async fn user(world: &World) -> IdentityId {
     let mapping = json!({"name": "staff", "groups": ["operator"]});
     world.client().post("/1.0/auth/identity-provider-groups", mapping).await.ok();
     let oidc = Oidc { issuer: ISSUER.into(), subject: "s".into(), provider_groups: ["staff".to_owned()].into() };
-    let seen = AccessCommand::SeenAtProvider { id: "s".into(), name: "ann".into(), oidc, at: clock::now() };
+    let seen = AccessCommand::RecordOidcUser { id: "s".into(), name: "ann".into(), oidc, at: clock::now() };
     world.propose(Command::Access(seen)).await;
     IdentityId::new(Method::Oidc, "s")
 }
@@ -45,7 +45,7 @@ async fn an_access_token_makes_no_other_credential() {
     let forwarded = who.with_rights_for(Need::Nothing, &world.state()).to_header_value();
     // The caller, as a member forwards it after checking its access token.
     let send = async |request: http::request::Builder| {
-        let certificate = Arc::new(PeerCertificate { fingerprint: member(1).certificate, der: Vec::new() });
+        let certificate = Arc::new(PeerCertificate { fingerprint: member(1).certificate_fingerprint, der: Vec::new() });
         let origin = Origin::Cluster { certificate, remote: "127.0.0.1:1".parse().unwrap() };
         let request = request.extension(origin).header("x-basalt-forwarded", &forwarded);
         let request = request.body(Body::from(json!({"name": "ci"}).to_string())).unwrap();

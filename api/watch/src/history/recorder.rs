@@ -67,9 +67,9 @@ impl Recorder {
     /// Does all work for the time `now`, in seconds since 1970.
     pub async fn run_pass(&mut self, now: u64) {
         let view = self.service.latest_view();
-        let local_member = self.service.tasks.cluster.raft_status().me;
+        let local_member = self.service.tasks.cluster.raft_status().local_id;
         let Some(member) = view.members.get(&local_member) else { return };
-        let samples = self.take_samples(local_member, member.announced.memory);
+        let samples = self.take_samples(local_member, member.announced.memory_bytes);
         log_failure(run_blocking(&self.store, move |store| store.record(now, samples)).await);
         self.fetch_moved_histories(&view, local_member, now).await;
         self.clean_up(&view, local_member, now).await;
@@ -83,7 +83,11 @@ impl Recorder {
             .map(|(id, live_state)| {
                 (
                     Object::Instance(id),
-                    build_point(live_state.rates, none_if_zero(live_state.memory), none_if_zero(live_state.disk_used)),
+                    build_point(
+                        live_state.rates,
+                        none_if_zero(live_state.memory_used_bytes),
+                        none_if_zero(live_state.disk_used),
+                    ),
                 )
             })
             .collect();
@@ -106,7 +110,7 @@ impl Recorder {
             .and_then(|(sampled_at, earlier_counters)| counters.rates_since(earlier_counters, sampled_at.elapsed()));
         let used_bytes = telemetry
             .load(local_member)
-            .map(|load| total_memory.saturating_sub(load.memory_available + load.memory_cached));
+            .map(|load| total_memory.saturating_sub(load.memory_available + load.zfs_cache_bytes));
         samples.push((Object::Member, build_point(rates, used_bytes, used_in_pools)));
         samples
     }
@@ -117,8 +121,8 @@ impl Recorder {
         self.fetched_epochs.retain(|id, _| view.instances.contains_key(id));
         let mut requests_per_member = BTreeMap::<NodeId, usize>::new();
         let plan_fetch = |instance: &Instance| {
-            // `placed` records why the instance is on its member, and `from` is its previous owner.
-            let previous_owner = instance.pending.placed.as_ref()?.from?;
+            // `placement_reason` records why the instance is on its member, and `previous_owner` is its previous owner.
+            let previous_owner = instance.pending.placement_reason.as_ref()?.previous_owner?;
             let (_, epoch) = instance.placement.owner()?;
             if !view.is_online(previous_owner) || self.fetched_epochs.get(&instance.id) == Some(&epoch) {
                 return None;
@@ -127,7 +131,7 @@ impl Recorder {
             *count += 1;
             (*count <= MAX_FETCHES_PER_PASS).then_some((instance.id, epoch, previous_owner))
         };
-        let fetches: Vec<_> = view.assigned_to(local_member).filter_map(plan_fetch).collect();
+        let fetches: Vec<_> = view.instances_owned_by(local_member).filter_map(plan_fetch).collect();
         let responses =
             join_all(fetches.iter().map(|(id, _, previous_owner)| self.previous_owners.history(*previous_owner, *id)))
                 .await;
@@ -149,7 +153,7 @@ impl Recorder {
         let old_departure_times = std::mem::take(&mut self.departure_times);
         for object in &objects {
             if let Object::Instance(id) = object
-                && view.instances.get(id).is_some_and(|instance| !instance.placement.concerns(local_member))
+                && view.instances.get(id).is_some_and(|instance| !instance.placement.is_on_or_moving_to(local_member))
             {
                 self.departure_times.insert(*id, old_departure_times.get(id).copied().unwrap_or(now));
             }
@@ -158,12 +162,12 @@ impl Recorder {
             Object::Member => false,
             Object::Pool(name) => !view.pools.contains_key(name),
             Object::Instance(id) => view.instances.get(id).is_none_or(|instance| {
-                !instance.placement.concerns(local_member)
+                !instance.placement.is_on_or_moving_to(local_member)
                     && self.departure_times.get(id).is_some_and(|departed_at| now >= departed_at + RETENTION_SECS)
             }),
         };
         objects.retain(|object| is_obsolete(view, object));
-        if objects.is_empty() || self.service.tasks.cluster.raft_status().stale {
+        if objects.is_empty() || self.service.tasks.cluster.raft_status().is_view_stale {
             return;
         }
         // After a restart, the local state may be older than the files.
@@ -178,8 +182,15 @@ impl Recorder {
 /// value.
 fn build_point(rates: Option<Rates>, memory: Option<u64>, disk: Option<u64>) -> Point {
     let [memory, disk] = [memory, disk].map(|bytes| bytes.map_or(f32::NAN, |bytes| bytes as f32));
-    let [cpu, read_rate, write_rate, receive_rate, send_rate] =
-        rates.map_or([f32::NAN; 5], |rates| [rates.cpu, rates.read, rates.written, rates.received, rates.sent]);
+    let [cpu, read_rate, write_rate, receive_rate, send_rate] = rates.map_or([f32::NAN; 5], |rates| {
+        [
+            rates.busy_cpus,
+            rates.disk_read_rate,
+            rates.disk_write_rate,
+            rates.network_receive_rate,
+            rates.network_send_rate,
+        ]
+    });
     [cpu, cpu, memory, disk, read_rate, write_rate, receive_rate, send_rate]
 }
 

@@ -15,13 +15,13 @@ const PEAK_COLUMN: usize = 1;
 pub(super) struct Ring {
     pub(super) step_secs: u64,
     /// The newest slot.
-    head: u64,
+    newest_slot: u64,
     points: Vec<Point>,
 }
 
 impl Ring {
     pub(super) fn new(step_secs: u64, slots: usize) -> Self {
-        Ring { step_secs, head: 0, points: vec![GAP; slots] }
+        Ring { step_secs, newest_slot: 0, points: vec![GAP; slots] }
     }
 
     fn slot_count(&self) -> u64 {
@@ -33,12 +33,12 @@ impl Ring {
     }
 
     fn stored_slots(&self) -> RangeInclusive<u64> {
-        self.head.saturating_sub(self.slot_count() - 1)..=self.head
+        self.newest_slot.saturating_sub(self.slot_count() - 1)..=self.newest_slot
     }
 
     /// Whether all points are too old for a ring that ends at `now`.
     pub(super) fn has_expired(&self, now: u64) -> bool {
-        self.head.saturating_add(self.slot_count()) <= now / self.step_secs
+        self.newest_slot.saturating_add(self.slot_count()) <= now / self.step_secs
     }
 
     pub(super) fn get(&self, slot: u64) -> Point {
@@ -51,11 +51,11 @@ impl Ring {
         // A ring that was written while the clock was far ahead would otherwise take no more points.
         if slot < *self.stored_slots().start() || self.has_expired(time) {
             self.points.fill(GAP);
-            self.head = slot;
+            self.newest_slot = slot;
         }
-        while self.head < slot {
-            self.head += 1;
-            let skipped_index = self.index(self.head);
+        while self.newest_slot < slot {
+            self.newest_slot += 1;
+            let skipped_index = self.index(self.newest_slot);
             self.points[skipped_index] = GAP;
         }
         let slot_index = self.index(slot);
@@ -63,7 +63,7 @@ impl Ring {
     }
 
     /// Combines into one point the points of the longer interval, of `interval_secs` seconds, that contains `time`.
-    pub(super) fn fold(&self, time: u64, interval_secs: u64) -> Point {
+    pub(super) fn combine_interval(&self, time: u64, interval_secs: u64) -> Point {
         let first_slot = time / interval_secs * interval_secs / self.step_secs;
         std::array::from_fn(|column| {
             let values = (first_slot..first_slot + interval_secs / self.step_secs)
@@ -91,7 +91,7 @@ impl Ring {
 
     /// Appends the newest slot and all points, in little-endian order.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        bytes.extend(self.head.to_le_bytes());
+        bytes.extend(self.newest_slot.to_le_bytes());
         bytes.extend(self.points.as_flattened().iter().flat_map(|value| value.to_le_bytes()));
     }
 
@@ -99,7 +99,7 @@ impl Ring {
     pub(super) fn decode<'a>(&mut self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let (head, rest) = bytes.split_first_chunk::<8>()?;
         let (points, rest) = rest.split_at_checked(size_of_val(&self.points[..]))?;
-        self.head = u64::from_le_bytes(*head);
+        self.newest_slot = u64::from_le_bytes(*head);
         for (value, bytes) in self.points.as_flattened_mut().iter_mut().zip(points.as_chunks::<4>().0) {
             *value = f32::from_le_bytes(*bytes);
         }
@@ -122,8 +122,8 @@ mod tests {
             ring.put(time, [value; 8]);
         }
         assert_eq!(cpu(&ring, 101..=106), [None, Some(3.0), Some(4.0), None, Some(6.0), None]);
-        assert_eq!(ring.fold(1020, 60)[..2], [13.0 / 3.0, 6.0]);
-        assert!(ring.fold(2000, 60).iter().all(|value| value.is_nan()));
+        assert_eq!(ring.combine_interval(1020, 60)[..2], [13.0 / 3.0, 6.0]);
+        assert!(ring.combine_interval(2000, 60).iter().all(|value| value.is_nan()));
     }
 
     #[test]

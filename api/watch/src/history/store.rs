@@ -86,8 +86,12 @@ impl Store {
                 .unsaved_sample_time
                 .take_if(|time| *time / archive::STEP_SECS != now / archive::STEP_SECS)
             {
-                // `fold` combines the samples of the archive's interval into one point.
-                due_points.push((self.path(object), time, object_samples.ring.fold(time, archive::STEP_SECS)));
+                // `combine_interval` combines the samples of the archive's interval into one point.
+                due_points.push((
+                    self.path(object),
+                    time,
+                    object_samples.ring.combine_interval(time, archive::STEP_SECS),
+                ));
             }
             !object_samples.ring.has_expired(now)
         });
@@ -111,7 +115,7 @@ impl Store {
             self.recent_samples.lock().get(object).cloned().unwrap_or_default();
         let mut archive = Archive::read(&self.path(object));
         if let Some(time) = unsaved_sample_time {
-            archive.put(time, ring.fold(time, archive::STEP_SECS));
+            archive.put(time, ring.combine_interval(time, archive::STEP_SECS));
         }
         (ring, archive)
     }

@@ -46,7 +46,7 @@ pub(super) struct Frame {
 /// What the members have reported about their guests and standby copies.
 struct Samples {
     live_states: LiveStates,
-    copies: StandbyCopyAges,
+    standby_copy_ages: StandbyCopyAges,
     /// Time that it took to gather the samples.
     gather_time: Duration,
 }
@@ -55,7 +55,7 @@ async fn gather_samples(service: &Service) -> Samples {
     let telemetry = &service.ports.telemetry;
     let started_at = Instant::now();
     let (live_states, copies) = tokio::join!(telemetry.live_states(), telemetry.standby_copies());
-    Samples { live_states, copies, gather_time: started_at.elapsed() }
+    Samples { live_states, standby_copy_ages: copies, gather_time: started_at.elapsed() }
 }
 
 /// Publishes frames until nobody receives them.
@@ -101,7 +101,7 @@ struct Feed {
     frame: Frame,
     /// Addresses of all guests that have a sample.
     addresses: BTreeMap<InstanceId, Vec<String>>,
-    copies: StandbyCopyAges,
+    standby_copy_ages: StandbyCopyAges,
     /// Whether `frame` was rendered while this member had no quorum.
     is_cut_off: bool,
     /// Rows whose addresses have changed, or whose failover, standby or backup verdicts may have changed.
@@ -120,7 +120,7 @@ impl Feed {
             view: view.clone(),
             frame: Frame::default(),
             addresses: BTreeMap::new(),
-            copies: StandbyCopyAges::new(),
+            standby_copy_ages: StandbyCopyAges::new(),
             is_cut_off: false,
             outdated_rows: BTreeSet::new(),
             has_unsent_samples: false,
@@ -144,7 +144,7 @@ impl Feed {
     }
 
     fn apply_samples(&mut self, samples: &Samples) {
-        let Samples { live_states, copies, gather_time } = samples;
+        let Samples { live_states, standby_copy_ages: copies, gather_time } = samples;
         let addresses: BTreeMap<_, _> =
             live_states.iter().map(|(id, state)| (*id, row::global_addresses(state))).collect();
         let old_and_new_ids = addresses.keys().chain(self.addresses.keys());
@@ -163,7 +163,7 @@ impl Feed {
                 |row: &Row| row.protection.verdicts().iter().any(|(_, verdict)| verdict.level != Level::Off);
             self.outdated_rows
                 .extend(self.frame.rows.iter().filter(|(_, entry)| is_protected(&entry.1)).map(|(id, _)| *id));
-            self.copies.clone_from(copies);
+            self.standby_copy_ages.clone_from(copies);
             let ids: BTreeSet<&InstanceId> = live_states.keys().chain(copies.keys()).collect();
             let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live_states.get(id), standby_age(copies, *id))));
             self.frame.usage = Arc::new(usage.collect());
@@ -180,7 +180,7 @@ impl Feed {
             self.is_cut_off = !self.is_cut_off;
             ids.extend(view.instances.keys());
         }
-        let mut assessor = ProtectionAssessor::new(&view, raft_status, Some(&self.copies), clock::now());
+        let mut assessor = ProtectionAssessor::new(&view, raft_status, Some(&self.standby_copy_ages), clock::now());
         for id in ids {
             let Some(instance) = view.instances.get(&id) else {
                 self.frame.rows.remove(&id);
@@ -188,13 +188,13 @@ impl Feed {
             };
             let mut row = row::build_row(&view, instance, self.addresses.get(&id), assessor.assess(instance));
             if self.is_cut_off {
-                row = row::without_quorum(row, instance, raft_status.me);
+                row = row::without_quorum(row, instance, raft_status.local_id);
             }
             let old_row = self.frame.rows.get(&id).map(|entry| &entry.1);
             if old_row == Some(&row) {
                 continue;
             }
-            if instance.runs()
+            if instance.is_running_or_frozen()
                 && old_row.is_none_or(|previous_row| {
                     (&previous_row.status, &previous_row.location) != (&row.status, &row.location)
                 })
@@ -217,8 +217,9 @@ fn affected_instances(old_view: &StateView, new_view: &StateView) -> BTreeSet<In
         return old_view.instances.keys().chain(new_view.instances.keys()).copied().collect();
     };
     // The list of changed instances does not cover these tables.
-    ids.extend(difference::changed_keys(&old_view.standbys, &new_view.standbys, PartialEq::eq));
-    let changed_backup_series = difference::changed_keys(&old_view.series, &new_view.series, PartialEq::eq);
+    ids.extend(difference::changed_keys(&old_view.standby_members, &new_view.standby_members, PartialEq::eq));
+    let changed_backup_series =
+        difference::changed_keys(&old_view.backup_series, &new_view.backup_series, PartialEq::eq);
     // An instance's root disk has the same id as the instance.
     ids.extend(changed_backup_series.into_iter().map(|(volume, _)| InstanceId(volume.0)));
     ids
@@ -242,8 +243,8 @@ mod tests {
         let old = view(&state);
         let [a, b, c] = [0, 1, 2].map(|at: usize| all[at].id);
         state.instances.remove(&a);
-        state.standbys.insert(b, [NodeId(1)].into());
-        state.series.insert((c.into(), testing::backup_target("nas").name), Series::new(c.into()));
+        state.standby_members.insert(b, [NodeId(1)].into());
+        state.backup_series.insert((c.into(), testing::backup_target("nas").name), Series::new(c.into()));
         assert_eq!(affected_instances(&old, &view(&state)), [a, b, c].into());
         state.members.get_mut(&NodeId(1)).unwrap().health = Health::Offline { since: Timestamp(1) };
         assert_eq!(affected_instances(&old, &view(&state)).len(), 50);

@@ -36,7 +36,7 @@ pub struct Listener {
     sent_frame: Option<Frame>,
     last_message_at: Instant,
     /// The fields `stale` and `quorum` of the last message.
-    last_contact_flags: [bool; 2],
+    last_stale_and_quorum: [bool; 2],
 }
 
 impl Listener {
@@ -49,7 +49,7 @@ impl Listener {
             _shared: frames,
             sent_frame: None,
             last_message_at: Instant::now(),
-            last_contact_flags: [false; 2],
+            last_stale_and_quorum: [false; 2],
         }
     }
 
@@ -63,11 +63,11 @@ impl Listener {
             let contact_flags = [message.stale, message.quorum];
             // Changes in other projects must not cause a message.
             if message.kind != "heartbeat"
-                || contact_flags != self.last_contact_flags
+                || contact_flags != self.last_stale_and_quorum
                 || self.last_message_at.elapsed() >= HEARTBEAT_INTERVAL
             {
                 self.last_message_at = Instant::now();
-                self.last_contact_flags = contact_flags;
+                self.last_stale_and_quorum = contact_flags;
                 return Some(message);
             }
             if let Ok(Err(_)) = timeout(CONTACT_CHECK_INTERVAL, self.frames.changed()).await {
@@ -108,9 +108,9 @@ impl Listener {
         Message {
             kind: kind.into(),
             time: clock::now_text(),
-            stale: raft_status.stale,
+            stale: raft_status.is_view_stale,
             quorum: raft_status.leader.is_some() && !is_cut_off(&raft_status),
-            contact_age: raft_status.last_contact.map(|elapsed| elapsed.as_secs()),
+            contact_age: raft_status.since_leader_contact.map(|elapsed| elapsed.as_secs()),
             rows,
             removed: removed_ids,
             usage,

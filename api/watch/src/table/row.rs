@@ -35,19 +35,19 @@ pub(super) fn build_row(
         location: render::location(view, instance),
         moving_to: instance
             .placement
-            .moving()
+            .current_move()
             .and_then(|current_move| member_name(view, current_move.to?))
             .unwrap_or_default(),
         description: spec.description.clone(),
         ephemeral: spec.ephemeral,
-        created_at: clock::text(instance.created_at),
+        created_at: clock::to_rfc3339(instance.created_at),
         addresses: if is_running { addresses.cloned().unwrap_or_default() } else { Vec::new() },
         tags: tags.filter(|tag| !tag.is_empty()).map(str::to_owned).collect(),
         limits_cpu: config_text(keys::LIMITS_CPU.name()).into(),
         limits_memory: config_text(keys::LIMITS_MEMORY.name()).into(),
         image: config_text(&keys::IMAGE.key_for("description")).into(),
-        snapshots: view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).count(),
-        standbys: view.standbys_of(instance.id).filter_map(|node| member_name(view, node)).collect(),
+        snapshots: view.snapshots_of_instance(instance.id).filter(|snapshot| snapshot.is_ready()).count(),
+        standbys: view.standby_members_of(instance.id).filter_map(|node| member_name(view, node)).collect(),
         wanted_standbys: keys::REPLICATION_TARGETS.read(view.config_value(
             &instance.project,
             spec,
@@ -65,7 +65,7 @@ pub(super) fn build_row(
 pub(super) fn without_quorum(row: Row, instance: &Instance, local_member: NodeId) -> Row {
     let Some((owner, _)) = instance.placement.owner() else { return row };
     if owner == local_member {
-        if instance.runs() || !instance.should_run() {
+        if instance.is_running_or_frozen() || !instance.should_run() {
             return row;
         }
         let error = "it stays stopped while its member has no contact with a majority, as another one may take over";
@@ -77,9 +77,12 @@ pub(super) fn without_quorum(row: Row, instance: &Instance, local_member: NodeId
 
 /// Returns the member that the instance was on, if a failover has placed it on its current one.
 fn taken_over_from(view: &StateView, instance: &Instance) -> Option<String> {
-    let placement_record =
-        instance.pending.placed.as_ref().filter(|placement_record| placement_record.cause == Cause::Failover)?;
-    member_name(view, placement_record.from?)
+    let placement_record = instance
+        .pending
+        .placement_reason
+        .as_ref()
+        .filter(|placement_record| placement_record.cause == Cause::Failover)?;
+    member_name(view, placement_record.previous_owner?)
 }
 
 fn member_name(view: &StateView, node: NodeId) -> Option<String> {
@@ -87,16 +90,16 @@ fn member_name(view: &StateView, node: NodeId) -> Option<String> {
 }
 
 fn activity(instance: &Instance) -> &'static str {
-    match (instance.run.intent, &instance.placement) {
+    match (instance.desired_run.intent, &instance.placement) {
         (Intent::Deleted, _) => "deleting",
         (_, Placement::Moving(_)) => "moving",
-        (_, Placement::Unplaced { refused: Some(_) }) => "",
+        (_, Placement::Unplaced { refusal: Some(_) }) => "",
         _ if instance.is_settled() => "",
         _ if !instance.has_root_volume() => "creating",
         (Intent::Running, _) if instance.phase() == Some(Phase::Running) => "restarting",
         (Intent::Running, _) => "starting",
         (Intent::Frozen, _) => "freezing",
-        (Intent::Stopped, _) if instance.runs() => "stopping",
+        (Intent::Stopped, _) if instance.is_running_or_frozen() => "stopping",
         (Intent::Stopped, _) => "",
     }
 }
@@ -106,7 +109,7 @@ fn error_text(view: &StateView, instance: &Instance) -> String {
     match (offline_owner.and_then(|owner| member_name(view, owner)), &instance.placement) {
         (Some(owner), _) => format!("member {owner} is offline"),
         // The scheduler's refusal mentions the load of members, so it is not shown: tenants see this row too.
-        (None, Placement::Unplaced { refused: Some(_) }) => "no member can take the instance".into(),
+        (None, Placement::Unplaced { refusal: Some(_) }) => "no member can take the instance".into(),
         (None, _) => {
             instance.current_report().and_then(basalt_model::instance::Report::reason_text).unwrap_or_default()
         }
@@ -117,13 +120,13 @@ fn backup_status(view: &StateView, instance: &Instance) -> Option<Backup> {
     let key = keys::BACKUPS_TARGET;
     let target = key.read(view.config_value(&instance.project, &instance.spec, key.name()))?;
     let target_only = Backup { target: target.to_string(), ..Backup::default() };
-    let Some(series) = view.series.get(&(VolumeId::from(instance.id), target)) else { return Some(target_only) };
+    let Some(series) = view.backup_series.get(&(VolumeId::from(instance.id), target)) else { return Some(target_only) };
     Some(Backup {
-        last_success: series.last_good().map(clock::text),
-        error: series.last.as_ref().and_then(|last_attempt| last_attempt.failed.clone()).unwrap_or_default(),
+        last_success: series.last_good_at().map(clock::to_rfc3339),
+        error: series.last_attempt.as_ref().and_then(|last_attempt| last_attempt.failure.clone()).unwrap_or_default(),
         // A trial is a test restore of one of the backups.
-        last_trial: series.trial.as_ref().map(|trial| clock::text(trial.at)),
-        trial_error: series.trial.as_ref().and_then(|trial| trial.failed.clone()).unwrap_or_default(),
+        last_trial: series.last_trial_restore.as_ref().map(|trial| clock::to_rfc3339(trial.ended_at)),
+        trial_error: series.last_trial_restore.as_ref().and_then(|trial| trial.failure.clone()).unwrap_or_default(),
         ..target_only
     })
 }
@@ -133,7 +136,7 @@ pub(super) fn global_addresses(live_state: &LiveState) -> Vec<String> {
     let mut interfaces: Vec<_> = live_state.interfaces.iter().collect();
     // Interfaces of configured devices come before those that the guest has created, such as a bridge for its own
     // containers.
-    interfaces.sort_by_key(|interface| interface.host_name.is_empty());
+    interfaces.sort_by_key(|interface| interface.host_interface_name.is_empty());
     let addresses = interfaces.into_iter().flat_map(|interface| &interface.addresses);
     let addresses = addresses.map(|(ip, prefix)| render::address(*ip, *prefix));
     let mut global_addresses: Vec<_> =
@@ -148,12 +151,12 @@ pub(super) fn usage(id: InstanceId, live_state: Option<&LiveState>, standby_age:
     let measured_bytes = |field: fn(&LiveState) -> u64| live_state.map(field).filter(|bytes| *bytes > 0);
     Usage {
         id: id.to_string(),
-        cpu: rates.map(|rates| rates.cpu),
-        memory: measured_bytes(|live_state| live_state.memory),
+        cpu: rates.map(|rates| rates.busy_cpus),
+        memory: measured_bytes(|live_state| live_state.memory_used_bytes),
         memory_total: measured_bytes(|live_state| live_state.memory_total),
         disk: measured_bytes(|live_state| live_state.disk_used),
-        received: rates.map(|rates| rates.received),
-        sent: rates.map(|rates| rates.sent),
+        received: rates.map(|rates| rates.network_receive_rate),
+        sent: rates.map(|rates| rates.network_send_rate),
         standby_age,
     }
 }

@@ -15,17 +15,17 @@ pub struct StartedBuild {
 
 /// Starts the build. Returns `None` if the volume is already complete.
 pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
-    let Target { store, to: new_volume, scratch, .. } = target;
-    if !target.refresh {
+    let Target { store, new_volume, temporary_snapshots: scratch, .. } = target;
+    if !target.is_refresh {
         return Ok(match store.streams.build(new_volume, None).await? {
-            BuildStart::Already(_) => None,
+            BuildStart::AlreadyComplete(_) => None,
             BuildStart::New(build) => Some(StartedBuild { build, temporary_snapshot: None }),
         });
     }
     if let Some(build) = store.streams.begin_refresh(new_volume).await? {
         return Ok(Some(StartedBuild { build, temporary_snapshot: None }));
     }
-    // Snapshots are cheap in this pool, so a temporary one serves as the base. `scratch` records the temporary
+    // Snapshots are cheap in this pool, so a temporary one serves as the base. `temporary_snapshots` records the temporary
     // snapshots.
     let base_snapshot = scratch.record_new(new_volume.id).await?;
     let start_build = async {
@@ -34,7 +34,7 @@ pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
     };
     match start_build.await {
         Ok(BuildStart::New(build)) => Ok(Some(StartedBuild { build, temporary_snapshot: Some(base_snapshot) })),
-        Ok(BuildStart::Already(_)) => {
+        Ok(BuildStart::AlreadyComplete(_)) => {
             scratch.remove_snapshot(store, new_volume.id, base_snapshot).await;
             Ok(None)
         }

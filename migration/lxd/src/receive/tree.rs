@@ -39,7 +39,7 @@ pub(super) async fn receive(
     features: Features,
     on_bytes: &(dyn Fn(u64) + Sync),
 ) -> Result<(), StepError> {
-    let volume = attached.volume().to_owned();
+    let volume = attached.volume_directory().to_owned();
     let root = match attached {
         Attached::Directory(root) => Some(root.path.clone()),
         Attached::Device { .. } => None,
@@ -57,7 +57,7 @@ pub(super) async fn receive(
         }
     };
     let is_instance = parts.first().is_some_and(|(_, path)| *path == staging);
-    let job = Job { parts, sends: false, arguments: files::receiver_arguments(features, VOLUME_PATH) };
+    let job = Job { parts, is_sender: false, arguments: files::receiver_arguments(features, VOLUME_PATH) };
     let mut process = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_error_text(&error)))?;
     let (stdout, stdin) = process.stdout.take().zip(process.stdin.take()).ok_or("rsync has no input or output")?;
     // `false` says that this side is not the source.

@@ -16,7 +16,8 @@ use uuid::{Uuid, Version};
 #[derive(Debug, Deserialize)]
 struct RecoveryRecord {
     /// A single entry, whose key is the kind of the volume.
-    of: BTreeMap<String, RecordedVolume>,
+    #[serde(rename = "of")]
+    volume_by_kind: BTreeMap<String, RecordedVolume>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -97,8 +98,10 @@ async fn read_recorded_snapshots(
     id: VolumeId,
 ) -> Result<BTreeMap<SnapshotId, RecordedSnapshot>, StepError> {
     let Some(attached) = store.volumes.open(id).await? else { return Ok(BTreeMap::new()) };
-    let text = tokio::fs::read(attached.volume().join(RECORD_FILE)).await.unwrap_or_default();
-    let Ok(RecoveryRecord { of: volumes_by_kind }) = serde_json::from_slice(&text) else { return Ok(BTreeMap::new()) };
+    let text = tokio::fs::read(attached.volume_directory().join(RECORD_FILE)).await.unwrap_or_default();
+    let Ok(RecoveryRecord { volume_by_kind: volumes_by_kind }) = serde_json::from_slice(&text) else {
+        return Ok(BTreeMap::new());
+    };
     Ok(volumes_by_kind
         .into_values()
         .flat_map(|volume| volume.snapshots)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::delta::{self, State};
 use basalt_storage::{Error, Guid, Native, Point, Store};
 
@@ -26,17 +26,17 @@ pub(super) struct StateToSend {
 pub(super) struct Plan {
     /// The file system's own stream format, if it is used. `None` for changes between directory trees, which every pool
     /// can apply.
-    pub(super) native: Option<Arc<dyn Native>>,
+    pub(super) native_streams: Option<Arc<dyn Native>>,
     /// The base snapshot, whose state the receiver also has.
     pub(super) base_snapshot: Option<(SnapshotId, Guid)>,
     /// The files of the base snapshot, if trees are compared.
     pub(super) base_tree: Option<State>,
     /// Whether the receiver sends a description of its files, with checksums.
-    pub(super) is_described: bool,
+    pub(super) compares_with_description: bool,
     /// Oldest first.
     pub(super) states: Vec<StateToSend>,
     /// Estimated number of bytes to process. 0 if unknown.
-    bytes: u64,
+    estimated_bytes: u64,
 }
 
 impl Plan {
@@ -48,19 +48,19 @@ impl Plan {
         frozen_snapshot: Option<SnapshotId>,
         needs_description: bool,
     ) -> Result<Self, Error> {
-        let volume = request.source;
+        let volume = request.source_volume;
         let snapshots = store.snapshots.guids(volume).await?;
         let mut states = Vec::new();
         for (source_id, target_id) in &request.snapshots {
             states.push(state_of_snapshot(&snapshots, *source_id, Some(*target_id))?);
         }
-        states.push(match request.point.or(frozen_snapshot) {
+        states.push(match request.content_snapshot.or(frozen_snapshot) {
             Some(point) => state_of_snapshot(&snapshots, point, None)?,
             // `request.last` is the snapshot id that the receiver has chosen for the last state.
-            None => StateToSend { point: Point::Now, snapshot: None, guid: request.last.into() },
+            None => StateToSend { point: Point::Now, snapshot: None, guid: request.last_state_snapshot.into() },
         });
-        // `request.have` lists the states that the receiver already has.
-        let receiver_guids: BTreeSet<Guid> = request.have.iter().copied().collect();
+        // `request.receiver_states` lists the states that the receiver already has.
+        let receiver_guids: BTreeSet<Guid> = request.receiver_states.iter().copied().collect();
         let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
         let first_position = positions[0].unwrap_or(snapshots.len());
         let is_common = |(_, guid): &(SnapshotId, Guid)| receiver_guids.contains(guid);
@@ -92,43 +92,60 @@ impl Plan {
                 store.volumes.find(volume).await?.and_then(|found_volume| found_volume.bytes_used).unwrap_or_default()
             }
         };
-        Ok(Plan { native, base_snapshot, base_tree, is_described: needs_description, states, bytes })
+        Ok(Plan {
+            native_streams: native,
+            base_snapshot,
+            base_tree,
+            compares_with_description: needs_description,
+            states,
+            estimated_bytes: bytes,
+        })
     }
 
     /// Returns the plan as the receiver gets it. `keeps_snapshot` says whether the sender keeps the last state as the
     /// base of the next precopy round.
     pub(super) fn offer(&self, source: VolumeId, keeps_snapshot: bool) -> Offer {
-        let base = match (self.base_snapshot, self.is_described) {
+        let base = match (self.base_snapshot, self.compares_with_description) {
             (Some((_, guid)), _) => Base::Known(guid),
             (None, true) => Base::Described,
             (None, false) => Base::Nothing,
         };
-        let format = self.native.as_ref().map(|native| native.format().to_owned());
-        Offer { source, format, base, states: self.states.len() as u64, bytes: self.bytes, keeps: keeps_snapshot }
+        let format = self.native_streams.as_ref().map(|native| native.format().to_owned());
+        Offer {
+            source_volume: source,
+            native_format: format,
+            base,
+            state_count: self.states.len() as u64,
+            estimated_bytes: self.estimated_bytes,
+            keeps_last_state: keeps_snapshot,
+        }
     }
 }
 
 /// The best native format of a pool that the receiver can read.
 pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<Arc<dyn Native>> {
-    let native = store.native.clone()?;
+    let native = store.native_streams.clone()?;
     native
         .with_newer_format()
         .into_iter()
         .chain([native])
-        .find(|native| request.formats.iter().any(|format| format == native.format()))
+        .find(|native| request.native_formats.iter().any(|format| format == native.format()))
 }
 
 /// Whether the receiver has to describe its files by checksums. That is the case if the two ends have no state in
 /// common. It is also preferred in pools where a snapshot is a full copy: both ends cache the checksums of their
 /// volumes, so a description is faster than reading a snapshot.
-pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
-    // `request.describes` says whether the receiver has content that it can describe. With `Never` the sender takes no
+pub(super) async fn needs_receiver_description(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
+    // `request.can_describe_content` says whether the receiver has content that it can describe. With `Never` the sender takes no
     // snapshot of the current content, and with `Taken` that snapshot exists already.
-    if !request.describes || request.have.is_empty() || matches!(export.freeze, Freeze::Never | Freeze::Taken(_)) {
-        return Ok(request.describes);
+    if !request.can_describe_content
+        || request.receiver_states.is_empty()
+        || matches!(export.snapshot_policy, Freeze::Never | Freeze::Taken(_))
+    {
+        return Ok(request.can_describe_content);
     }
-    let receiver_guids: BTreeSet<Guid> = request.have.iter().copied().collect();
-    let local_snapshots = export.store.snapshots.guids(request.source).await?;
+    let receiver_guids: BTreeSet<Guid> = request.receiver_states.iter().copied().collect();
+    let local_snapshots = export.store.snapshots.guids(request.source_volume).await?;
     Ok(!local_snapshots.iter().any(|(_, guid)| receiver_guids.contains(guid)))
 }
 
@@ -137,14 +154,14 @@ pub(crate) async fn update_checksums(store: &Store, volume: VolumeId) {
     match open_state(store, volume, Point::Now).await {
         Ok(state) => store_checksums(state).await,
         // The next operation on the volume reports the error.
-        Err(error) => tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume"),
+        Err(error) => tracing::debug!(%volume, error = error_chain(&error), "cannot inspect a volume"),
     }
 }
 
 /// Updates the checksum cache for `state`, which must be the current content of a volume.
 pub(crate) async fn store_checksums(state: State) {
     if let Err(error) = delta::cache_checksums(state).await {
-        tracing::info!(error = chain(&error), "cannot store the checksums of a volume: reading it in full");
+        tracing::info!(error = error_chain(&error), "cannot store the checksums of a volume: reading it in full");
     }
 }
 
@@ -160,7 +177,7 @@ fn state_of_snapshot(
     target_id: Option<SnapshotId>,
 ) -> Result<StateToSend, Error> {
     let entry = snapshots.iter().find(|(snapshot, _)| *snapshot == source_id);
-    let (_, guid) = entry.ok_or_else(|| Error::NotFound { what: format!("snapshot {source_id}") })?;
+    let (_, guid) = entry.ok_or_else(|| Error::NotFound { object: format!("snapshot {source_id}") })?;
     Ok(StateToSend { point: Point::Snapshot(source_id), snapshot: target_id, guid: *guid })
 }
 

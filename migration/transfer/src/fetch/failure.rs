@@ -27,7 +27,7 @@ pub(super) fn is_busy(error: &Error) -> bool {
 /// this in many different ways. Errors for which sending files would not help are excluded: a full pool, or a volume
 /// that is gone or has another epoch.
 pub(super) fn may_be_incompatible(error: &Error) -> bool {
-    let is_epoch_mismatch = matches!(error, Error::Store(basalt_storage::Error::Epoch { .. }));
+    let is_epoch_mismatch = matches!(error, Error::Store(basalt_storage::Error::EpochMismatch { .. }));
     // `ErrorKind::Host` means that a system call or a command on the host failed.
     matches!(kind(error), Some(ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Host)) && !is_epoch_mismatch
 }
@@ -48,13 +48,13 @@ mod tests {
         let wanted = Epoch(1);
         // Whether the pool has failed, whether it is busy, and whether files may help.
         for (error, expect) in [
-            (Store::NotFound { what: text() }, (true, false, false)),
-            (Store::NoSpace { place: text(), step: text(), source: source() }, (true, false, false)),
-            (Store::Busy { what: text(), why: text() }, (true, true, false)),
-            (Store::Unsupported { what: text(), why: text() }, (true, false, true)),
-            (Store::Invalid { what: text(), why: text() }, (false, false, true)),
-            (Store::Host { place: text(), step: text(), source: source() }, (false, false, true)),
-            (Store::Epoch { id: VolumeId(Uuid::nil()), found, wanted }, (false, false, false)),
+            (Store::NotFound { object: text() }, (true, false, false)),
+            (Store::NoSpace { location: text(), step: text(), source: source() }, (true, false, false)),
+            (Store::Busy { object: text(), why: text() }, (true, true, false)),
+            (Store::Unsupported { feature: text(), why: text() }, (true, false, true)),
+            (Store::Invalid { object: text(), why: text() }, (false, false, true)),
+            (Store::Host { location: text(), step: text(), source: source() }, (false, false, true)),
+            (Store::EpochMismatch { id: VolumeId(Uuid::nil()), found, wanted }, (false, false, false)),
         ] {
             let shown = error.to_string();
             let error = Error::Store(error);

@@ -34,11 +34,11 @@ enum Builder {
 enum RefreshBase {
     Snapshot(SnapshotId),
     /// The volume's current content.
-    Present,
+    CurrentContent,
 }
 
 pub(super) struct IncomingVolume<'a> {
-    /// The volume to create or refresh (`to`), its pool (`store`), and the record of temporary snapshots (`scratch`).
+    /// The volume to create or refresh (`to`), its pool (`store`), and the record of temporary snapshots (`temporary_snapshots`).
     target: Target<'a>,
     options: &'a FetchOptions,
     /// The snapshots to receive: the id at the sender, and the id here.
@@ -67,7 +67,7 @@ pub(super) struct IncomingVolume<'a> {
 impl<'a> IncomingVolume<'a> {
     pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
         let existing_snapshots =
-            if target.refresh { target.store.snapshots.guids(target.to.id).await? } else { Vec::new() };
+            if target.is_refresh { target.store.snapshots.guids(target.new_volume.id).await? } else { Vec::new() };
         let replaced_states = states_to_replace(target).await?;
         // An earlier run may have received some of the snapshots before it crashed.
         let is_missing =
@@ -83,7 +83,7 @@ impl<'a> IncomingVolume<'a> {
             builder: Builder::Nothing,
             refresh_base: None,
             is_changed: false,
-            accepts_native: target.store.native.is_some() && target.format != StreamFormat::Changes,
+            accepts_native: target.store.native_streams.is_some() && target.format != StreamFormat::Changes,
             is_native: false,
             has_fresh_checksums: false,
             temporary_snapshots: Vec::new(),
@@ -101,8 +101,8 @@ impl<'a> IncomingVolume<'a> {
         let partial_content = self.resume().await?;
         let request = self.build_request(partial_content.is_some()).await?;
         output.write_message(&request).await?;
-        // The receiver has content that it can describe by checksums, and offers no known state (`have`) as the base.
-        if request.describes && partial_content.is_none() && request.have.is_empty() {
+        // The receiver has content that it can describe by checksums, and offers no known state (`receiver_states`) as the base.
+        if request.can_describe_content && partial_content.is_none() && request.receiver_states.is_empty() {
             // The sender will ask for a description. Both ends update their checksums in parallel.
             self.refresh_checksums().await;
         }
@@ -111,11 +111,11 @@ impl<'a> IncomingVolume<'a> {
             Response::Refused(refusal) => return Err(Error::Refused(refusal)),
         };
         check(&offer, &request)?;
-        // `offer.keeps`: the sender keeps the last state as a base. `request.last` is the id of that state's snapshot
+        // `offer.keeps_last_state`: the sender keeps the last state as a base. `request.last_state_snapshot` is the id of that state's snapshot
         // here.
-        self.round_snapshot =
-            (offer.keeps && self.is_move() && self.options.target_epoch.is_none()).then_some(request.last);
-        self.is_native = offer.format.is_some();
+        self.round_snapshot = (offer.keeps_last_state && self.is_move() && self.options.target_epoch.is_none())
+            .then_some(request.last_state_snapshot);
+        self.is_native = offer.native_format.is_some();
         if !self.is_native && self.target.format == StreamFormat::Native {
             return Err(Error::IncompatibleStream);
         }
@@ -126,7 +126,7 @@ impl<'a> IncomingVolume<'a> {
         if let Builder::Complete(_) = self.builder {
             return Ok(());
         }
-        progress.set_total(progress.done_and_total().0 + offer.bytes);
+        progress.set_total(progress.done_and_total().0 + offer.estimated_bytes);
         let send_description = async {
             let result = describe(content_to_describe, output).await;
             if result.is_err() {
@@ -135,7 +135,7 @@ impl<'a> IncomingVolume<'a> {
             result
         };
         let (describe_result, receive_result) =
-            tokio::join!(send_description, self.receive_states(&offer, request.last, input, progress));
+            tokio::join!(send_description, self.receive_states(&offer, request.last_state_snapshot, input, progress));
         describe_result.and(receive_result)
     }
 
@@ -145,7 +145,7 @@ impl<'a> IncomingVolume<'a> {
             Builder::Files(build) => {
                 self.is_changed = true;
                 let attached = build.begin_state(true, None).await?;
-                Ok(Some(ContentToDescribe::describe_to_file(&attached, self.target.scratch).await?))
+                Ok(Some(ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await?))
             }
             Builder::Nothing | Builder::Native(_) | Builder::Complete(_) => {
                 self.start_over();
@@ -166,13 +166,13 @@ impl<'a> IncomingVolume<'a> {
     /// Brings the checksums of the volume that is refreshed up to date.
     async fn refresh_checksums(&mut self) {
         if !std::mem::replace(&mut self.has_fresh_checksums, true) {
-            update_checksums(self.target.store, self.target.to.id).await;
+            update_checksums(self.target.store, self.target.new_volume.id).await;
         }
     }
 
     /// Whether the volume is being moved here, as opposed to copied. Only a moved volume keeps its id.
     fn is_move(&self) -> bool {
-        self.options.source == self.target.to.id
+        self.options.source_volume == self.target.new_volume.id
     }
 
     /// Whether a snapshot holds the last state of a precopy round. Such snapshots need not be recorded as temporary:
@@ -182,7 +182,7 @@ impl<'a> IncomingVolume<'a> {
     }
 
     async fn build_request(&mut self, is_resumed: bool) -> Result<Request, Error> {
-        let native = if self.accepts_native && !is_resumed { self.target.store.native.as_ref() } else { None };
+        let native = if self.accepts_native && !is_resumed { self.target.store.native_streams.as_ref() } else { None };
         let formats =
             native.into_iter().flat_map(|native| native.with_newer_format().into_iter().chain([native.clone()]));
         let formats: Vec<String> = formats.map(|native| native.format().to_owned()).collect();
@@ -191,50 +191,52 @@ impl<'a> IncomingVolume<'a> {
         } else {
             self.new_temporary_snapshot().await?
         };
-        let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
+        let FetchOptions { source_volume: source, epoch, target_epoch, selection, rate_limit: rate } = self.options;
         // In a move, offer only the snapshots of earlier precopy rounds as a base: the volume differs less from them
         // than from user snapshots.
         let is_base = |snapshot| !is_resumed && (!self.is_move() || self.is_round_snapshot(snapshot));
         let base_guids =
             self.existing_snapshots.iter().filter(|(snapshot, _)| is_base(*snapshot)).map(|(_, guid)| *guid).collect();
         Ok(Request {
-            source: *source,
+            source_volume: *source,
             epoch: *epoch,
             target_epoch: *target_epoch,
-            to: self.target.to.id,
-            point: match selection.point {
+            destination_volume: self.target.new_volume.id,
+            content_snapshot: match selection.content_point {
                 Point::Now => None,
                 Point::Snapshot(snapshot) => Some(snapshot),
             },
             snapshots: self.snapshots[self.received_count..].to_vec(),
-            have: base_guids,
-            replaces: self.replaced_states.clone(),
-            describes: is_resumed || self.target.refresh && self.target.format != StreamFormat::Native,
-            formats,
-            last: last_snapshot,
-            rate: *rate,
+            receiver_states: base_guids,
+            replaced_states: self.replaced_states.clone(),
+            can_describe_content: is_resumed || self.target.is_refresh && self.target.format != StreamFormat::Native,
+            native_formats: formats,
+            last_state_snapshot: last_snapshot,
+            rate_limit: *rate,
         })
     }
 
     /// Records a temporary snapshot of the volume, and returns its id.
     async fn new_temporary_snapshot(&mut self) -> Result<SnapshotId, Error> {
-        let snapshot = self.target.scratch.record_new(self.target.to.id).await?;
+        let snapshot = self.target.temporary_snapshots.record_new(self.target.new_volume.id).await?;
         self.temporary_snapshots.push(snapshot);
         Ok(snapshot)
     }
 
     /// Starts the build, and returns the content that must be described to the sender.
     async fn prepare(&mut self, offer: &Offer) -> Result<ContentToDescribe, Error> {
-        let Target { store, to, .. } = self.target;
-        // `is_idle` allows a refresh to change the volume in place. If it were interrupted, it would leave snapshots
+        let Target { store, new_volume: to, .. } = self.target;
+        // `may_refresh_in_place` allows a refresh to change the volume in place. If it were interrupted, it would leave snapshots
         // without their volume.
         let to = &NewVolume {
-            is_idle: to.is_idle && self.existing_snapshots.is_empty() && self.round_snapshot.is_none(),
+            may_refresh_in_place: to.may_refresh_in_place
+                && self.existing_snapshots.is_empty()
+                && self.round_snapshot.is_none(),
             ..*to
         };
         self.refresh_base = match offer.base {
             Base::Nothing => None,
-            Base::Described => Some(RefreshBase::Present),
+            Base::Described => Some(RefreshBase::CurrentContent),
             Base::Known(guid) => {
                 let base_snapshot = self
                     .existing_snapshots
@@ -248,24 +250,24 @@ impl<'a> IncomingVolume<'a> {
         };
         let mut base = match self.refresh_base {
             Some(RefreshBase::Snapshot(snapshot)) => Some(snapshot),
-            Some(RefreshBase::Present) | None => None,
+            Some(RefreshBase::CurrentContent) | None => None,
         };
-        if offer.format.is_some()
-            && let Some(native) = &store.native
+        if offer.native_format.is_some()
+            && let Some(native) = &store.native_streams
         {
             self.builder = Builder::Native(native.build(to, base).await?);
             return Ok(ContentToDescribe::Nothing);
         }
         let mut content_to_describe = ContentToDescribe::Nothing;
-        if let Some(RefreshBase::Present) = self.refresh_base {
+        if let Some(RefreshBase::CurrentContent) = self.refresh_base {
             self.refresh_checksums().await;
             // Only a pool without cheap snapshots returns a build here. In the others, a temporary snapshot is the
             // base.
             if let Some(mut build) = store.streams.begin_refresh(to).await? {
-                if to.is_idle {
+                if to.may_refresh_in_place {
                     let attached = build.begin_state(true, None).await?;
                     self.builder = Builder::Files(build);
-                    return ContentToDescribe::describe_to_file(&attached, self.target.scratch).await;
+                    return ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await;
                 }
                 self.builder = Builder::Files(build);
                 return Ok(ContentToDescribe::State(open_state(store, to.id, Point::Now).await?));
@@ -277,7 +279,7 @@ impl<'a> IncomingVolume<'a> {
             base = Some(current_snapshot);
         }
         self.builder = match store.streams.build(to, base).await? {
-            BuildStart::Already(attached) => Builder::Complete(attached),
+            BuildStart::AlreadyComplete(attached) => Builder::Complete(attached),
             BuildStart::New(build) => Builder::Files(build),
         };
         Ok(content_to_describe)
@@ -291,7 +293,7 @@ impl<'a> IncomingVolume<'a> {
         input: &mut Input,
         progress: &Progress,
     ) -> Result<(), Error> {
-        for number in 0..offer.states {
+        for number in 0..offer.state_count {
             let header: StateHeader = input.read_message().await?;
             let expected_snapshot = self.snapshots.get(self.received_count).map(|(_, local_id)| *local_id);
             let mut section = input.section();
@@ -310,7 +312,7 @@ impl<'a> IncomingVolume<'a> {
                     }
                     if !section.is_empty().await? {
                         let is_first = number == 0 && offer.base == Base::Nothing;
-                        let attached = build.begin_state(!is_first, header.disk).await?;
+                        let attached = build.begin_state(!is_first, header.disk_size).await?;
                         delta::receive_changes(self.target.error_context, &attached, &mut section, progress).await?;
                         self.is_changed = true;
                     }
@@ -345,8 +347,8 @@ impl<'a> IncomingVolume<'a> {
     /// Installs the received content as the volume.
     pub(super) async fn finish(&mut self) -> Result<Attached, Error> {
         let attached = self.install().await?;
-        let Target { store, to, .. } = self.target;
-        if self.is_move() && store.native.is_some() {
+        let Target { store, new_volume: to, .. } = self.target;
+        if self.is_move() && store.native_streams.is_some() {
             for snapshot in store.snapshots.list(to.id).await? {
                 if self.is_round_snapshot(snapshot) && self.round_snapshot != Some(snapshot) {
                     store.snapshots.remove(to.id, snapshot).await?;
@@ -357,7 +359,7 @@ impl<'a> IncomingVolume<'a> {
     }
 
     async fn install(&mut self) -> Result<Attached, Error> {
-        let Target { store, to, .. } = self.target;
+        let Target { store, new_volume: to, .. } = self.target;
         match std::mem::replace(&mut self.builder, Builder::Nothing) {
             Builder::Complete(attached) => Ok(attached),
             Builder::Native(build) => Ok(build.finish().await?),
@@ -379,15 +381,18 @@ impl<'a> IncomingVolume<'a> {
     pub(super) async fn clean_up(&mut self) {
         self.builder = Builder::Nothing;
         for snapshot in std::mem::take(&mut self.temporary_snapshots) {
-            self.target.scratch.remove_snapshot(self.target.store, self.target.to.id, snapshot).await;
+            self.target
+                .temporary_snapshots
+                .remove_snapshot(self.target.store, self.target.new_volume.id, snapshot)
+                .await;
         }
     }
 }
 
 /// Returns the states of the existing copy, if all of it will be resent.
 async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
-    let Target { store, to, refresh, .. } = target;
-    if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|volume| !volume.complete) {
+    let Target { store, new_volume: to, is_refresh: refresh, .. } = target;
+    if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|volume| !volume.is_complete) {
         return Ok(Vec::new());
     }
     Ok(store.snapshots.guids(to.id).await?.into_iter().map(|(_, guid)| guid).collect())
@@ -395,10 +400,10 @@ async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_stora
 
 /// Whether the volume's current content still equals the base of its refresh.
 async fn equals_refresh_base(target: Target<'_>, base: Option<RefreshBase>) -> Result<bool, basalt_storage::Error> {
-    let Target { store, to, .. } = target;
+    let Target { store, new_volume: to, .. } = target;
     match base {
         None => Ok(false),
-        Some(RefreshBase::Present) => Ok(true),
+        Some(RefreshBase::CurrentContent) => Ok(true),
         Some(RefreshBase::Snapshot(snapshot)) => {
             let base_state = open_state(store, to.id, Point::Snapshot(snapshot)).await?;
             delta::is_same(base_state, open_state(store, to.id, Point::Now).await?).await

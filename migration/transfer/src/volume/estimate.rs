@@ -35,11 +35,11 @@ impl StandbyCopy {
         id: VolumeId,
         pool: &PoolName,
     ) -> Option<Self> {
-        let ages = pools.copies.ages(view, local_member, now);
+        let ages = pools.standby_copies.ages(view, local_member, now);
         let age = *view.volume(id)?.users().iter().find_map(|user| ages.get(&user.id))?;
         let store = pools.get(pool).ok()?;
         let copy_id = VolumeId::standby(id, local_member);
-        store.volumes.find(copy_id).await.ok()?.filter(|volume| volume.complete)?;
+        store.volumes.find(copy_id).await.ok()?.filter(|volume| volume.is_complete)?;
         Some(StandbyCopy { snapshots: store.snapshots.list(copy_id).await.ok()?, age })
     }
 }
@@ -49,11 +49,11 @@ impl VolumeSender {
     /// operation needs the whole volume, so the caller must set a time limit.
     pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
         loop {
-            let volume_lock = Arc::new(self.pools.lock(id).lock_for_estimate().await);
+            let volume_lock = Arc::new(self.pools.volume_lock(id).lock_for_estimate().await);
             tokio::select! {
                 biased;
                 // Completes when another operation needs the whole volume.
-                () = self.pools.lock(id).wait_for_recall() => {}
+                () = self.pools.volume_lock(id).wait_for_recall() => {}
                 bytes = self.estimate_states(id, pool, copy.as_ref(), volume_lock) => return bytes,
             }
         }
@@ -74,11 +74,11 @@ impl VolumeSender {
         let store = self.pools.get(&source_pool.name)?;
         let has_same_driver = view.pools.get(pool).is_some_and(|target_pool| target_pool.kind == source_pool.kind);
         // A move that starts from a standby copy compares directory trees, and does not use native streams.
-        let is_native = has_same_driver && store.native.is_some() && copied_at.is_none();
+        let is_native = has_same_driver && store.native_streams.is_some() && copied_at.is_none();
         let source_snapshots = store.snapshots.list(id).await?;
         // In a `dir` pool, the standby copy of a file system volume is newer than its last snapshot.
         let is_copy_at_snapshot = source_pool.kind.has_instant_clones() || volume.content() == Content::Block;
-        // What the target has before each state: a state to compare with, the base of a native stream, or (`Copied`)
+        // What the target has before each state: a state to compare with, the base of a native stream, or (`CopiedAt`)
         // the volume as it was at some time, of which this pool has no snapshot.
         let mut baseline = match copied_snapshots
             .last()
@@ -86,7 +86,7 @@ impl VolumeSender {
         {
             Some(last_snapshot) => Baseline::Compared(open_state(&store, id, Point::Snapshot(*last_snapshot)).await?),
             None if is_native => Baseline::Native(None),
-            None => copied_at.map_or(Baseline::Nothing, Baseline::Copied),
+            None => copied_at.map_or(Baseline::Nothing, Baseline::CopiedAt),
         };
         let missing_snapshots =
             snapshots_to_copy(&view, id).into_iter().filter(|(snapshot, _)| !copied_snapshots.contains(snapshot));

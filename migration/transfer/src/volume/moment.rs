@@ -17,7 +17,7 @@ pub struct TransferSnapshot {
     volume: VolumeId,
     store: Store,
     /// The records of temporary snapshots, through which this one is removed.
-    scratch: TemporarySnapshots,
+    temporary_snapshots: TemporarySnapshots,
     supervisor: Supervisor,
 }
 
@@ -25,7 +25,7 @@ impl Drop for TransferSnapshot {
     fn drop(&mut self) {
         let TransferSnapshot { snapshot, volume, .. } = *self;
         let store = self.store.clone();
-        let scratch = self.scratch.clone();
+        let scratch = self.temporary_snapshots.clone();
         let remove = async move { scratch.remove_snapshot(&store, volume, snapshot).await };
         self.supervisor.spawn("snapshot of a transfer", OnPanic::Log, remove);
     }
@@ -47,7 +47,7 @@ fn write_risk(view: &ClusterState, id: VolumeId) -> WriteRisk {
     if volume.content() != Content::Files || volume.pool().is_none_or(|pool| pool.kind.has_instant_clones()) {
         return WriteRisk::Harmless;
     }
-    if volume.users().iter().any(|user| user.may_run()) { WriteRisk::Written } else { WriteRisk::Idle }
+    if volume.users().iter().any(|user| user.is_running_or_starting()) { WriteRisk::Written } else { WriteRisk::Idle }
 }
 
 impl VolumeSender {
@@ -62,10 +62,15 @@ impl VolumeSender {
         if write_risk(&self.cluster.view(), volume) != WriteRisk::Written {
             return Ok(None);
         }
-        let scratch = self.scratch();
+        let scratch = self.temporary_snapshots();
         let snapshot = scratch.record_new(volume).await.map_err(|error| format!("cannot note a snapshot: {error}"))?;
-        let transfer_snapshot =
-            TransferSnapshot { snapshot, volume, store: store.clone(), scratch, supervisor: self.supervisor.clone() };
+        let transfer_snapshot = TransferSnapshot {
+            snapshot,
+            volume,
+            store: store.clone(),
+            temporary_snapshots: scratch,
+            supervisor: self.supervisor.clone(),
+        };
         match self.consistent_draft(store, volume, recurrence, &Progress::new()).await? {
             Some(draft) => draft.into_snapshot(snapshot).await?,
             None => store.snapshots.take(volume, snapshot).await?,
@@ -77,8 +82,8 @@ impl VolumeSender {
     /// again.
     pub async fn until_inconsistent(&self, request: &Request) {
         // `point` is the snapshot to send, or `None` for the current content.
-        match request.point {
-            None => self.until_guest_starts(request.source).await,
+        match request.content_snapshot {
+            None => self.until_guest_starts(request.source_volume).await,
             Some(_) => std::future::pending().await,
         }
     }
@@ -105,7 +110,7 @@ impl VolumeSender {
     ) -> Result<Attached, StepError> {
         let view = self.cluster.view();
         // A shared pool copies the block image that holds the file system, and freezes that file system itself.
-        if selection.point != Point::Now || view.is_shared_volume(from) {
+        if selection.content_point != Point::Now || view.is_shared_volume(from) {
             return Ok(store.streams.copy(from, selection, to, progress).await?);
         }
         if write_risk(&view, from) != WriteRisk::Written {

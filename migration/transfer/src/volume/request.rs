@@ -8,11 +8,11 @@ use super::Source;
 /// Request to read a volume on its owner.
 #[derive(Debug)]
 pub(crate) struct VolumeRequest {
-    pub(super) source: VolumeId,
+    pub(super) source_volume: VolumeId,
     /// Epoch under which that member owns the source volume.
     pub(super) epoch: Epoch,
     /// The snapshot that is sent as the volume's content. `None` for the current content.
-    pub(super) point: Option<SnapshotId>,
+    pub(super) content_snapshot: Option<SnapshotId>,
     /// The target's epoch, for a move.
     pub(super) target_epoch: Option<Epoch>,
 }
@@ -22,9 +22,9 @@ impl VolumeRequest {
     /// like an ordinary copy, without the target's epoch.
     pub(super) fn new(source: &Source, to: &NewVolume) -> Self {
         VolumeRequest {
-            source: source.volume,
+            source_volume: source.volume,
             epoch: source.epoch,
-            point: match source.selection.point {
+            content_snapshot: match source.selection.content_point {
                 Point::Now => None,
                 Point::Snapshot(snapshot) => Some(snapshot),
             },

@@ -58,19 +58,19 @@ fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepEr
 #[async_trait]
 impl VolumeProvider for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        let Request { source, epoch, point, target_epoch, .. } = *request;
-        let volume_request = VolumeRequest { source, epoch, point, target_epoch };
-        // `passes` means that the cause is temporary, so that the receiver retries.
-        let to_refusal = |error: StepError| Refusal { passes: error.is_transient(), why: error.to_string() };
+        let Request { source_volume: source, epoch, content_snapshot: point, target_epoch, .. } = *request;
+        let volume_request = VolumeRequest { source_volume: source, epoch, content_snapshot: point, target_epoch };
+        // `is_temporary` means that the cause is temporary, so that the receiver retries.
+        let to_refusal = |error: StepError| Refusal { is_temporary: error.is_transient(), why: error.to_string() };
         let (pool, mut store) = self.check_and_find_pool(&volume_request).await.map_err(to_refusal)?;
         let view = self.cluster.view();
         if streams_lose_flags(&view, &store, request).await {
-            store.native = None;
+            store.native_streams = None;
         }
         let pool = view.pools.get(&pool);
         let has_instant_clones = pool.is_some_and(|pool| pool.kind.has_instant_clones());
         // Wait for earlier readers: a slow one would keep the guest down during the cutover. See `check_not_moving`.
-        while is_precopy_round(request) && self.pools.lock(source).try_write().is_none() {
+        while is_precopy_round(request) && self.pools.volume_lock(source).try_write().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         if is_precopy_round(request) {
@@ -99,7 +99,7 @@ impl VolumeProvider for VolumeSender {
         let freeze = if has_more_rounds { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { freeze };
         // The ids differ for a copy. Only the target of a move keeps the volume's id.
         let mut transfer_snapshot = None;
-        if request.to != request.source {
+        if request.destination_volume != request.source_volume {
             self.check_not_moving(source).map_err(to_refusal)?;
             if point.is_none() {
                 transfer_snapshot =
@@ -110,7 +110,13 @@ impl VolumeProvider for VolumeSender {
             transfer_snapshot.as_ref().map_or(freeze, |transfer_snapshot| Freeze::Taken(transfer_snapshot.snapshot));
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((transfer_snapshot, volume_lock)) })
+        Ok(VolumeExport {
+            store,
+            snapshot_policy: freeze,
+            rate_limit: rate,
+            compress,
+            lock: Box::new((transfer_snapshot, volume_lock)),
+        })
     }
 
     /// Completes when the export must end. For a move, that is when the move ends: if the target is lost, for example,
@@ -127,7 +133,8 @@ impl VolumeProvider for VolumeSender {
             }
         };
         let is_in_progress = |view: &ClusterState| {
-            let current_move = moving_instance(view, request.source).and_then(|instance| instance.placement.moving());
+            let current_move =
+                moving_instance(view, request.source_volume).and_then(|instance| instance.placement.current_move());
             current_move
                 .is_some_and(|current_move| request.target_epoch.is_none_or(|epoch| current_move.target_epoch == epoch))
         };
@@ -139,12 +146,12 @@ impl VolumeProvider for VolumeSender {
 
 impl VolumeSender {
     /// Returns the records of the temporary snapshots of transfers.
-    pub fn scratch(&self) -> TemporarySnapshots {
+    pub fn temporary_snapshots(&self) -> TemporarySnapshots {
         TemporarySnapshots::new(self.pools.host().state_dir.join("transfers"))
     }
 
     /// Returns how many bytes a volume of this host uses.
-    pub async fn usage(&self, id: VolumeId) -> Result<u64, StepError> {
+    pub async fn used_bytes(&self, id: VolumeId) -> Result<u64, StepError> {
         let pool = self.cluster.view().pool_of(id).ok_or("the volume no longer exists")?;
         Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
     }
@@ -158,7 +165,7 @@ impl VolumeSender {
     ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
         let owner = source_volume(&self.cluster.view(), id)?.owner();
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
-        let volume_request = VolumeRequest { source: id, epoch, point, target_epoch: None };
+        let volume_request = VolumeRequest { source_volume: id, epoch, content_snapshot: point, target_epoch: None };
         let (_, store) = self.check_and_find_pool(&volume_request).await?;
         let volume_lock = self.lock_for_reading(&volume_request, false).await?;
         self.check_not_moving(id)?;
@@ -172,7 +179,7 @@ impl VolumeSender {
         let shutdown = self.supervisor.shutdown().clone();
         let cluster = self.cluster.clone();
         let pools = self.pools.clone();
-        let scratch = self.scratch();
+        let scratch = self.temporary_snapshots();
         let store = store.clone();
         self.supervisor.spawn("snapshot of a round", OnPanic::Log, async move {
             let lock_after_move = async {
@@ -182,7 +189,7 @@ impl VolumeSender {
                         view = cluster.changed_since(view.version).await;
                     }
                     // Queueing for the lock would keep the guest from starting.
-                    let volume_lock = pools.lock(volume).lock_for_snapshot_when_idle().await;
+                    let volume_lock = pools.volume_lock(volume).lock_for_snapshot_when_idle().await;
                     if moving_instance(&cluster.view(), volume).is_none() {
                         return volume_lock;
                     }
@@ -200,12 +207,14 @@ impl VolumeSender {
     /// Removes the snapshots of precopy rounds that the target does not have any more. They occupy space for all data
     /// that was overwritten since.
     async fn remove_earlier_rounds(&self, store: &Store, request: &Request) -> Result<(), StepError> {
-        let Some(_lock) = self.pools.lock(request.source).try_write() else { return Ok(()) };
-        for (snapshot, guid) in store.snapshots.guids(request.source).await? {
-            // `have` lists the states that the target has.
-            if !request.have.contains(&guid) {
+        let Some(_lock) = self.pools.volume_lock(request.source_volume).try_write() else { return Ok(()) };
+        for (snapshot, guid) in store.snapshots.guids(request.source_volume).await? {
+            // `receiver_states` lists the states that the target has.
+            if !request.receiver_states.contains(&guid) {
                 // Only snapshots that a transfer has recorded are removed.
-                self.scratch().remove_leftover(request.source, snapshot, std::slice::from_ref(store), false).await;
+                self.temporary_snapshots()
+                    .remove_leftover(request.source_volume, snapshot, std::slice::from_ref(store), false)
+                    .await;
             }
         }
         Ok(())
@@ -253,8 +262,8 @@ impl VolumeSender {
         // The requester has seen the source volume placed on this member, but this member's copy of the cluster state
         // may lag behind.
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
-        let local_member = self.cluster.raft_status().me;
-        let source = source_volume(&view, volume_request.source)?;
+        let local_member = self.cluster.raft_status().local_id;
+        let source = source_volume(&view, volume_request.source_volume)?;
         if source.owner() != Some((local_member, volume_request.epoch)) {
             let reason = format!("{source} is not placed on this member with epoch {}", volume_request.epoch);
             return Err(StepError::Refused(reason));
@@ -287,30 +296,30 @@ impl VolumeSender {
         allow_running_vms: bool,
     ) -> Result<VolumeGuard, StepError> {
         if let Some(epoch) = volume_request.target_epoch {
-            let volume_lock = self.pools.lock(volume_request.source).write().await;
-            self.check_stopped_for_move(volume_request.source, epoch).await?;
-            self.check_released(volume_request.source).await?;
+            let volume_lock = self.pools.volume_lock(volume_request.source_volume).write().await;
+            self.check_stopped_for_move(volume_request.source_volume, epoch).await?;
+            self.check_released(volume_request.source_volume).await?;
             return Ok(volume_lock);
         }
         let view = self.cluster.view();
-        let source = source_volume(&view, volume_request.source)?;
+        let source = source_volume(&view, volume_request.source_volume)?;
         let users = source.users();
         // Only a volume that no instance uses can be moved without an instance, and such a move deletes it here.
-        if users.is_empty() && volume_request.point.is_none() {
-            self.check_released(volume_request.source).await?;
+        if users.is_empty() && volume_request.content_snapshot.is_none() {
+            self.check_released(volume_request.source_volume).await?;
         }
         let vms = if source.content() == Content::Block { users } else { Vec::new() };
-        if vms.is_empty() || volume_request.point.is_some() || allow_running_vms {
-            return Ok(self.pools.lock(volume_request.source).read().await);
+        if vms.is_empty() || volume_request.content_snapshot.is_some() || allow_running_vms {
+            return Ok(self.pools.volume_lock(volume_request.source_volume).read().await);
         }
-        let volume_lock = self.pools.lock(volume_request.source).write().await;
+        let volume_lock = self.pools.volume_lock(volume_request.source_volume).write().await;
         for vm in vms {
             if self.is_running(vm.id).await? {
                 let reason = format!("virtual machine {} is running: stop it first, or copy a snapshot of it", vm.name);
                 return Err(StepError::Refused(reason));
             }
         }
-        self.check_released(volume_request.source).await?;
+        self.check_released(volume_request.source_volume).await?;
         Ok(volume_lock)
     }
 
@@ -361,7 +370,7 @@ impl VolumeSender {
 
     /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
     pub async fn lock_unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
-        let volume_lock = self.pools.lock(id).write().await;
+        let volume_lock = self.pools.volume_lock(id).write().await;
         let view = self.cluster.view();
         for user in source_volume(&view, id)?.users() {
             if self.is_running(user.id).await? {
@@ -378,7 +387,7 @@ impl VolumeSender {
         let view = self.cluster.view();
         let source = view.instance_moving_volume(id).or_else(|| view.instances.get(&InstanceId(id.0)));
         let source = source.ok_or("the instance no longer exists, or is not being moved")?;
-        if source.placement.moving().is_none_or(|m| m.target_epoch != target_epoch) {
+        if source.placement.current_move().is_none_or(|m| m.target_epoch != target_epoch) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target_epoch}", source.name)));
         }
         for user in view.moving_group(source).instances {
@@ -403,17 +412,24 @@ impl VolumeSender {
 /// containers can set those flags, so other volumes are not searched. A volume that moves without an instance is
 /// searched, because it may have been attached to a privileged container.
 async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Request) -> bool {
-    let Some(volume) = view.volume(request.source) else { return false };
+    let Some(volume) = view.volume(request.source_volume) else { return false };
     let is_privileged = |user: &&Instance| SECURITY_PRIVILEGED.of(&view.expanded_config(&user.project, &user.spec));
-    let moves_alone =
-        view.volumes.get(&request.to).and_then(|new_volume| new_volume.copy_source()).is_some_and(|copy| copy.moves);
+    let moves_alone = view
+        .volumes
+        .get(&request.destination_volume)
+        .and_then(|new_volume| new_volume.copy_source())
+        .is_some_and(|copy| copy.replaces_source);
     let loses_flags = volume.pool().is_some_and(|pool| pool.kind.streams_lose_file_flags());
     if !loses_flags || volume.content() != Content::Files || !(moves_alone || volume.users().iter().any(is_privileged))
     {
         return false;
     }
     // If the volume cannot be read, the transfer itself reports that.
-    match store.snapshots.view(request.source, request.point.map_or(Point::Now, Point::Snapshot)).await {
+    match store
+        .snapshots
+        .view(request.source_volume, request.content_snapshot.map_or(Point::Now, Point::Snapshot))
+        .await
+    {
         Ok(tree_view) => has_protected_files(tree_view).await,
         Err(_) => false,
     }
@@ -421,11 +437,11 @@ async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Reques
 
 /// Returns the instance that is being moved with this volume, as its root volume or another one.
 fn moving_instance(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
-    let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
+    let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.current_move().is_some());
     root.or_else(|| view.instance_moving_volume(id))
 }
 
 /// Whether the volume of a running guest is copied for a move.
 fn is_precopy_round(request: &Request) -> bool {
-    request.to == request.source && request.target_epoch.is_none()
+    request.destination_volume == request.source_volume && request.target_epoch.is_none()
 }

@@ -4,8 +4,8 @@
 //! Any other operation that needs the whole volume has priority: the transfer ends, and its receiver retries. Snapshots
 //! can be taken and removed during a transfer, because an initial copy may take longer than the snapshot interval.
 //!
-//! In a `Request`, `to` is the id of the copy, `have` lists the states (snapshots) that the receiver has, `replaces`
-//! those of a copy that is being replaced, and `describes` says whether it can describe existing content by checksums.
+//! In a `Request`, `destination_volume` is the id of the copy, `have` lists the states (snapshots) that the receiver has, `replaced_states`
+//! those of a copy that is being replaced, and `can_describe_content` says whether it can describe existing content by checksums.
 //! A round state is a snapshot that `prepare_round` has recorded.
 
 mod round;
@@ -55,7 +55,7 @@ impl VolumeSender {
     pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
         Sessions::new(
             Arc::new(Exporter { sender: self.clone(), slots: SendSlots::default() }),
-            self.scratch(),
+            self.temporary_snapshots(),
             self.supervisor.clone(),
         )
     }
@@ -67,15 +67,16 @@ impl VolumeProvider for Exporter {
         match self.standby_member(request) {
             Some(standby_member) => {
                 let result = self.export_to(standby_member, request).await;
-                // `passes` means that the cause is temporary.
-                result.map_err(|error| Refusal { passes: error.is_transient(), why: self.with_member_name(&error) })
+                // `is_temporary` means that the cause is temporary.
+                result
+                    .map_err(|error| Refusal { is_temporary: error.is_transient(), why: self.with_member_name(&error) })
             }
             None => self.sender.export_volume(request).await,
         }
     }
 
     fn report_stall(&self, request: &Request) {
-        self.slots.release(request.to);
+        self.slots.release(request.destination_volume);
     }
 
     async fn until_recalled(&self, request: &Request) {
@@ -95,17 +96,18 @@ impl Exporter {
         let pools = &self.sender.pools;
         let cluster = &self.sender.cluster;
         // While another operation holds the write lock, the export has not begun, so there is nothing to recall.
-        drop(pools.lock(request.source).read().await);
+        drop(pools.volume_lock(request.source_volume).read().await);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let view = cluster.view();
-            let is_wanted = match view.volumes.get(&request.source) {
+            let is_wanted = match view.volumes.get(&request.source_volume) {
                 Some(volume) => {
-                    view.is_copied_to(standby_member, volume.id) && view.volume_change_blocker(volume).is_none()
+                    view.is_assigned_volume_standby(standby_member, volume.id)
+                        && view.volume_change_blocker(volume).is_none()
                 }
-                None => copyable_instance(&view, standby_member, InstanceId(request.source.0)).is_some(),
+                None => copyable_instance(&view, standby_member, InstanceId(request.source_volume.0)).is_some(),
             };
-            if !is_wanted || pools.lock(request.source).is_recalled() {
+            if !is_wanted || pools.volume_lock(request.source_volume).is_recalled() {
                 return;
             }
         }
@@ -115,7 +117,7 @@ impl Exporter {
     /// here.
     fn with_member_name(&self, error: &StepError) -> String {
         let view = self.sender.cluster.view();
-        let local_member = self.sender.cluster.raft_status().me;
+        let local_member = self.sender.cluster.raft_status().local_id;
         let name =
             view.members.get(&local_member).map_or_else(|| local_member.to_string(), |member| member.name.to_string());
         format!("member {name}: {error}")
@@ -124,43 +126,51 @@ impl Exporter {
     /// Returns the requesting member, if the request is for a standby copy.
     fn standby_member(&self, request: &Request) -> Option<NodeId> {
         let view = self.sender.cluster.view();
-        view.members.keys().copied().find(|node| VolumeId::standby(request.source, *node) == request.to)
+        view.members
+            .keys()
+            .copied()
+            .find(|node| VolumeId::standby(request.source_volume, *node) == request.destination_volume)
     }
 
     async fn export_to(&self, standby_member: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
-        let Request { source, epoch, point, .. } = *request;
+        let Request { source_volume: source, epoch, content_snapshot: point, .. } = *request;
         let pools = &self.sender.pools;
-        let local_member = self.sender.cluster.raft_status().me;
-        let send_slot = self.slots.acquire(request.to, !request.describes && request.have.is_empty()).await;
+        let local_member = self.sender.cluster.raft_status().local_id;
+        let send_slot = self
+            .slots
+            .acquire(request.destination_volume, !request.can_describe_content && request.receiver_states.is_empty())
+            .await;
         // Serializes the snapshots for the standby copies on different members. The owner keeps no standby copy itself,
         // so nothing else uses the lock with this id.
-        let _snapshot_lock = pools.lock(VolumeId::standby(source, local_member)).write().await;
-        let volume_request = VolumeRequest { source, epoch, point, target_epoch: None };
+        let _snapshot_lock = pools.volume_lock(VolumeId::standby(source, local_member)).write().await;
+        let volume_request =
+            VolumeRequest { source_volume: source, epoch, content_snapshot: point, target_epoch: None };
         let (pool, store) = self.sender.check_and_find_pool(&volume_request).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);
         let has_instant_clones = pool.is_some_and(|pool| pool.kind.has_instant_clones());
         let volume_lock = self.sender.lock_for_reading(&volume_request, has_instant_clones).await?;
         // A resumed transfer may have all its snapshots already.
-        if has_instant_clones && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_state(*state))
+        if has_instant_clones
+            && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_snapshot(*state))
         {
             take_next_base(&base_snapshots(pools, standby_member), &store, request).await?;
         }
-        let export_lock = pools.lock(source).lock_for_export().await;
+        let export_lock = pools.volume_lock(source).lock_for_export().await;
         let mut snapshot_locks = Vec::new();
         for snapshot in request.snapshots.iter().map(|(source_id, _)| *source_id).chain(point) {
-            snapshot_locks.push(pools.lock(snapshot_lock_key(snapshot)).read().await);
+            snapshot_locks.push(pools.volume_lock(snapshot_lock_key(snapshot)).read().await);
         }
         // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
         drop(volume_lock);
         let transfer_snapshot = match point {
-            None => self.sender.snapshot_if_written(&store, source, Recurrence::Regular).await?,
+            None => self.sender.snapshot_if_written(&store, source, Recurrence::Periodic).await?,
             Some(_) => None,
         };
         let transfer_snapshot_id = transfer_snapshot.as_ref().map(|transfer_snapshot| transfer_snapshot.snapshot);
         // The next transfer reuses the files of this snapshot, and then reads only those that have changed.
-        if let Some(snapshot) = transfer_snapshot_id.or(point.filter(|point| RoundState::is_round_state(*point)))
-            && request.describes
+        if let Some(snapshot) = transfer_snapshot_id.or(point.filter(|point| RoundState::is_round_snapshot(*point)))
+            && request.can_describe_content
         {
             store_checksums(open_state(&store, source, Point::Snapshot(snapshot)).await?).await;
         }
@@ -173,8 +183,8 @@ impl Exporter {
         let compress = TRANSFER_COMPRESSION.of(&view.config);
         Ok(VolumeExport {
             store,
-            freeze,
-            rate,
+            snapshot_policy: freeze,
+            rate_limit: rate,
             compress,
             lock: Box::new((transfer_snapshot, export_lock, snapshot_locks, send_slot)),
         })
@@ -189,17 +199,17 @@ fn snapshot_lock_key(snapshot: SnapshotId) -> VolumeId {
 /// Whether a transfer to a standby copy is using this snapshot. The result is stable only while the caller holds the
 /// volume's lock.
 pub fn is_being_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
-    pools.lock(snapshot_lock_key(snapshot)).try_write().is_none()
+    pools.volume_lock(snapshot_lock_key(snapshot)).try_write().is_none()
 }
 
 /// Locks a volume to remove a snapshot. A transfer to a standby copy continues, unless it needs that snapshot.
 pub async fn lock_to_remove_snapshot(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> VolumeGuard {
-    let volume_lock = pools.lock(id).lock_for_snapshot().await;
+    let volume_lock = pools.volume_lock(id).lock_for_snapshot().await;
     if !is_being_sent(pools, snapshot) {
         return volume_lock;
     }
     drop(volume_lock);
-    pools.lock(id).write().await
+    pools.volume_lock(id).write().await
 }
 
 /// Limits how many volumes are sent at once. Initial copies are slow, so they always leave one permit for incremental
@@ -266,12 +276,13 @@ async fn list_recorded(records: &TemporarySnapshots) -> Result<Vec<(VolumeId, Sn
 /// Takes the snapshot that this transfer sends last, as the base for the next transfer. Earlier bases are kept if the
 /// receiver has them, even during a full resend, because the old copy stays in use until the resend is complete.
 async fn take_next_base(records: &TemporarySnapshots, store: &Store, request: &Request) -> Result<(), StepError> {
-    let volume = request.source;
+    let volume = request.source_volume;
     let next_base = request.snapshots.last().map(|(state, _)| *state);
     // A receiver that resumes after a disconnect does not report what it has.
-    let is_resumed = request.describes && request.have.is_empty();
-    let receiver_has =
-        |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
+    let is_resumed = request.can_describe_content && request.receiver_states.is_empty();
+    let receiver_has = |state: SnapshotId| {
+        request.receiver_states.contains(&state.into()) || request.replaced_states.contains(&state.into())
+    };
     for (_, state) in list_recorded(records)
         .await?
         .into_iter()
@@ -293,12 +304,12 @@ async fn take_next_base(records: &TemporarySnapshots, store: &Store, request: &R
 pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
     let pools = &ctx.pools;
     // The keeper is the member that keeps the standby copies.
-    let records = base_snapshots(&ctx.pools, request.keeper);
+    let records = base_snapshots(&ctx.pools, request.standby_member);
     let mut stores = Vec::new();
     let mut locks = Vec::new();
-    for RoundState { volume, state, have: receiver_snapshots } in &request.states {
-        locks.push(pools.lock(VolumeId::standby(*volume, ctx.me)).write().await);
-        locks.push(pools.lock(*volume).read().await);
+    for RoundState { volume, new_snapshot: state, standby_snapshots: receiver_snapshots } in &request.states {
+        locks.push(pools.volume_lock(VolumeId::standby(*volume, ctx.local_member)).write().await);
+        locks.push(pools.volume_lock(*volume).read().await);
         let store = pools.get(&ctx.cluster.view().pool_of(*volume).ok_or("one of its volumes no longer exists")?)?;
         for (recorded_volume, earlier_base) in list_recorded(&records).await? {
             if recorded_volume == *volume
@@ -316,7 +327,7 @@ pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec
 }
 
 /// Removes the base snapshots of standby copies that are not updated any more.
-pub async fn sweep(ctx: &Context) {
+pub async fn sweep_base_snapshots(ctx: &Context) {
     let view = ctx.cluster.view();
     let pools = &ctx.pools;
     let open_stores: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
@@ -326,13 +337,13 @@ pub async fn sweep(ctx: &Context) {
     for standby_member in standby_members {
         let records = base_snapshots(pools, standby_member);
         for (volume, state) in list_recorded(&records).await.unwrap_or_default() {
-            let is_kept = view.volume_owner(volume) == Some(ctx.me)
-                && view.is_copied_to(standby_member, volume)
+            let is_kept = view.volume_owner(volume) == Some(ctx.local_member)
+                && view.is_assigned_volume_standby(standby_member, volume)
                 && may_return(&view, standby_member, ctx.clock.now());
             // Do not wait for the lock: another member's first copy can hold it for days, and a guest must be able to
             // start.
             if !is_kept
-                && let Some(_lock) = pools.lock(volume).try_lock_for_snapshot()
+                && let Some(_lock) = pools.volume_lock(volume).try_lock_for_snapshot()
                 && !is_being_sent(pools, state)
             {
                 records.remove_leftover(volume, state, &open_stores, are_all_pools).await;
@@ -358,7 +369,7 @@ pub fn copyable_instance(view: &ClusterState, node: NodeId, id: InstanceId) -> O
     }
     let Placement::On { node: owner, epoch } = instance.placement else { return None };
     let is_replaced = instance.job().is_some();
-    let has_stable_disk = instance.has_root_volume() && !is_replaced && instance.run.intent != Intent::Deleted;
+    let has_stable_disk = instance.has_root_volume() && !is_replaced && instance.desired_run.intent != Intent::Deleted;
     has_stable_disk.then_some((instance, (owner, epoch)))
 }
 
@@ -422,18 +433,18 @@ mod tests {
             (None, Some(c), false, f, vec![c, f]),
         ] {
             let request = Request {
-                source: volume,
+                source_volume: volume,
                 epoch: Epoch(1),
                 target_epoch: None,
-                to: VolumeId(Uuid::from_u128(8)),
-                point: None,
+                destination_volume: VolumeId(Uuid::from_u128(8)),
+                content_snapshot: None,
                 snapshots: vec![(next, next)],
-                have: has.map(Into::into).into_iter().collect(),
-                replaces: replaces.map(Into::into).into_iter().collect(),
-                describes,
-                formats: Vec::new(),
-                last: SnapshotId(Uuid::nil()),
-                rate: None,
+                receiver_states: has.map(Into::into).into_iter().collect(),
+                replaced_states: replaces.map(Into::into).into_iter().collect(),
+                can_describe_content: describes,
+                native_formats: Vec::new(),
+                last_state_snapshot: SnapshotId(Uuid::nil()),
+                rate_limit: None,
             };
             take_next_base(&states, &store, &request).await.unwrap();
             let found: BTreeSet<SnapshotId> = store.snapshots.list(volume).await.unwrap().into_iter().collect();

@@ -30,7 +30,13 @@ struct Exporter {
 impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let compress = self.compress.load(Ordering::Relaxed);
-        Ok(VolumeExport { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress, lock: Box::new(()) })
+        Ok(VolumeExport {
+            store: self.store.clone(),
+            snapshot_policy: Freeze::Always,
+            rate_limit: None,
+            compress,
+            lock: Box::new(()),
+        })
     }
 }
 

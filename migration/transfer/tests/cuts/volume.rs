@@ -70,7 +70,7 @@ pub(crate) fn contents(view: &TreeView) -> Contents {
             NodeKind::Symlink => node.link_target()?.hash(&mut hasher),
             NodeKind::Dir | NodeKind::Fifo | NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => {}
         }
-        let links = if found.kind == NodeKind::Dir { 0 } else { found.links };
+        let links = if found.kind == NodeKind::Dir { 0 } else { found.link_count };
         let kind = found.kind;
         let hash = hasher.finish();
         let time = found.modified;

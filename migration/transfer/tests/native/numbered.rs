@@ -20,7 +20,7 @@ use uuid::Uuid;
 pub(crate) fn pool(base: PathBuf) -> Store {
     let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, base)));
     let native = Numbered { store: store.clone(), numbers: Numbers::default() };
-    Store { native: Some(Arc::new(native)), ..store }
+    Store { native_streams: Some(Arc::new(native)), ..store }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -39,11 +39,11 @@ struct Numbered {
 }
 
 fn failed(error: io::Error) -> Error {
-    Error::Host { place: "numbered pool".into(), step: "use stream".into(), source: error.into() }
+    Error::Host { location: "numbered pool".into(), step: "use stream".into(), source: error.into() }
 }
 
 fn refused(why: &str) -> Error {
-    Error::Invalid { what: "stream".into(), why: why.into() }
+    Error::Invalid { object: "stream".into(), why: why.into() }
 }
 
 #[async_trait]
@@ -74,7 +74,7 @@ impl Native for Numbered {
             BuildStart::New(build) => {
                 Ok(Box::new(NumberedBuild { build, volume: to.id, present, numbers: self.numbers.clone() }))
             }
-            BuildStart::Already(_) => Err(refused("is for a volume that exists")),
+            BuildStart::AlreadyComplete(_) => Err(refused("is for a volume that exists")),
         }
     }
 }

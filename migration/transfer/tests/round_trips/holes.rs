@@ -32,7 +32,7 @@ pub(super) fn bytes_read() -> u64 {
 }
 
 pub(super) fn path(view: &TreeView, content: Content) -> PathBuf {
-    if content == Content::Files { view.root().join("sparse") } else { view.volume().join("root.img") }
+    if content == Content::Files { view.root().join("sparse") } else { view.volume_directory().join("root.img") }
 }
 
 /// Writes both ends; then punches a hole in the first block; then trims nearly all, like a VM's `fstrim`.

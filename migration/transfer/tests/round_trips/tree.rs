@@ -48,14 +48,14 @@ pub(super) fn contents(root: &Path) -> Contents {
                 let mut data = Vec::new();
                 node.reopen(true, false, false).unwrap().read_to_end(&mut data).unwrap();
                 let sum = crc32fast::hash(&data);
-                (format!("{} bytes, {sum:x}", found.size), found.allocated)
+                (format!("{} bytes, {sum:x}", found.size), found.allocated_bytes)
             }
             NodeKind::Symlink => (node.link_target().unwrap().display().to_string(), 0),
             other => (format!("{other:?}"), 0),
         };
-        let xattrs = node.xattrs().unwrap().into_iter().map(|name| (name.clone(), node.xattr(name).unwrap()));
+        let xattrs = node.xattr_names().unwrap().into_iter().map(|name| (name.clone(), node.xattr(name).unwrap()));
         let xattrs = BTreeMap::from_iter(xattrs);
-        let first = names.entry(found.identity).or_insert(path.to_owned());
+        let first = names.entry(found.device_and_inode).or_insert(path.to_owned());
         let rest = (found.uid, found.gid, found.modified, first, xattrs);
         contents.insert(path.to_owned(), (format!("{data}, {:o}, {rest:?}", found.mode), allocated));
     });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_migration::failover::preserve;
 use basalt_model::volume::{Content, CustomVolume, Origin, Report, Stage, Volume};
 use basalt_model::{PoolName, StateView, VolumeId};
-use basalt_pools::layout::{custom_volume, volume_accounting};
+use basalt_pools::layout::{new_custom_volume, volume_size_accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
@@ -41,25 +41,25 @@ pub(super) async fn perform(
             if let Err(error) = &result {
                 tracing::warn!(volume = %volume.name, id = %volume.id, why = %error, "the volume keeps its old size");
             }
-            agent.volumes.sizes.record_result(volume, result);
+            agent.custom_volumes.applied_sizes.record_result(volume, result);
             None
         }
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
             snapshot::take(agent, Volume::custom(view, volume), snapshot).await?;
             let size = snapshot_size(ctx, view, volume.id, snapshot).await;
-            Some(Report::Taken { snapshot, size })
+            Some(Report::SnapshotTaken { snapshot, size })
         }
         HostStep::Volume(VolumeStep::RemoveSnapshot(snapshot)) => {
             remove_snapshot(ctx, Volume::custom(view, volume), snapshot).await?;
-            Some(Report::Removed(snapshot))
+            Some(Report::SnapshotRemoved(snapshot))
         }
         HostStep::Volume(VolumeStep::RunJob(job)) => {
             run_job(ctx, Volume::custom(view, volume), job).await?;
-            Some(Report::Ended { job, failed: None })
+            Some(Report::JobEnded { job_number: job, failure: None })
         }
         HostStep::Destroy => {
             destroy(ctx, volume, &store).await?;
-            agent.volumes.sizes.forget(volume.id);
+            agent.custom_volumes.applied_sizes.forget(volume.id);
             // The record of a failed volume stays, so that its user can see the reason.
             (volume.stage == Stage::Deleting).then_some(Report::Gone)
         }
@@ -70,10 +70,10 @@ pub(super) async fn perform(
 pub(super) fn failure_report(step: HostStep, error: &StepError, reason: String) -> Option<Report> {
     match step {
         HostStep::Volume(VolumeStep::Create) => Some(Report::Failed { reason }),
-        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => Some(Report::NotTaken { snapshot, reason }),
+        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => Some(Report::SnapshotFailed { snapshot, reason }),
         // The job may have completed in an earlier pass whose report failed.
         HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => None,
-        HostStep::Volume(VolumeStep::RunJob(job)) => Some(Report::Ended { job, failed: Some(reason) }),
+        HostStep::Volume(VolumeStep::RunJob(job)) => Some(Report::JobEnded { job_number: job, failure: Some(reason) }),
         HostStep::Resize(_) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) | HostStep::Destroy => None,
     }
 }
@@ -84,8 +84,8 @@ async fn ensure_volume_exists(
     volume: &CustomVolume,
     store: &Store,
 ) -> Result<(), StepError> {
-    let _guard = ctx.pools.lock(volume.id).write().await;
-    let target = custom_volume(store, volume);
+    let _guard = ctx.pools.volume_lock(volume.id).write().await;
+    let target = new_custom_volume(store, volume);
     match &volume.origin {
         Origin::Empty => Ok(store.volumes.ensure(&target, basalt_storage::Origin::Empty).await.map(drop)?),
         Origin::Copy(source) => copy_volume(ctx, Volume::custom(view, volume), source, &target).await,
@@ -99,7 +99,9 @@ async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Resu
         // An ISO image never changes its size.
         Content::Iso => Ok(()),
         Content::Files if !store.volumes.can_limit_files() => Ok(()),
-        Content::Files | Content::Block => Ok(store.volumes.resize(volume.id, size, volume_accounting(volume)).await?),
+        Content::Files | Content::Block => {
+            Ok(store.volumes.resize(volume.id, size, volume_size_accounting(volume)).await?)
+        }
     }
 }
 
@@ -108,7 +110,7 @@ async fn destroy(ctx: &Context, volume: &CustomVolume, store: &Store) -> Result<
     if !matches!(read_volume_with_quorum(ctx, volume).await?.stage, Stage::Deleting | Stage::Failed { .. }) {
         return Err(StepError::Superseded);
     }
-    let _guard = ctx.pools.lock(volume.id).write().await;
+    let _guard = ctx.pools.volume_lock(volume.id).write().await;
     Ok(store.volumes.destroy(volume.id).await?)
 }
 
@@ -116,23 +118,23 @@ async fn destroy(ctx: &Context, volume: &CustomVolume, store: &Store) -> Result<
 pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId) -> Result<(), StepError> {
     let ctx = &agent.ctx;
     let store = ctx.pools.get(pool)?;
-    let _guard = ctx.pools.lock(id).write().await;
+    let _guard = ctx.pools.volume_lock(id).write().await;
     let Some(local_copy) = store.volumes.find(id).await? else { return Ok(()) };
     let latest_state = read_state_with_quorum(ctx).await?;
     // Keep a copy with the current epoch: no move leaves one behind, so someone may have installed the owner's disk
     // here.
     let has_current_epoch = latest_state.volumes.get(&id).is_some_and(|volume| volume.epoch == local_copy.epoch);
     if has_current_epoch
-        || belongs_on_member(&latest_state, ctx.me, id, pool)
+        || belongs_on_member(&latest_state, ctx.local_member, id, pool)
         || !latest_state.may_remove_volume_data(id, local_copy.epoch)
     {
         return Ok(());
     }
     // If the volume was lost with this member in a failover, preserve its data before the removal.
-    preserve::preserve_volume(&agent.migration, &latest_state, &store, pool, &local_copy).await?;
+    preserve::preserve_volume(&agent.migration_context, &latest_state, &store, pool, &local_copy).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
     // If the volume is a standby copy, stop reporting the copy before it is destroyed.
-    ctx.pools.copies.forget(id.original(ctx.me)).await;
+    ctx.pools.standby_copies.forget(id.original(ctx.local_member)).await;
     Ok(store.volumes.destroy(id).await?)
 }
 
@@ -157,7 +159,7 @@ mod tests {
         assert_eq!(report(StepError::NoQuorum("no leader".into())), None);
         assert_eq!(
             report(StepError::Busy("in use".into())),
-            Some(Report::Ended { job: 3, failed: Some("why".into()) })
+            Some(Report::JobEnded { job_number: 3, failure: Some("why".into()) })
         );
     }
 }

@@ -47,16 +47,16 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
     let desired = Desired {
         epoch: record.epoch,
         // Only a root disk keeps an older epoch, after a failed rebuild.
-        kept_epoch: None,
+        kept_volume_epoch: None,
         is_created,
         replaces_earlier_epoch: false,
         job: job.as_ref(),
-        snapshots,
+        snapshot_requests: snapshots,
     };
     match plan::plan(&desired, actual.volume) {
         // If the view is stale, the cluster rejects these reports by their epoch.
         Plan::Stale | Plan::Unusable(_) => {
-            let removal_reports = snapshots_to_remove(snapshots).map(Report::Removed);
+            let removal_reports = snapshots_to_remove(snapshots).map(Report::SnapshotRemoved);
             failure_reports(record, snapshots, MISSING_VOLUME_MESSAGE)
                 .into_iter()
                 .chain(removal_reports)
@@ -88,8 +88,13 @@ pub(super) fn failure_reports(record: &CustomVolume, snapshots: &[SnapshotReques
         Stage::Failed { .. } => return Vec::new(),
         Stage::Ready => {}
     }
-    let job = record.job.work.as_ref().map(|_| Report::Ended { job: record.job.number, failed: Some(reason.clone()) });
-    let snapshots = snapshots_to_take(snapshots).map(|snapshot| Report::NotTaken { snapshot, reason: reason.clone() });
+    let job = record
+        .job
+        .work
+        .as_ref()
+        .map(|_| Report::JobEnded { job_number: record.job.number, failure: Some(reason.clone()) });
+    let snapshots =
+        snapshots_to_take(snapshots).map(|snapshot| Report::SnapshotFailed { snapshot, reason: reason.clone() });
     job.into_iter().chain(snapshots).collect()
 }
 
@@ -153,7 +158,7 @@ mod tests {
     #[test]
     fn requests_come_in_order() {
         let mut volume = at(Stage::Ready);
-        volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failed: None };
+        volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failure: None };
         let resized = Actual { is_size_applied: false, ..THERE };
         let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
         assert_eq!(plan(&volume, &all, resized), [Step::Host(HostStep::Volume(VolumeStep::TakeSnapshot(TWO)))]);
@@ -168,12 +173,12 @@ mod tests {
     #[test]
     fn requests_for_a_lost_volume_are_answered() {
         let mut volume = at(Stage::Ready);
-        volume.job = JobRecord { number: 3, work: Some(Work::Receive), failed: None };
+        volume.job = JobRecord { number: 3, work: Some(Work::Receive), failure: None };
         let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
         let reported = [
-            Report::Ended { job: 3, failed: Some(MISSING_VOLUME_MESSAGE.into()) },
-            Report::NotTaken { snapshot: TWO, reason: MISSING_VOLUME_MESSAGE.into() },
-            Report::Removed(ONE),
+            Report::JobEnded { job_number: 3, failure: Some(MISSING_VOLUME_MESSAGE.into()) },
+            Report::SnapshotFailed { snapshot: TWO, reason: MISSING_VOLUME_MESSAGE.into() },
+            Report::SnapshotRemoved(ONE),
         ];
         assert_eq!(plan(&volume, &all, NOTHING), reported.map(Step::Notify));
         assert_eq!(failure_reports(&at(Stage::Pending), &[], "why"), [Report::Failed { reason: "why".into() }]);
@@ -183,7 +188,7 @@ mod tests {
     #[test]
     fn an_interrupted_restore_is_repeated() {
         let mut volume = at(Stage::Ready);
-        volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failed: None };
+        volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failure: None };
         let incomplete = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..THERE };
         assert_eq!(plan(&volume, &[], incomplete), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
     }

@@ -19,7 +19,7 @@ use crate::{Agent, Context, tasks};
 pub(super) async fn run(agent: Arc<Agent>, id: VolumeId, notify: Arc<Notify>) {
     tasks::run(
         agent,
-        |agent| &agent.volumes.tasks,
+        |agent| &agent.custom_volumes.tasks,
         id,
         notify,
         |agent, id, may_retry| async move { reconcile_once(&agent, id, may_retry).await },
@@ -30,7 +30,7 @@ pub(super) async fn run(agent: Arc<Agent>, id: VolumeId, notify: Arc<Notify>) {
 async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
     let ctx = &agent.ctx;
     let view = ctx.cluster.view();
-    let Some(volume) = view.volumes.get(&id).filter(|volume| volume.owner == ctx.me) else {
+    let Some(volume) = view.volumes.get(&id).filter(|volume| volume.owner == ctx.local_member) else {
         return clean_up_leftover(agent, id).await;
     };
     if !agent.volume_has_work(&view, volume) {
@@ -46,7 +46,8 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
         Ok(volume_on_disk) => volume_on_disk,
         Err(error) => return handle_unavailable_pool(ctx, &view, volume, &snapshots, error, may_retry).await,
     };
-    let actual = Actual { volume: volume_on_disk, is_size_applied: agent.volumes.sizes.is_applied(volume) };
+    let actual =
+        Actual { volume: volume_on_disk, is_size_applied: agent.custom_volumes.applied_sizes.is_applied(volume) };
     let steps = steps::plan(volume, &snapshots, actual);
     if steps.is_empty() {
         return Pass::Done;
@@ -63,35 +64,35 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
                     removal_error = Some(error);
                     None
                 }
-                Err(error) => return Pass::Later(error),
+                Err(error) => return Pass::RetryLater(error),
             },
         };
         if let Some(report) = report
             && let Err(error) = propose_report(ctx, volume, report).await
         {
-            return Pass::Later(error);
+            return Pass::RetryLater(error);
         }
     }
-    removal_error.map_or(Pass::Again, Pass::Later)
+    removal_error.map_or(Pass::Again, Pass::RetryLater)
 }
 
 /// Removes a volume that was deleted while this member was away, or that a move has left here.
 async fn clean_up_leftover(agent: &Agent, id: VolumeId) -> Pass {
-    let pool = agent.volumes.leftovers.lock().get(&id).cloned();
+    let pool = agent.custom_volumes.leftovers.lock().get(&id).cloned();
     let Some(pool) = pool else { return Pass::Gone };
     match execute::remove_leftover(agent, &pool, id).await {
         Ok(()) => {
-            agent.volumes.leftovers.lock().remove(&id);
-            agent.volumes.sizes.forget(id);
+            agent.custom_volumes.leftovers.lock().remove(&id);
+            agent.custom_volumes.applied_sizes.forget(id);
             Pass::Gone
         }
-        Err(error) => Pass::Later(error),
+        Err(error) => Pass::RetryLater(error),
     }
 }
 
 async fn find_in_pool(ctx: &Context, volume: &CustomVolume) -> Result<Option<FoundVolume>, StepError> {
     let stored_volume = ctx.pools.get(&volume.pool)?.volumes.find(volume.id).await?;
-    Ok(stored_volume.map(|stored| FoundVolume { epoch: stored.epoch, is_complete: stored.complete }))
+    Ok(stored_volume.map(|stored| FoundVolume { epoch: stored.epoch, is_complete: stored.is_complete }))
 }
 
 /// Schedules a retry for a volume whose pool is unavailable. Once `may_retry` is false, also reports the pending
@@ -106,14 +107,14 @@ async fn handle_unavailable_pool(
 ) -> Pass {
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
     if !may_retry || volume.stage == Stage::Deleting && is_closed() {
-        let reason = redact_with_hint(view, ctx.me, &pool_error.to_string(), &[]);
+        let reason = redact_with_hint(view, ctx.local_member, &pool_error.to_string(), &[]);
         for report in steps::failure_reports(volume, snapshots, &reason) {
             if let Err(report_error) = propose_report(ctx, volume, report).await {
-                return Pass::Later(report_error);
+                return Pass::RetryLater(report_error);
             }
         }
     }
-    Pass::Later(pool_error)
+    Pass::RetryLater(pool_error)
 }
 
 /// Executes a step. Returns the report to send, if any.
@@ -140,8 +141,8 @@ async fn run_step(
         result => return result,
     };
     // A fault of the pool's disks may be the cause, so the message names it.
-    let error = error.with_fault(&volume.pool, ctx.pools.fault(&volume.pool));
-    let reason = redact_with_hint(view, ctx.me, &error.to_string(), &[]);
+    let error = error.with_pool_fault(&volume.pool, ctx.pools.fault(&volume.pool));
+    let reason = redact_with_hint(view, ctx.local_member, &error.to_string(), &[]);
     let Some(report) = execute::failure_report(step, &error, reason) else { return Err(error) };
     tracing::warn!(volume = %volume.name, id = %volume.id, ?step, %error, "failed");
     ctx.metrics.step_failures.inc();

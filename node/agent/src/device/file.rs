@@ -11,7 +11,7 @@ use rustix::fs::{major, minor};
 
 /// Builds the device file. `None` if this member has no such device and the device is optional.
 pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<DeviceFile>, StepError> {
-    let number = match file.number {
+    let number = match file.major_minor {
         Some(number) => number,
         None => match read_device_number(&file.source, file.kind) {
             Ok(number) => number,
@@ -56,7 +56,7 @@ mod tests {
     fn file(source: &str, kind: FileKind, required: bool) -> device::DeviceFile {
         let source = source.to_owned();
         let path = "/dev/x".to_owned();
-        device::DeviceFile { kind, source, path, number: None, uid: 0, gid: 0, mode: 0o660, required }
+        device::DeviceFile { kind, source, path, major_minor: None, uid: 0, gid: 0, mode: 0o660, required }
     }
 
     #[test]
@@ -72,7 +72,7 @@ mod tests {
         let missing = |required| build("x", &file("/dev/no/such", FileKind::Character, required));
         assert!(missing(true).unwrap_err().to_string().starts_with("device x: source: /dev/no/such: "));
         assert_eq!(missing(false).unwrap(), None);
-        let numbered = device::DeviceFile { number: Some((8, 16)), ..file("/dev/no/such", FileKind::Block, true) };
+        let numbered = device::DeviceFile { major_minor: Some((8, 16)), ..file("/dev/no/such", FileKind::Block, true) };
         assert_eq!(build("x", &numbered).unwrap().map(|built| (built.major, built.minor)), Some((8, 16)));
     }
 }

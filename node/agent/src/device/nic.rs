@@ -111,7 +111,7 @@ pub(super) async fn build(
         }
         (None, Parent::Network(network)) => (Attachment::Bridge(network.to_string()), None),
         (None, Parent::Bridge(bridge)) if !nic.vlans.is_default() => {
-            (Attachment::Vlans(bridge.clone(), nic.vlans.clone()), None)
+            (Attachment::BridgeWithVlans(bridge.clone(), nic.vlans.clone()), None)
         }
         (None, Parent::Bridge(bridge)) => (Attachment::Bridge(bridge.clone()), None),
         (None, Parent::PointToPoint) => (Attachment::Unattached, None),
@@ -119,8 +119,8 @@ pub(super) async fn build(
         (None, Parent::Macvlan(parent)) => (Attachment::Macvlan(parent.clone()), None),
         (None, Parent::Physical(parent)) => (Attachment::Physical(parent.clone()), None),
         (None, Parent::Routed(routed)) => {
-            let ipv4 = nic.ipv4.map(|ip| (IpAddr::V4(ip), routed.ipv4_gateway));
-            let ipv6 = nic.ipv6.map(|ip| (IpAddr::V6(ip), routed.ipv6_gateway));
+            let ipv4 = nic.ipv4.map(|ip| (IpAddr::V4(ip), routed.is_ipv4_default_route));
+            let ipv6 = nic.ipv6.map(|ip| (IpAddr::V6(ip), routed.is_ipv6_default_route));
             let addresses = ipv4.into_iter().chain(ipv6).collect();
             (Attachment::Routed(Routed { parent: routed.parent.clone(), addresses }), None)
         }
@@ -140,7 +140,7 @@ pub(super) async fn build(
         volatile_changes.get_or_generate(&keys::host_name_key(name), || host_name.clone());
     }
     let mtu = nic.mtu.or(network_mtu).or_else(|| vm_mtu(view, instance, nic, &host_name));
-    Ok(Nic { device: name.to_owned(), name: name_in_guest, host_name, attachment, mac, mtu })
+    Ok(Nic { device: name.to_owned(), name: name_in_guest, host_interface_name: host_name, attachment, mac, mtu })
 }
 
 /// Returns the MTU of a VM's interface on a bridge that spans the cluster, unless it is 1500. Containers inherit the

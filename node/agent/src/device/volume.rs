@@ -53,12 +53,12 @@ pub(super) async fn build(
         tracing::info!(device, why = %error, "skipping a storage volume that is not there");
         return Ok(None);
     }
-    Err(error.of_device(device))
+    Err(error.with_device_name(device))
 }
 
 /// Whether the pool responds to a lookup of the volume.
 async fn pool_responds(ctx: &Context, view: &StateView, instance: &Instance, disk_config: &VolumeDisk) -> bool {
-    let Some(volume) = view.volume_on(ctx.me, &instance.project, disk_config) else { return true };
+    let Some(volume) = view.volume_on(ctx.local_member, &instance.project, disk_config) else { return true };
     match ctx.pools.get(&volume.pool) {
         Ok(store) => store.volumes.open(volume.id).await.is_ok(),
         Err(_) => false,
@@ -74,7 +74,7 @@ async fn open_as_disk(
 ) -> Result<(Disk, Option<FilesystemVolume>), StepError> {
     let name = &disk_config.volume;
     let local_volume =
-        view.volume_on_or_arriving(ctx.me, &instance.project, disk_config).filter(|volume| volume.is_ready());
+        view.volume_on_or_arriving(ctx.local_member, &instance.project, disk_config).filter(|volume| volume.is_ready());
     let volume = local_volume.ok_or_else(|| format!("storage volume {name} is not on this member"))?;
     if let Some(reason) = view.volume_busy_reason(volume) {
         return Err(StepError::Busy(format!("storage volume {name} {reason}")));
@@ -86,7 +86,7 @@ async fn open_as_disk(
         Attached::Device { disk: source, .. } => {
             let medium = match volume.content {
                 Content::Iso => Medium::Cd,
-                Content::Block if SECURITY_SHARED.of(&volume.config) => Medium::Shared,
+                Content::Block if SECURITY_SHARED.of(&volume.config) => Medium::SharedDisk,
                 Content::Block | Content::Files => Medium::Disk,
             };
             Ok((Disk { source, medium, ..disk }, None))
@@ -95,8 +95,11 @@ async fn open_as_disk(
             let subpath = PathBuf::from(&disk_config.subpath);
             check_subpath(root.path.clone(), subpath.clone()).await?;
             // The host mounts the volume for a container, which cannot reach it directly.
-            let mut options =
-                MountOptions { shift: root.idmap_mounts, is_non_recursive: true, ..disk_config.options.clone() };
+            let mut options = MountOptions {
+                is_id_mapped: root.supports_idmap_mounts,
+                is_non_recursive: true,
+                ..disk_config.options.clone()
+            };
             // Without `nodev`, a privileged container could create a device file for another container to open.
             if !options.flags.contains(&MountFlag::NoDev) {
                 options.flags.push(MountFlag::NoDev);
@@ -135,12 +138,12 @@ pub(crate) async fn lock_attached_volumes(
 ) -> Result<Vec<VolumeGuard>, StepError> {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return Ok(Vec::new()) };
-    let volumes = attached_volumes(&view, ctx.me, instance).into_iter();
+    let volumes = attached_volumes(&view, ctx.local_member, instance).into_iter();
     let volumes: BTreeMap<VolumeId, &CustomVolume> = volumes.map(|(_, _, volume)| (volume.id, volume)).collect();
     let mut guards = Vec::new();
     for (id, volume) in volumes {
         let busy_error = |reason: &str| StepError::Busy(format!("storage volume {} {reason}", volume.name));
-        let lock_result = tokio::time::timeout(lock_timeout, ctx.pools.lock(id).read()).await;
+        let lock_result = tokio::time::timeout(lock_timeout, ctx.pools.volume_lock(id).read()).await;
         guards.push(lock_result.map_err(|_| busy_error("is being copied: start the instance afterwards"))?);
         // Check after locking: a job may have been requested during the wait.
         let current_view = ctx.cluster.view();

@@ -116,7 +116,7 @@ impl NodeFiles {
         let status = driver
             .inspect(id)
             .await
-            .map_err(|e| PortError::Internal(redact_for_response(basalt_runtime::chain(&e))))?;
+            .map_err(|e| PortError::Internal(redact_for_response(basalt_runtime::error_chain(&e))))?;
         let Some(status) = status else { return Ok(None) };
         match (status.state, status.pid) {
             (State::Stopped, _) => Ok(None),
@@ -147,8 +147,9 @@ impl NodeFiles {
     /// Returns the root directory of a volume, as the pool has mounted it.
     async fn open_mounted_volume(&self, pool: &PoolName, id: VolumeId) -> Result<Root, FileError> {
         let store = self.pools.get(pool).map_err(PortError::Unavailable)?;
-        let storage_error =
-            |error: basalt_storage::Error| PortError::Internal(redact_for_response(basalt_runtime::chain(&error)));
+        let storage_error = |error: basalt_storage::Error| {
+            PortError::Internal(redact_for_response(basalt_runtime::error_chain(&error)))
+        };
         let attachment = store.volumes.open(id).await.map_err(storage_error)?;
         let attachment = attachment.ok_or_else(|| PortError::Conflict("the volume is not there yet".into()))?;
         let block_volume_error =
@@ -157,8 +158,13 @@ impl NodeFiles {
         let id_map = shift::current_map(&root.path).await.map_err(storage_error)?;
         let id_map =
             id_map.ok_or_else(|| PortError::Conflict("the IDs of its files are being changed: try again".into()))?;
-        let build_mapping =
-            || if id_map.base == 0 { IdMapping::identity() } else { IdMapping::from_range(id_map.base, id_map.size) };
+        let build_mapping = || {
+            if id_map.first_host_id == 0 {
+                IdMapping::identity()
+            } else {
+                IdMapping::from_range(id_map.first_host_id, id_map.id_count)
+            }
+        };
         let owners = OwnerMappings { uids: build_mapping(), gids: build_mapping() };
         run_blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, None))).await
     }
@@ -171,13 +177,13 @@ impl NodeFiles {
             return Err(PortError::Invalid(message.into()).into());
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let snapshot_view = self.pools.snapshot_views.open(&store, self.pools.lock(id), id, snapshot).await;
+        let snapshot_view = self.pools.snapshot_views.open(&store, self.pools.volume_lock(id), id, snapshot).await;
         let snapshot_view = snapshot_view
-            .map_err(|error| from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error))))?;
+            .map_err(|error| from_kind(error.kind(), redact_for_response(basalt_runtime::error_chain(&error))))?;
         let id_mapping = snapshot_view
             .id_map()
-            .filter(|map| map.base != 0)
-            .map_or_else(IdMapping::identity, |map| IdMapping::from_range(map.base, map.size));
+            .filter(|map| map.first_host_id != 0)
+            .map_or_else(IdMapping::identity, |map| IdMapping::from_range(map.first_host_id, map.id_count));
         let owners = OwnerMappings { uids: id_mapping.clone(), gids: id_mapping };
         run_blocking("open a snapshot", move || {
             Ok(Root::of_volume(Chroot::open(&snapshot_view.root())?, owners, Some(snapshot_view)))
@@ -192,9 +198,9 @@ impl NodeFiles {
         work: impl FnOnce(&Root) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, Arc<OwnerMappings>), FileError> {
         let root = self.open_root(tree).await?;
-        let owners = root.owners();
+        let owners = root.id_mappings();
         let task = run_blocking("guest files", move || {
-            let (uid, gid) = root.owners().host_ids_of_root()?;
+            let (uid, gid) = root.id_mappings().host_ids_of_root()?;
             identity::act_as(uid, gid, || work(&root))
         });
         Ok((task.await?, owners))
@@ -246,8 +252,8 @@ fn to_guest_attributes(host_attributes: &Attributes, owners: &OwnerMappings) -> 
         uid: owners.uids.to_guest_or_nobody(host_attributes.uid),
         gid: owners.gids.to_guest_or_nobody(host_attributes.gid),
         size: host_attributes.size,
-        links: host_attributes.links,
-        modified: host_attributes.modified.0,
+        link_count: host_attributes.link_count,
+        modified_at_secs: host_attributes.modified.0,
     }
 }
 
@@ -292,7 +298,7 @@ impl OpenFile for GuestFile {
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);
-        let stat = move || Ok(to_guest_attributes(Node::of_file(&file)?.attributes(), &root.owners()));
+        let stat = move || Ok(to_guest_attributes(Node::of_file(&file)?.attributes(), &root.id_mappings()));
         run_blocking("look at a guest's file", stat).await
     }
 
@@ -300,7 +306,7 @@ impl OpenFile for GuestFile {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);
         let change = move || {
-            let (uid, gid) = root.owners().host_ids_of_root()?;
+            let (uid, gid) = root.id_mappings().host_ids_of_root()?;
             identity::act_as(uid, gid, || root.set_attributes(&Node::of_file(&file)?, changes))
         };
         run_blocking("change a guest's file", change).await
@@ -319,7 +325,9 @@ impl OpenFile for GuestFile {
         let examine = move || {
             let node = Node::of_file(&file)?;
             // A replacement file could not get an owner that is not in the guest's id map.
-            Ok(root.check_may_act_as_owner(&node).is_ok() && node.attributes().links == 1 && node.xattrs()?.is_empty())
+            Ok(root.check_may_act_as_owner(&node).is_ok()
+                && node.attributes().link_count == 1
+                && node.xattr_names()?.is_empty())
         };
         run_blocking("look at a guest's file", examine).await.unwrap_or(false)
     }
@@ -328,14 +336,14 @@ impl OpenFile for GuestFile {
 /// An open directory listing.
 struct GuestDirectory {
     listing: Arc<Mutex<Listing>>,
-    owners: Arc<OwnerMappings>,
+    id_mappings: Arc<OwnerMappings>,
 }
 
 #[async_trait]
 impl OpenDir for GuestDirectory {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
         let listing = Arc::clone(&self.listing);
-        let owners = Arc::clone(&self.owners);
+        let owners = Arc::clone(&self.id_mappings);
         let list = move || {
             let entries = listing.lock().next_entries(count)?;
             let to_file_entry = |(name, host_attributes): (OsString, Attributes)| FileEntry {
@@ -352,13 +360,13 @@ impl OpenDir for GuestDirectory {
 impl Files for NodeFiles {
     async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
         let path = path.to_owned();
-        let (node, owners) = self.run_as_guest_root(tree, move |root| root.node(&path, follow)).await?;
+        let (node, owners) = self.run_as_guest_root(tree, move |root| root.open_entry(&path, follow)).await?;
         Ok(to_guest_attributes(node.attributes(), &owners))
     }
 
     async fn set_attributes(&self, tree: Tree, path: &Path, changes: SetAttributes) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.node(&path, true)?, changes))
+        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.open_entry(&path, true)?, changes))
             .await
             .map(|_| ())
     }
@@ -368,7 +376,7 @@ impl Files for NodeFiles {
         let root = self.open_root(tree).await?;
         let pool = self.pool_of(tree);
         let open = move || {
-            let (uid, gid) = root.owners().host_ids_of_root()?;
+            let (uid, gid) = root.id_mappings().host_ids_of_root()?;
             let file = identity::act_as(uid, gid, || root.open(&path, options))?;
             let pool = if pool.is_some() && root.is_on_root_file_system(&file) { pool } else { None };
             Ok(GuestFile { file: Arc::new(file), root: Arc::new(root), pool })
@@ -379,7 +387,7 @@ impl Files for NodeFiles {
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
         let path = path.to_owned();
         let (listing, owners) = self.run_as_guest_root(tree, move |root| root.list(&path)).await?;
-        Ok(Box::new(GuestDirectory { listing: Arc::new(Mutex::new(listing)), owners }))
+        Ok(Box::new(GuestDirectory { listing: Arc::new(Mutex::new(listing)), id_mappings: owners }))
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
@@ -443,7 +451,7 @@ impl Files for NodeFiles {
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let path = path.to_owned();
-        Ok(self.run_as_guest_root(tree, move |root| root.node(&path, false)?.link_target()).await?.0)
+        Ok(self.run_as_guest_root(tree, move |root| root.open_entry(&path, false)?.link_target()).await?.0)
     }
 }
 

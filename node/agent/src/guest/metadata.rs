@@ -45,12 +45,13 @@ impl NodeMetadata {
             return Ok((directory.clone(), pool));
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let storage_error =
-            |error: basalt_storage::Error| PortError::Internal(redact_for_response(basalt_runtime::chain(&error)));
+        let storage_error = |error: basalt_storage::Error| {
+            PortError::Internal(redact_for_response(basalt_runtime::error_chain(&error)))
+        };
         let attachment = store.volumes.open(id.into()).await.map_err(storage_error)?;
         let attachment =
             attachment.ok_or_else(|| PortError::Conflict("the instance's root volume is not there yet".into()))?;
-        Ok((attachment.volume().to_owned(), pool))
+        Ok((attachment.volume_directory().to_owned(), pool))
     }
 
     /// Runs `work` in the volume's directory.

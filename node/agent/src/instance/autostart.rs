@@ -42,7 +42,7 @@ pub(crate) struct PendingStarts {
     /// Instances queued to start.
     on_hold: Mutex<BTreeSet<InstanceId>>,
     /// Instances with `boot.autostart=true` when the agent began, each with its latest request at that time.
-    requests_at_startup: Mutex<BTreeMap<InstanceId, u64>>,
+    request_numbers_at_startup: Mutex<BTreeMap<InstanceId, u64>>,
 }
 
 impl PendingStarts {
@@ -53,8 +53,9 @@ impl PendingStarts {
 
     /// Returns the desired state, with `may_start_at_boot` set only if the instance had `boot.autostart=true` when the
     /// agent began, and no user has started or stopped it since.
-    pub(crate) fn with_boot_status(&self, desired: Desired) -> Desired {
-        let may_start_at_boot = self.requests_at_startup.lock().get(&desired.id) == Some(&desired.run.request);
+    pub(crate) fn with_start_at_boot(&self, desired: Desired) -> Desired {
+        let may_start_at_boot =
+            self.request_numbers_at_startup.lock().get(&desired.id) == Some(&desired.run_request.request_number);
         Desired { may_start_at_boot, ..desired }
     }
 }
@@ -66,7 +67,7 @@ struct QueuedStart {
     id: InstanceId,
     delay_secs: u64,
     /// The instance's latest request number, if a new start request must be proposed.
-    latest_request: Option<u64>,
+    latest_request_number: Option<u64>,
     /// Value of `boot.autostart` when the instance was queued.
     autostart: Option<bool>,
 }
@@ -76,10 +77,10 @@ pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
     let mut queue = Vec::new();
     let mut requests_at_startup = BTreeMap::new();
     let mut stopped_instances = Vec::new();
-    for instance in view.assigned_to(agent.ctx.me) {
-        let Some(desired_state) = desired::for_instance(view, instance, agent.ctx.me, true) else { continue };
+    for instance in view.instances_owned_by(agent.ctx.local_member) {
+        let Some(desired_state) = desired::for_instance(view, instance, agent.ctx.local_member, true) else { continue };
         if desired_state.autostart == Some(true) {
-            requests_at_startup.insert(desired_state.id, desired_state.run.request);
+            requests_at_startup.insert(desired_state.id, desired_state.run_request.request_number);
         }
         let is_settled = is_request_settled(&desired_state);
         let Ok(actual) = observe_at_boot(&agent.ctx, view, instance, &desired_state).await else { continue };
@@ -88,31 +89,37 @@ pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
             priority: Reverse(instance::BOOT_AUTOSTART_PRIORITY.of(&config)),
             id: instance.id,
             delay_secs: instance::BOOT_AUTOSTART_DELAY.of(&config),
-            latest_request: None,
+            latest_request_number: None,
             autostart: desired_state.autostart,
         };
         if is_settled && desired_state.autostart != Some(false) && was_paused(&desired_state, &actual) {
-            queue.push(QueuedStart { latest_request: Some(desired_state.run.request), ..queued_start });
+            queue.push(QueuedStart {
+                latest_request_number: Some(desired_state.run_request.request_number),
+                ..queued_start
+            });
         } else if is_settled && plan(&desired_state, &actual).contains(&HostStep::Start.into()) {
             queue.push(queued_start);
         } else if is_settled && desired_state.autostart == Some(true) && is_stopped_since_boot(&desired_state, &actual)
         {
-            stopped_instances.push(QueuedStart { latest_request: Some(desired_state.run.request), ..queued_start });
+            stopped_instances.push(QueuedStart {
+                latest_request_number: Some(desired_state.run_request.request_number),
+                ..queued_start
+            });
         }
     }
-    *agent.pending_starts.requests_at_startup.lock() = requests_at_startup;
+    *agent.pending_starts.request_numbers_at_startup.lock() = requests_at_startup;
     *agent.pending_starts.on_hold.lock() = queue.iter().map(|queued_start| queued_start.id).collect();
     // The first agent after a boot records these instances. A later agent queues only those that are on that list with
     // the same request.
     let currently_stopped: StoppedAtBoot = stopped_instances
         .iter()
-        .filter_map(|queued_start| Some((queued_start.id, queued_start.latest_request?)))
+        .filter_map(|queued_start| Some((queued_start.id, queued_start.latest_request_number?)))
         .collect();
-    let stopped_at_boot = agent.ctx.boot.load_or_record_stopped(currently_stopped);
+    let stopped_at_boot = agent.ctx.host_boot.load_or_record_stopped(currently_stopped);
     queue.extend(
-        stopped_instances
-            .into_iter()
-            .filter(|queued_start| stopped_at_boot.get(&queued_start.id) == queued_start.latest_request.as_ref()),
+        stopped_instances.into_iter().filter(|queued_start| {
+            stopped_at_boot.get(&queued_start.id) == queued_start.latest_request_number.as_ref()
+        }),
     );
     queue.sort();
     StartQueue(queue)
@@ -139,15 +146,15 @@ async fn observe_at_boot(
 fn was_paused(desired: &Desired, actual: &Actual) -> bool {
     let ended_with_host = |guest: &GuestStatus| guest.state == State::Stopped && !guest.started_in_this_boot;
     was_reported_running(desired)
-        && desired.run.intent == Intent::Frozen
+        && desired.run_request.intent == Intent::Frozen
         && actual.guest.as_ref().is_none_or(ended_with_host)
 }
 
 /// Whether a created instance is stopped and has not run since the host booted. If it ran, it was stopped afterwards.
 fn is_stopped_since_boot(desired: &Desired, actual: &Actual) -> bool {
-    // `made` says that the root volume has been created.
-    let last_report = desired.last_report.as_ref().filter(|last_report| last_report.made);
-    let has_run = |guest: &GuestStatus| guest.started_in_this_boot && guest.start > 0;
+    // `is_root_created` says that the root volume has been created.
+    let last_report = desired.last_report.as_ref().filter(|last_report| last_report.is_root_created);
+    let has_run = |guest: &GuestStatus| guest.started_in_this_boot && guest.start_number > 0;
     last_report.is_some_and(|last_report| matches!(last_report.phase, Phase::Stopped | Phase::Failed))
         && actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped && !has_run(guest))
 }
@@ -187,10 +194,10 @@ pub(crate) async fn try_request_start(
     // The local state may not show the latest request yet, which may come from an earlier attempt.
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let desired_state =
-        view.instances.get(&id).and_then(|instance| desired::for_instance(&view, instance, ctx.me, true));
+        view.instances.get(&id).and_then(|instance| desired::for_instance(&view, instance, ctx.local_member, true));
     let Some(desired_state) = desired_state else { return Ok(false) };
-    if desired_state.run.request != latest_request {
-        return Ok(desired_state.run.intent == Intent::Running && !is_request_settled(&desired_state));
+    if desired_state.run_request.request_number != latest_request {
+        return Ok(desired_state.run_request.intent == Intent::Running && !is_request_settled(&desired_state));
     }
     if desired_state.autostart != Some(true) && desired_state.autostart != autostart {
         return Ok(false);
@@ -198,7 +205,7 @@ pub(crate) async fn try_request_start(
     let intent = Intent::Running;
     let stop_mode = StopMode::default();
     let requested_at = ctx.clock.now();
-    let command = InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at: requested_at };
+    let command = InstanceCommand::SetRun { id, intent, restart: false, stop_mode, at: requested_at };
     ctx.cluster.propose(Command::Instance(command)).await?;
     Ok(true)
 }
@@ -227,7 +234,7 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
         let view_before_start = agent.ctx.cluster.view();
         let previous_report = view_before_start.instances.get(&queued_start.id).and_then(|i| i.report.clone());
         // Request the start before the hold ends: otherwise the task might report a paused guest as stopped.
-        let will_start = match queued_start.latest_request {
+        let will_start = match queued_start.latest_request_number {
             Some(latest_request) => tokio::select! {
                 // The next agent finds out whether the request was made.
                 () = shutdown.cancelled() => return,

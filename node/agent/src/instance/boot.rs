@@ -22,15 +22,17 @@ pub struct HostBoot {
     /// Unique ID of the boot.
     pub id: String,
     /// File that stores the list of instances.
-    pub file: PathBuf,
+    pub record_path: PathBuf,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct BootRecord {
     /// The ID of the boot.
-    boot: String,
+    #[serde(rename = "boot")]
+    boot_id: String,
     /// The instances that were stopped when the agent first ran after that boot.
-    down: StoppedAtBoot,
+    #[serde(rename = "down")]
+    stopped_instances: StoppedAtBoot,
 }
 
 impl HostBoot {
@@ -38,26 +40,27 @@ impl HostBoot {
     /// `currently_stopped`, unless no earlier boot was recorded or the record cannot be written: the list is then
     /// empty.
     pub(super) fn load_or_record_stopped(&self, currently_stopped: StoppedAtBoot) -> StoppedAtBoot {
-        let stored_record = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
+        let stored_record =
+            fs::read(&self.record_path).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
         let stopped_instances = match stored_record {
-            Some(record) if record.boot == self.id => return record.down,
+            Some(record) if record.boot_id == self.id => return record.stopped_instances,
             Some(_) => currently_stopped,
             // No record: only an earlier release has run here, possibly since the boot.
             None => StoppedAtBoot::new(),
         };
-        let record = BootRecord { boot: self.id.clone(), down: stopped_instances };
+        let record = BootRecord { boot_id: self.id.clone(), stopped_instances };
         match self.write(&record) {
-            Ok(()) => record.down,
+            Ok(()) => record.stopped_instances,
             Err(error) => {
                 // Without the record, the next agent would start these instances again, even if users stopped them.
-                tracing::warn!(%error, file = %self.file.display(), "cannot record the host's boot");
+                tracing::warn!(%error, file = %self.record_path.display(), "cannot record the host's boot");
                 StoppedAtBoot::new()
             }
         }
     }
 
     fn write(&self, record: &BootRecord) -> io::Result<()> {
-        basalt_runtime::replace_file(&self.file, &serde_json::to_vec(record)?, 0o644)
+        basalt_runtime::replace_file(&self.record_path, &serde_json::to_vec(record)?, 0o644)
     }
 }
 
@@ -68,7 +71,7 @@ mod tests {
     #[test]
     fn only_a_boot_makes_a_new_list() {
         let directory = tempfile::tempdir().unwrap();
-        let boot = |id: &str| HostBoot { id: id.into(), file: directory.path().join("boot.json") };
+        let boot = |id: &str| HostBoot { id: id.into(), record_path: directory.path().join("boot.json") };
         let one = StoppedAtBoot::from([("11111111-1111-4111-8111-111111111111".parse().unwrap(), 3)]);
         assert_eq!(
             boot("a").load_or_record_stopped(one.clone()),
@@ -79,7 +82,7 @@ mod tests {
         assert_eq!(boot("b").load_or_record_stopped(one.clone()), one);
         assert_eq!(boot("b").load_or_record_stopped(StoppedAtBoot::new()), one, "the agent has started again");
         assert_eq!(boot("c").load_or_record_stopped(StoppedAtBoot::new()), StoppedAtBoot::new());
-        let nowhere = HostBoot { file: directory.path().join("no/such"), ..boot("d") };
+        let nowhere = HostBoot { record_path: directory.path().join("no/such"), ..boot("d") };
         assert_eq!(nowhere.load_or_record_stopped(one), StoppedAtBoot::new());
     }
 }

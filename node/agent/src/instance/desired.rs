@@ -22,10 +22,10 @@ pub fn for_instance(
         return None;
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
-    let is_migrating = instance.placement.moving().is_some();
+    let is_migrating = instance.placement.current_move().is_some();
     // Until it is stopped for its move, a guest continues as if its member were not evacuated.
     let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
-    let keeps_running = is_migrating || moves_away && instance.run.intent == Intent::Running;
+    let keeps_running = is_migrating || moves_away && instance.desired_run.intent == Intent::Running;
     // On a member that was evacuated for maintenance, nothing else starts automatically.
     let is_evacuated = !keeps_running && state.members.get(&member).is_some_and(|m| m.duty == Duty::Evacuated);
     let autostart = if is_evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
@@ -34,27 +34,27 @@ pub fn for_instance(
         epoch,
         generation: instance.generation,
         combined_generation: combined_generation(state, instance),
-        run: instance.run,
+        run_request: instance.desired_run,
         last_report: instance.current_report().cloned(),
         autostart,
         // The module `autostart` clears this once the user has made a newer request.
         may_start_at_boot: true,
         // A guest that was stopped when its member's failover lease ended runs again once the member has a new lease,
-        // even if `replication.failover` was unset since. `is_guarded` is true for such a guest.
+        // even if `replication.failover` was unset since. `is_lease_guarded` is true for such a guest.
         may_autorestart: has_restart_budget
             && !is_evacuated
             && (keys::instance::BOOT_AUTORESTART.of(&config)
                 || keys::instance::REPLICATION_FAILOVER.of(&config)
-                || instance.is_guarded()),
+                || instance.is_lease_guarded()),
         // A stop for an evacuation is temporary, and a protected instance must not be deleted.
         is_ephemeral: instance.spec.ephemeral
             && (is_migrating || !instance.is_down_for_evacuation())
             && !state.is_delete_protected(instance),
         replaces_root_volume: instance.replaces_root(),
-        kept_volume_epoch: instance.pending.kept_root,
+        kept_volume_epoch: instance.pending.kept_root_epoch,
         job: instance.job(),
         // During a move, snapshot requests are left to the target, which may already have the snapshots.
-        snapshots: match instance.placement.moving() {
+        snapshot_requests: match instance.placement.current_move() {
             Some(_) => Vec::new(),
             None => snapshot_requests(state, instance.id.into()),
         },
@@ -98,7 +98,7 @@ mod tests {
         let mut instance = testing::instance("c1");
         instance.spec.config = map(&[("boot.autostart", "true"), ("boot.autorestart", "true")]);
         instance.spec.profiles.clear();
-        instance.run = Run { request: 1, start: 1, ..Run::stopped() };
+        instance.desired_run = Run { request_number: 1, start_number: 1, ..Run::stopped() };
         instance.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
         instance
     }
@@ -121,7 +121,7 @@ mod tests {
         ended.spec.config.clear();
         let starts = |instance: &Instance| for_instance(&state, instance, NodeId(1), true).unwrap().may_autorestart;
         assert!(!starts(&ended));
-        ended.pending.guarded = Some(Epoch(1));
+        ended.pending.lease_guard_epoch = Some(Epoch(1));
         assert!(starts(&ended), "its user has unset the key since");
     }
 
@@ -133,23 +133,23 @@ mod tests {
         state.members.insert(from, Member { duty, ..testing::member(from, "node1") });
         let mut leaving = instance();
         leaving.spec.ephemeral = true;
-        let Instance { project, name, spec, target, .. } = leaving.clone();
+        let Instance { project, name, spec, placement_target: target, .. } = leaving.clone();
         leaving.pending.evacuation = Some(Evacuation {
-            origin: from,
-            target: target.clone(),
-            starts: true,
-            stage: Stage::Leaving { from, moves: true },
-            order: Timestamp(1),
-            failed: None,
+            origin_member: from,
+            original_placement_target: target.clone(),
+            starts_afterwards: true,
+            stage: Stage::Leaving { from, moves_away: true },
+            ordered_at: Timestamp(1),
+            failure: None,
         });
         let shown = |instance: &Instance| {
             let wanted = for_instance(&state, instance, from, true).unwrap();
             (wanted.autostart, wanted.may_autorestart, wanted.is_ephemeral)
         };
         assert_eq!(shown(&leaving), (Some(false), false, false));
-        leaving.run.intent = Intent::Running;
+        leaving.desired_run.intent = Intent::Running;
         assert_eq!(shown(&leaving), (Some(true), true, false));
-        let plan = MovePlan { target, project, name, spec };
+        let plan = MovePlan { placement_target: target, project, name, spec };
         let epoch = Epoch(1);
         let target_epoch = Epoch(2);
         let live = Some(Live::new(None, false));

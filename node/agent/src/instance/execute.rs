@@ -80,7 +80,7 @@ pub(crate) async fn run_steps(
                 ctx.metrics.steps.inc();
                 if matches!(step, HostStep::Stop(_) | HostStep::UpdateRunning | HostStep::Destroy(Leftover::Guest)) {
                     // These steps can remove interfaces, so read their traffic counters first.
-                    agent.count_last_traffic(&view, &instance.project).await;
+                    agent.count_traffic_before_removal(&view, &instance.project).await;
                 }
                 let result = host::perform(agent, &view, instance, desired, actual, *step).await;
                 let Err(error) = result else { continue };
@@ -104,7 +104,7 @@ async fn report_failure(
     error: StepError,
 ) -> PassAborted {
     let error = match ctx.cluster.view().root_pool(&instance.project, &instance.spec) {
-        Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
+        Some(pool) => error.with_pool_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
     // No user waits for a start after the host boots, and what the guest is missing may appear later, for example when
@@ -139,7 +139,8 @@ async fn report_failure(
         }
         FailureAction::Report(phase, is_created) => {
             let status = Status { phase, is_created, problems: error.problems() };
-            let mut report = build_report(ctx, desired, rolled_back_number.unwrap_or(desired.run.request), status);
+            let mut report =
+                build_report(ctx, desired, rolled_back_number.unwrap_or(desired.run_request.request_number), status);
             if retries_autostart {
                 // The guest has not run since the last report, so do not advance the time. Otherwise
                 // `snapshots.schedule` would request a snapshot for each attempt.
@@ -167,8 +168,8 @@ async fn report_failure(
 fn rolled_back_request(desired: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
     // A restore that was requested below feature level 9 has replaced the configuration permanently. Later ones keep
-    // the previous configuration in `former_spec`.
-    (!is_restore_job(desired) || instance.pending.former_spec.is_some()).then_some(number)
+    // the previous configuration in `spec_before_restore`.
+    (!is_restore_job(desired) || instance.pending.spec_before_restore.is_some()).then_some(number)
 }
 
 fn is_restore_job(desired: &Desired) -> bool {
@@ -193,9 +194,9 @@ pub(super) async fn fail_pending_request(
     cause: StepError,
 ) -> PassAborted {
     // `made` in a report: the root file system exists.
-    let is_created = desired.last_report.as_ref().is_some_and(|last_report| last_report.made);
+    let is_created = desired.last_report.as_ref().is_some_and(|last_report| last_report.is_root_created);
     let status = Status { phase: host::inspect_phase(ctx, instance).await, is_created, problems: cause.problems() };
-    let report = build_report(ctx, desired, desired.run.request, status);
+    let report = build_report(ctx, desired, desired.run_request.request_number, status);
     match propose_ignoring_stale(ctx, Command::Instance(InstanceCommand::Report { id: desired.id, report })).await {
         Ok(()) => PassAborted::FailureReported,
         Err(error) => PassAborted::RetryLater(error),
@@ -218,7 +219,7 @@ pub(super) async fn report_down_since_boot(
         return Ok(());
     }
     let status = Status { phase: Phase::Stopped, is_created: true, problems: cause.problems() };
-    let report = build_report(ctx, desired, desired.run.request, status);
+    let report = build_report(ctx, desired, desired.run_request.request_number, status);
     propose_ignoring_stale(ctx, Command::Instance(InstanceCommand::Report { id: desired.id, report })).await
 }
 
@@ -226,9 +227,9 @@ pub(super) async fn report_down_since_boot(
 /// boot. The step is tried again at the next edit of its configuration, or at the next full pass.
 fn is_already_reported(ctx: &Context, desired: &Desired, phase: Phase, error: &StepError) -> bool {
     let is_retryable_phase = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
-    let reason = recorded_reason(&ctx.cluster.view(), desired.id, ctx.me, &error.problems());
+    let reason = recorded_reason(&ctx.cluster.view(), desired.id, ctx.local_member, &error.problems());
     let has_same_failure = |last_report: &Report| {
-        last_report.request >= desired.run.request
+        last_report.request_number >= desired.run_request.request_number
             && last_report.generation >= desired.generation
             && last_report.phase == phase
             && last_report.reason.as_ref() == Some(&reason)
@@ -237,13 +238,13 @@ fn is_already_reported(ctx: &Context, desired: &Desired, phase: Phase, error: &S
 }
 
 fn failure_action(desired: &Desired, step: HostStep, error: &StepError) -> FailureAction {
-    let is_created = desired.last_report.as_ref().is_some_and(|r| r.made);
+    let is_created = desired.last_report.as_ref().is_some_and(|r| r.is_root_created);
     match step {
         HostStep::Volume(VolumeStep::TakeSnapshot(id)) => FailureAction::SnapshotFailed(id),
         HostStep::Volume(VolumeStep::RemoveSnapshot(_)) | HostStep::Destroy(Leftover::StrayVolumes) => {
             FailureAction::TryAgain
         }
-        _ if desired.run.intent == Intent::Deleted => FailureAction::TryAgain,
+        _ if desired.run_request.intent == Intent::Deleted => FailureAction::TryAgain,
         HostStep::Volume(VolumeStep::Create) => FailureAction::Report(Phase::Failed, false),
         // The guest did not shut down: report that it still runs.
         HostStep::Stop(_) if matches!(error, StepError::StillRunning(_)) => FailureAction::Report(Phase::Running, true),
@@ -288,7 +289,7 @@ async fn propose_message(
             Command::Instance(InstanceCommand::Report { id, report: build_report(ctx, desired, *request, status) })
         }
         Message::DeleteEphemeral => {
-            if let Some(current_move) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
+            if let Some(current_move) = view.instances.get(&id).and_then(|instance| instance.placement.current_move()) {
                 let target_epoch = current_move.target_epoch;
                 let reason = "it is ephemeral and has stopped".into();
                 propose_ignoring_stale(ctx, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason }))
@@ -297,7 +298,7 @@ async fn propose_message(
             let intent = Intent::Deleted;
             let stop_mode = StopMode::default();
             let requested_at = ctx.clock.now();
-            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at: requested_at })
+            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode, at: requested_at })
         }
         // The instance has been destroyed on this host, so the cluster can remove its record.
         Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
@@ -305,11 +306,11 @@ async fn propose_message(
             if let Some(problem) = reason {
                 tracing::info!(instance = %desired.id, why = problem.text, ?phase, "reporting a problem");
             }
-            memory::record_presence(ctx, view, desired, phase.runs()).await;
+            memory::record_presence(ctx, view, desired, phase.is_running_or_frozen()).await;
             let status = Status { phase: *phase, is_created: *is_created, problems: reason.iter().cloned().collect() };
             Command::Instance(InstanceCommand::Report {
                 id,
-                report: build_report(ctx, desired, desired.run.request, status),
+                report: build_report(ctx, desired, desired.run_request.request_number, status),
             })
         }
     };
@@ -317,7 +318,7 @@ async fn propose_message(
 }
 
 fn snapshot_failed_command(ctx: &Context, desired: &Desired, id: SnapshotId, reason: &str) -> SnapshotCommand {
-    let reason = redact_for_record(&ctx.cluster.view(), desired.id, ctx.me, reason);
+    let reason = redact_for_record(&ctx.cluster.view(), desired.id, ctx.local_member, reason);
     SnapshotCommand::Failed { instance: desired.id, id, epoch: desired.epoch, reason }
 }
 
@@ -326,10 +327,10 @@ fn build_report(ctx: &Context, desired: &Desired, request: u64, status: Status) 
     let Status { phase, is_created, problems } = status;
     let reported_at = ctx.clock.now().max(earliest_report_time(desired));
     let has_reason = problems.iter().any(|problem| !problem.text.is_empty());
-    let reason = has_reason.then(|| recorded_reason(&ctx.cluster.view(), desired.id, ctx.me, &problems));
+    let reason = has_reason.then(|| recorded_reason(&ctx.cluster.view(), desired.id, ctx.local_member, &problems));
     let epoch = desired.epoch;
     let generation = desired.generation;
-    Report { epoch, generation, phase, made: is_created, request, reason, at: reported_at }
+    Report { epoch, generation, phase, is_root_created: is_created, request_number: request, reason, at: reported_at }
 }
 
 /// Returns the earliest time that a report can have: an older one would be ignored.

@@ -126,7 +126,7 @@ impl IdMaps {
         chosen_ranges.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_local));
         let current_range = chosen_ranges.get(&instance.id).copied().or_else(|| recorded_range(instance));
         let other_instances: Vec<&Instance> =
-            view.assigned_to(member).filter(|other| other.id != instance.id).collect();
+            view.instances_owned_by(member).filter(|other| other.id != instance.id).collect();
         let recorded_ranges = other_instances.iter().filter_map(|other| Some((other.id, recorded_range(other)?)));
         let other_chosen_ranges =
             chosen_ranges.iter().map(|(id, range)| (*id, *range)).filter(|(id, _)| *id != instance.id);
@@ -192,7 +192,8 @@ fn describe_range_user(view: &StateView, requester: &Instance, id: InstanceId) -
 
 /// Whether the instance runs or is about to. If not, it can get another range.
 fn is_in_use(instance: &Instance) -> bool {
-    instance.runs() || (!instance.is_settled() && matches!(instance.run.intent, Intent::Running | Intent::Frozen))
+    instance.is_running_or_frozen()
+        || (!instance.is_settled() && matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen))
 }
 
 /// Whether some of these IDs are in the range.
@@ -201,7 +202,7 @@ pub(super) fn overlaps_host_ids(range: IdMap, ids: &HostIds) -> bool {
 }
 
 fn host_range(ids: &HostIds) -> IdMap {
-    IdMap { base: ids.host, size: ids.count }
+    IdMap { base: ids.first_host_id, size: ids.count }
 }
 
 /// Whether the range is non-empty and excludes `u32::MAX`, which is not a valid ID.

@@ -29,13 +29,13 @@ use crate::{Agent, Context};
 
 /// Whether the VM's memory should be saved when it stops.
 pub(super) fn should_save_on_stop(desired: &Desired) -> bool {
-    desired.run.memory == Memory::Save && desired.run.intent == Intent::Stopped
+    desired.run_request.memory_action == Memory::Save && desired.run_request.intent == Intent::Stopped
 }
 
 /// Returns the name of the memory to include in a snapshot, if the user requests it. Any snapshot of a stopped VM
 /// includes previously saved memory.
 pub(super) fn name_for_snapshot(view: &ClusterState, instance: &Instance, snapshot: SnapshotId) -> Option<Uuid> {
-    let name = view.snapshots.get(&(instance.id, snapshot))?.spec.saved_memory()?;
+    let name = view.snapshots.get(&(instance.id, snapshot))?.spec.saved_memory_id()?;
     (name == snapshot.0).then_some(name)
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn available_bytes(
     let Some(pool) = view.root_pool(&instance.project, &instance.spec) else { return Ok(None) };
     let store = ctx.pools.get(&pool)?;
     let Some(directory) = store.volumes.directory_on_state_disk() else { return Ok(None) };
-    Ok(Some(reserve::spare_bytes(directory).await?))
+    Ok(Some(reserve::bytes_above_reserve(directory).await?))
 }
 
 /// Saves a VM's memory, in at most `spare_bytes`, and stops the VM. On failure, it keeps running.
@@ -67,8 +67,11 @@ pub(super) async fn suspend(
     }
     let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
     let name = name.ok_or("it was started by an earlier release: restart it first")?;
-    let quota_bytes =
-        quota::save_limit(view, instance, (instance.run.memory == Memory::Save).then_some(&instance.spec));
+    let quota_bytes = quota::max_saved_bytes(
+        view,
+        instance,
+        (instance.desired_run.memory_action == Memory::Save).then_some(&instance.spec),
+    );
     save(driver, view, instance, name, quota_bytes, spare_bytes).await?;
     Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
 }
@@ -100,13 +103,13 @@ async fn save(
 
 /// Whether an engine ran out of disk space.
 fn is_disk_full(error: &Error) -> bool {
-    let Error::Step { source: Some(source), .. } = error else { return false };
+    let Error::StepFailed { source: Some(source), .. } = error else { return false };
     let source = source.downcast_ref::<std::io::Error>();
     source.is_some_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
 /// Runs `work` while a running VM's memory is saved next to its disk. The VM is paused meanwhile.
-pub(super) async fn while_saved<T>(
+pub(super) async fn run_with_memory_saved<T>(
     agent: &Arc<Agent>,
     view: &ClusterState,
     instance: &Instance,
@@ -115,10 +118,10 @@ pub(super) async fn while_saved<T>(
 ) -> Result<T, StepError> {
     let driver = agent.ctx.drivers.for_instance(instance).ok_or("this member can no longer run it")?;
     let snapshot = view.snapshots.get(&(instance.id, SnapshotId(name)));
-    let quota_bytes = quota::save_limit(view, instance, snapshot.map(|snapshot| &snapshot.spec));
+    let quota_bytes = quota::max_saved_bytes(view, instance, snapshot.map(|snapshot| &snapshot.spec));
     let spare_bytes = available_bytes(&agent.ctx, view, instance).await?;
     // The lock keeps other tasks from resuming the VM.
-    let lock = agent.migration.paused.lock(instance.id).await;
+    let lock = agent.migration_context.pause_locks.lock(instance.id).await;
     let result = match save(&**driver, view, instance, name, quota_bytes, spare_bytes).await {
         Ok(()) => work.await,
         Err(error) => Err(error),
@@ -142,19 +145,19 @@ fn matches_disk(instance: &Instance, name: Uuid) -> bool {
 
 /// Returns whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
 /// that memory. `guest_status` is the driver's status from its last start.
-pub(super) async fn keep_or_discard(
+pub(super) async fn keep_if_resuming(
     drivers: &Drivers,
     instance: &Instance,
     desired: &Desired,
     guest_status: Option<&GuestStatus>,
     directory: &Path,
 ) -> Result<bool, StepError> {
-    // `Memory::Forget` applies only to the first start of a request: a later host shutdown may have saved memory again.
-    let is_first_start = guest_status.is_none_or(|guest| guest.start != desired.run.start);
-    if !(is_first_start && desired.run.memory == Memory::Forget) {
+    // `Memory::DiscardSaved` applies only to the first start of a request: a later host shutdown may have saved memory again.
+    let is_first_start = guest_status.is_none_or(|guest| guest.start_number != desired.run_request.start_number);
+    if !(is_first_start && desired.run_request.memory_action == Memory::DiscardSaved) {
         match drivers.saved_memory_name(directory).await {
             Ok(Some(name)) if matches_disk(instance, name) => return Ok(true),
-            Err(error) if instance.spec.saved_memory().is_some() => return Err(error.into()),
+            Err(error) if instance.spec.saved_memory_id().is_some() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
     }
@@ -173,7 +176,7 @@ pub(super) async fn delete_unless_resumable(
 ) -> Result<(), StepError> {
     if instance.spec.kind == Kind::VirtualMachine {
         let directory = spec::open_vm_disk(ctx, view, instance).await?.state_directory;
-        let recorded_name = instance.spec.saved_memory();
+        let recorded_name = instance.spec.saved_memory_id();
         if recorded_name.is_none() || ctx.drivers.saved_memory_name(&directory).await? != recorded_name {
             ctx.drivers.delete_saved_memory(&directory).await?;
         }
@@ -188,7 +191,7 @@ pub(super) async fn record_presence(ctx: &Context, view: &StateView, desired: &D
     let Some(instance) = vm else { return };
     let name_on_disk = if is_running { Ok(None) } else { find_saved_memory(ctx, view, instance).await };
     let result = match name_on_disk {
-        Ok(name_on_disk) if name_on_disk == instance.spec.saved_memory() => return,
+        Ok(name_on_disk) if name_on_disk == instance.spec.saved_memory_id() => return,
         Ok(name_on_disk) => {
             let name = name_on_disk.map(|name| name.to_string());
             spec::record_volatile_keys(ctx, desired, BTreeMap::from([(VOLATILE_LAST_STATE_MEMORY.to_string(), name)]))

@@ -35,7 +35,7 @@ pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
             Ok(volumes) => {
                 let view = ctx.cluster.view();
                 for volume in volumes {
-                    match volume.owner {
+                    match volume.belongs_to {
                         // A custom volume left by a move may have no stamp, and then looks like a root volume.
                         Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => {
                             inventory.instances.extend([id])
@@ -64,9 +64,9 @@ pub(super) async fn read_actual_state(
     let view = ctx.cluster.view();
     let root_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
     // A volume whose pool is unavailable is not gone: return the error.
-    // `made` says that the root file system has been created.
-    let created_instance =
-        instance.filter(|i| i.run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.made));
+    // `is_root_created` says that the root file system has been created.
+    let created_instance = instance
+        .filter(|i| i.desired_run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.is_root_created));
     if let Some(root_pool_name) = root_pool.as_ref()
         && created_instance.is_some()
     {
@@ -80,7 +80,8 @@ pub(super) async fn read_actual_state(
             }
             // If `instance` is `None`, several pools may have such a volume: keep the one with the highest epoch.
             Ok(Some(volume_on_disk)) if actual.volume.is_none_or(|other| other.epoch < volume_on_disk.epoch) => {
-                actual.volume = Some(FoundVolume { epoch: volume_on_disk.epoch, is_complete: volume_on_disk.complete });
+                actual.volume =
+                    Some(FoundVolume { epoch: volume_on_disk.epoch, is_complete: volume_on_disk.is_complete });
             }
             Ok(_) => {}
             Err(error) if root_pool.is_none() || is_other_pool => {

@@ -39,7 +39,7 @@ pub struct Desired {
     /// Changes with everything a guest is built from: its own spec and its profiles.
     pub combined_generation: Generation,
     /// The user's latest request to start, stop, pause or delete the instance.
-    pub run: Run,
+    pub run_request: Run,
     /// Last report under this epoch.
     pub last_report: Option<Report>,
     /// `boot.autostart`; `None` restores the last state.
@@ -57,7 +57,7 @@ pub struct Desired {
     /// Restore or refresh that is not settled yet.
     pub job: Option<Job>,
     /// Snapshots to take or remove, oldest first.
-    pub snapshots: Vec<SnapshotRequest>,
+    pub snapshot_requests: Vec<SnapshotRequest>,
 }
 
 /// Actual state of an instance on this host.
@@ -168,7 +168,7 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
             return vec![HostStep::Destroy(Leftover::Guest).into()];
         }
     }
-    match desired.run.intent {
+    match desired.run_request.intent {
         Intent::Deleted => plan_deletion(actual),
         Intent::Stopped | Intent::Running | Intent::Frozen => plan_volume_and_guest(desired, actual),
     }
@@ -178,7 +178,7 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
 /// has failed: a lack of space may be the cause.
 pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>> {
     let Plan::AfterOtherWork(final_volume_steps) = volume_plan(desired, actual) else { return Vec::new() };
-    if desired.run.intent == Intent::Deleted {
+    if desired.run_request.intent == Intent::Deleted {
         return Vec::new();
     }
     let stray_removal = actual.has_stray_volumes.then(|| vec![HostStep::Destroy(Leftover::StrayVolumes).into()]);
@@ -190,17 +190,17 @@ pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>
 
 /// Whether the last report said that the root volume has been created.
 fn is_creation_reported(desired: &Desired) -> bool {
-    desired.last_report.as_ref().is_some_and(|report| report.made)
+    desired.last_report.as_ref().is_some_and(|report| report.is_root_created)
 }
 
 fn volume_plan(desired: &Desired, actual: &Actual) -> Plan {
     let root = volume::Desired {
         epoch: desired.epoch,
-        kept_epoch: desired.kept_volume_epoch,
+        kept_volume_epoch: desired.kept_volume_epoch,
         is_created: is_creation_reported(desired),
         replaces_earlier_epoch: desired.replaces_root_volume,
         job: desired.job.as_ref(),
-        snapshots: &desired.snapshots,
+        snapshot_requests: &desired.snapshot_requests,
     };
     volume::plan(&root, actual.volume)
 }
@@ -249,7 +249,8 @@ fn expand_volume_step(desired: &Desired, actual: &Actual, step: VolumeStep) -> V
         VolumeStep::RemoveSnapshot(id) => remove_snapshot_steps(id),
         // The job is settled before the guest starts again: a second run would discard the guest's work since then.
         VolumeStep::RunJob(number) => {
-            let stop = (actual.guest_state() != State::Stopped).then_some(Step::Host(HostStep::Stop(desired.run.stop)));
+            let stop = (actual.guest_state() != State::Stopped)
+                .then_some(Step::Host(HostStep::Stop(desired.run_request.stop_mode)));
             stop.into_iter().chain([host_step, Message::JobEnded(number).into()]).collect()
         }
     }
@@ -267,7 +268,7 @@ fn plan_without_volume(desired: &Desired) -> Vec<Step> {
         }
         SnapshotRequest::Remove(id) => remove_snapshot_steps(*id),
     };
-    desired.snapshots.iter().flat_map(settle).collect()
+    desired.snapshot_requests.iter().flat_map(settle).collect()
 }
 
 /// Returns the leftovers of an instance that is placed elsewhere or no longer exists. Remove them only after a
@@ -279,7 +280,7 @@ pub fn plan_orphan(actual: &Actual) -> Vec<Leftover> {
 
 /// Whether the latest request for the instance is settled.
 pub(super) fn is_request_settled(desired: &Desired) -> bool {
-    desired.last_report.as_ref().is_some_and(|r| r.request >= desired.run.request)
+    desired.last_report.as_ref().is_some_and(|r| r.request_number >= desired.run_request.request_number)
 }
 
 fn plan_deletion(actual: &Actual) -> Vec<Step> {
@@ -297,10 +298,10 @@ fn start_steps() -> Vec<Step> {
 
 /// Plans a request that is not settled yet.
 fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    // `start` counts the start and restart requests. Equal numbers mean that the guest was started for the latest one.
-    let is_requested_start = actual.guest.as_ref().is_some_and(|g| g.start == desired.run.start);
-    let stop = Step::from(HostStep::Stop(desired.run.stop));
-    match (desired.run.intent, actual.guest_state()) {
+    // `start_number` counts the start and restart requests. Equal numbers mean that the guest was started for the latest one.
+    let is_requested_start = actual.guest.as_ref().is_some_and(|g| g.start_number == desired.run_request.start_number);
+    let stop = Step::from(HostStep::Stop(desired.run_request.stop_mode));
+    match (desired.run_request.intent, actual.guest_state()) {
         (Intent::Stopped, State::Stopped) if was_reported_running(desired) => steps_after_stop(desired),
         (Intent::Stopped, State::Stopped) => vec![report(Phase::Stopped)],
         (Intent::Stopped, State::Running | State::Frozen) => {
@@ -325,7 +326,7 @@ fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
 
 /// Whether the last report said that the guest was running or frozen.
 pub(super) fn was_reported_running(desired: &Desired) -> bool {
-    desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.runs())
+    desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.is_running_or_frozen())
 }
 
 /// Returns the steps that follow when a guest has stopped.

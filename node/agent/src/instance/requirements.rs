@@ -29,7 +29,7 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     // The keys and devices that conflict with the instance's `vm.engine`.
-    if let Some((field, reason)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
+    if let Some((field, reason)) = microvm::engine_conflicts(&instance.spec, &config, &devices).into_iter().next() {
         return Err(StepError::Refused(format!("{field}: {reason}")));
     }
     let mut pools = view.volume_disks(&instance.project, &instance.spec).into_iter().map(|(_, disk)| disk.pool);
@@ -40,8 +40,9 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     let announcement = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = HostCapabilities {
         has_cgroup_v1: fs::exists(SYSTEMD_CGROUP_V1),
-        vm_capabilities: announcement.and_then(|announcement| announcement.offer),
-        runs_microvms: announcement.is_none_or(|announcement| announcement.drivers.contains_key(Engine::Vmm.as_str())),
+        vm_capabilities: announcement.and_then(|announcement| announcement.vm_capabilities),
+        runs_microvms: announcement
+            .is_none_or(|announcement| announcement.engine_versions.contains_key(Engine::Vmm.as_str())),
     };
     unmet_requirement(instance.spec.kind, &config, host).map_or(Ok(()), |message| Err(StepError::Refused(message)))
 }
@@ -64,7 +65,9 @@ fn unmet_requirement(
             Some(format!("its image does not support secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
         Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, reason)| format!("{field}: {reason}")),
-        Kind::VirtualMachine if HARDWARE_NESTED.of(config) && vm_capabilities.is_some_and(|host| !host.nested) => {
+        Kind::VirtualMachine
+            if HARDWARE_NESTED.of(config) && vm_capabilities.is_some_and(|host| !host.supports_nesting) =>
+        {
             Some(format!(
                 "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with \
                  nested=1, or move the VM"

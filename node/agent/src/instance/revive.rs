@@ -15,16 +15,16 @@ pub(super) async fn restart_if_killed_while_paused(
     instance: &Instance,
     desired: &Desired,
 ) -> Option<Pass> {
-    if desired.run.intent != Intent::Frozen {
+    if desired.run_request.intent != Intent::Frozen {
         return None;
     }
     let guest = ctx.drivers.for_instance(instance)?.inspect(instance.id).await.ok()??;
     if !has_ended_paused(desired, &guest) {
         return None;
     }
-    match autostart::try_request_start(ctx, instance.id, desired.run.request, desired.autostart).await {
+    match autostart::try_request_start(ctx, instance.id, desired.run_request.request_number, desired.autostart).await {
         Ok(will_start) => will_start.then_some(Pass::Again),
-        Err(error) if error.is_transient() => Some(Pass::Later(error)),
+        Err(error) if error.is_transient() => Some(Pass::RetryLater(error)),
         Err(error) => {
             tracing::warn!(instance = %instance.name, why = %error, "cannot be started again after it was paused");
             None
@@ -34,8 +34,8 @@ pub(super) async fn restart_if_killed_while_paused(
 
 /// Whether a guest that was paused, or about to be, has stopped during this boot. For earlier boots, see `autostart`.
 fn has_ended_paused(desired: &Desired, guest: &GuestStatus) -> bool {
-    let was_running = desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.runs());
-    let is_paused = desired.run.intent == Intent::Frozen && was_running;
+    let was_running = desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.is_running_or_frozen());
+    let is_paused = desired.run_request.intent == Intent::Frozen && was_running;
     is_paused && desired.may_autorestart && guest.state == State::Stopped && guest.started_in_this_boot
 }
 
@@ -56,12 +56,13 @@ mod tests {
         let phase = Phase::Frozen;
         let at = Timestamp(1);
         web.placement = Placement::On { node: NodeId(1), epoch };
-        web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        web.report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at });
         let ended = GuestStatus {
             id: web.id,
             epoch,
             state: State::Stopped,
-            start: 1,
+            start_number: 1,
             generation,
             pid: None,
             started_at: None,
@@ -70,7 +71,7 @@ mod tests {
         };
         let starts = |intent: Intent, guest: GuestStatus| {
             let mut web = web.clone();
-            web.run.intent = intent;
+            web.desired_run.intent = intent;
             has_ended_paused(&for_instance(&ClusterState::default(), &web, NodeId(1), true).unwrap(), &guest)
         };
         assert!(starts(Intent::Frozen, ended.clone()));

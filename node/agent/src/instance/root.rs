@@ -3,14 +3,14 @@
 use basalt_model::ClusterState;
 use basalt_model::device::Root;
 use basalt_model::instance::Instance;
-use basalt_pools::layout::root_volume;
+use basalt_pools::layout::new_root_volume;
 use basalt_storage::NewVolume;
 
 use crate::instance::plan::Desired;
 
 /// Describes the root volume to create for an instance. A volume that it replaces stays until the new one is complete.
 pub(crate) fn new_volume_spec(view: &ClusterState, instance: &Instance, desired: &Desired, root: &Root) -> NewVolume {
-    NewVolume { may_replace: desired.replaces_root_volume, ..root_volume(view, instance, desired.epoch, root) }
+    NewVolume { may_replace: desired.replaces_root_volume, ..new_root_volume(view, instance, desired.epoch, root) }
 }
 
 #[cfg(test)]
@@ -19,7 +19,7 @@ mod tests {
     use basalt_model::instance::Kind;
     use basalt_model::pool::{Pool, PoolKind};
     use basalt_model::testing::{self, map};
-    use basalt_pools::layout::{root_accounting, root_disk};
+    use basalt_pools::layout::{root_disk, root_size_accounting};
     use basalt_storage::Accounting;
 
     use super::*;
@@ -33,7 +33,7 @@ mod tests {
             state.pools.insert(pool.name.clone(), pool);
             (instance.spec.kind, instance.spec.config) = (guest, map(&[("vm.engine", engine)]));
             instance.spec.devices.insert("root".into(), map(&[("type", "disk"), ("path", "/"), ("pool", "p")]));
-            root_volume(&state, &instance, Epoch(1), &root_disk(&state, &instance).unwrap()).layered
+            new_root_volume(&state, &instance, Epoch(1), &root_disk(&state, &instance).unwrap()).is_layered
         };
         assert!(is_layered((PoolKind::Dir, "qcow2"), Kind::VirtualMachine, "qemu"));
         assert!(!is_layered((PoolKind::Dir, "raw"), Kind::VirtualMachine, "qemu"));
@@ -48,7 +48,7 @@ mod tests {
             let mut state = ClusterState::default();
             let pool = Pool { config: map(config), ..testing::pool("p") };
             state.pools.insert(pool.name.clone(), pool.clone());
-            root_accounting(&state, &pool.name)
+            root_size_accounting(&state, &pool.name)
         };
         assert_eq!(accounting(&[]), Accounting::default());
         let given = [("volume.zfs.use_refquota", "false"), ("volume.zfs.reserve_space", "true")];

@@ -23,9 +23,9 @@ pub(crate) struct RootSizes(Mutex<BTreeMap<InstanceId, SizeHistory>>);
 #[derive(Debug, Clone, Copy)]
 struct SizeHistory {
     /// Configured size at the instance's last pass.
-    last_configured: Option<u64>,
+    last_configured_size: Option<u64>,
     /// Last size that the running guest accepted or was started with. The volume's content may exceed it.
-    last_accepted: Option<u64>,
+    last_accepted_size: Option<u64>,
 }
 
 impl RootSizes {
@@ -47,12 +47,12 @@ impl RootSizes {
             let mut histories = self.0.lock();
             let history = histories
                 .entry(instance.id)
-                .or_insert(SizeHistory { last_configured: root.size, last_accepted: root.size });
+                .or_insert(SizeHistory { last_configured_size: root.size, last_accepted_size: root.size });
             if is_stopped || desired.job.is_some() {
-                history.last_accepted = root.size;
+                history.last_accepted_size = root.size;
             }
             // A job (restore or refresh) may replace the volume, so leave the resize to the pass after it.
-            desired.job.is_none() && std::mem::replace(&mut history.last_configured, root.size) != root.size
+            desired.job.is_none() && std::mem::replace(&mut history.last_configured_size, root.size) != root.size
         };
         if !has_changed || !is_stopped || !instance.has_root_volume() {
             return;
@@ -60,7 +60,7 @@ impl RootSizes {
         let Some(store) = ctx.pools.get(&root.pool).ok().filter(|store| store.volumes.can_limit_files()) else {
             return;
         };
-        let accounting = layout::root_accounting(view, &root.pool);
+        let accounting = layout::root_size_accounting(view, &root.pool);
         if let Err(error) = store.volumes.resize(instance.id.into(), root.size, accounting).await {
             tracing::warn!(instance = %instance.name, %error, "its root disk keeps the old size");
         }
@@ -77,8 +77,8 @@ impl RootSizes {
         let mut histories = self.0.lock();
         let Some(history) = histories.get_mut(&instance.id) else { return resize_result };
         match resize_result {
-            Ok(()) => history.last_accepted = size,
-            Err(StepError::Refused(cause)) if history.last_accepted == size => {
+            Ok(()) => history.last_accepted_size = size,
+            Err(StepError::Refused(cause)) if history.last_accepted_size == size => {
                 tracing::warn!(instance = %instance.name, why = cause, "its root disk keeps the old size");
             }
             Err(cause) => return Err(cause),

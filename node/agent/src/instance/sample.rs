@@ -51,7 +51,7 @@ struct Sample {
     /// Time and counters from which the next rates are computed.
     rate_baseline: Option<(Instant, Counters)>,
     /// The latest measurement.
-    live: LiveState,
+    live_state: LiveState,
 }
 
 /// Samples of this node's running guests.
@@ -77,7 +77,7 @@ impl Samples {
                         last_measurement: None,
                         last_disk_measurement: None,
                         rate_baseline: None,
-                        live,
+                        live_state: live,
                     };
                     samples.insert(id, sample);
                 }
@@ -101,7 +101,7 @@ impl Samples {
 
     /// Returns all samples, from memory.
     pub fn all(&self) -> BTreeMap<InstanceId, LiveState> {
-        self.0.lock().iter().map(|(id, sample)| (*id, sample.live.clone())).collect()
+        self.0.lock().iter().map(|(id, sample)| (*id, sample.live_state.clone())).collect()
     }
 
     /// Returns the guests that are due for a measurement, each with whether its disk usage is due too.
@@ -111,7 +111,7 @@ impl Samples {
             let age = now.duration_since(sample.first_seen_at);
             // Until a VM's guest agent answers, the host sees only interfaces without addresses.
             let is_reported = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
-            let period = match !sample.live.interfaces.iter().any(is_reported) {
+            let period = match !sample.live_state.interfaces.iter().any(is_reported) {
                 _ if age < EARLY_PHASE => EARLY_INTERVAL,
                 // A virtual machine reports its addresses once its agent runs.
                 true if age < BOOT_PHASE => BOOT_INTERVAL,
@@ -142,7 +142,7 @@ impl Samples {
         let sample = samples.get_mut(&id)?;
         let (disk_used, disk_total) = match disk_duration {
             Some(_) => (measurement.disk_used, measurement.disk_total),
-            None => (sample.live.disk_used, sample.live.disk_total),
+            None => (sample.live_state.disk_used, sample.live_state.disk_total),
         };
         let now = Instant::now();
         let counters = sum_counters(&measurement);
@@ -151,25 +151,26 @@ impl Samples {
         if is_due {
             sample.rate_baseline = Some((now, counters));
         }
-        let rates = match sample.live.rates {
+        let rates = match sample.live_state.rates {
             Some(rates) if !is_due => Some(rates),
             Some(_) | None => counters.rates_since(baseline_counters, now - baseline_time),
         };
         let pid = sample.pid;
         let started_at = sample.started_at;
-        sample.live = LiveState { pid, started_at, disk_used, disk_total, rates, ..measurement };
+        sample.live_state = LiveState { pid, started_at, disk_used, disk_total, rates, ..measurement };
         sample.last_measurement =
             Some((now, if kind == Kind::VirtualMachine { BOOT_INTERVAL } else { EARLY_INTERVAL }));
         sample.last_disk_measurement = disk_duration.map(|duration| (now, duration)).or(sample.last_disk_measurement);
-        Some(sample.live.clone())
+        Some(sample.live_state.clone())
     }
 }
 
-/// Sums the counters of a guest. Interfaces that it has created itself, which have no host end (`host_name`), repeat
+/// Sums the counters of a guest. Interfaces that it has created itself, which have no host end (`host_interface_name`), repeat
 /// the traffic of its devices, and do not count.
 fn sum_counters(live: &LiveState) -> Counters {
-    let has_devices = live.interfaces.iter().any(|link| !link.host_name.is_empty());
-    let is_counted = |link: &&LiveInterface| if has_devices { !link.host_name.is_empty() } else { link.name != "lo" };
+    let has_devices = live.interfaces.iter().any(|link| !link.host_interface_name.is_empty());
+    let is_counted =
+        |link: &&LiveInterface| if has_devices { !link.host_interface_name.is_empty() } else { link.name != "lo" };
     // Saturate, because a VM can report arbitrary values.
     let sum_links = |bytes: fn(&LiveInterface) -> u64| {
         live.interfaces.iter().filter(is_counted).map(bytes).fold(0, u64::saturating_add)
@@ -177,10 +178,10 @@ fn sum_counters(live: &LiveState) -> Counters {
     let sum_disks = |bytes: fn(&LiveDisk) -> u64| live.disks.values().map(bytes).fold(0, u64::saturating_add);
     Counters {
         cpu_ns: live.cpu_ns,
-        read: sum_disks(|disk| disk.read_bytes),
-        written: sum_disks(|disk| disk.written_bytes),
-        received: sum_links(|link| link.bytes_received),
-        sent: sum_links(|link| link.bytes_sent),
+        disk_read_bytes: sum_disks(|disk| disk.read_bytes),
+        disk_written_bytes: sum_disks(|disk| disk.written_bytes),
+        network_received_bytes: sum_links(|link| link.bytes_received),
+        network_sent_bytes: sum_links(|link| link.bytes_sent),
     }
 }
 
@@ -227,7 +228,7 @@ impl Agent {
             if with_disk { self.root_disk_used_and_total(&view, instance).await } else { (0, 0) };
         let disk_duration = with_disk.then(|| disk_started_at.elapsed());
         let in_guest_state = read_in_guest_state(&**driver, id, &view).await;
-        let guest_metrics = in_guest_state.measured;
+        let guest_metrics = in_guest_state.guest_metrics;
         let disks = if guest_metrics.disks.is_empty() { usage.disks } else { guest_metrics.disks };
         let to_cpu_time = |((cpu, mode), ns): ((u32, &str), u64)| LiveCpuTime { cpu, mode: mode.to_owned(), ns };
         let live = LiveState {
@@ -235,22 +236,22 @@ impl Agent {
             cpu_ns: usage.cpu_ns,
             cpu_user_ns: usage.cpu_user_ns,
             cpu_system_ns: usage.cpu_system_ns,
-            memory: usage.memory,
+            memory_used_bytes: usage.memory_used_bytes,
             memory_peak: usage.memory_peak,
             memory_total: usage.memory_total,
-            swap: usage.swap,
-            memory_parts: if guest_metrics.memory_parts.is_empty() {
-                usage.memory_parts
+            swap_used_bytes: usage.swap_used_bytes,
+            memory_bytes_by_use: if guest_metrics.memory_breakdown.is_empty() {
+                usage.memory_breakdown
             } else {
-                guest_metrics.memory_parts
+                guest_metrics.memory_breakdown
             },
-            memory_free: guest_metrics.memory_free,
+            memory_free_and_available: guest_metrics.memory_free_and_available,
             steal_ns: usage.steal_ns,
             cpu_times: guest_metrics.cpu_ns.into_iter().map(to_cpu_time).collect(),
             file_systems: guest_metrics.file_systems.into_iter().map(to_live_file_system).collect(),
-            processes: in_guest_state.processes.unwrap_or(usage.processes),
+            process_count: in_guest_state.process_count.unwrap_or(usage.process_count),
             oom_kills: usage.oom_kills,
-            cpus: usage.cpus,
+            cpu_count: usage.cpu_count,
             cpu_quota_ns: cpu_quota_ns(&view, instance),
             disk_used,
             disk_total,
@@ -287,9 +288,9 @@ struct InGuestState {
     /// Interfaces, each with the name of its host end.
     interfaces: Vec<LiveInterface>,
     /// `None` if the host counts the processes.
-    processes: Option<u64>,
+    process_count: Option<u64>,
     /// Empty if the host measures everything.
-    measured: GuestMetrics,
+    guest_metrics: GuestMetrics,
 }
 
 async fn read_in_guest_state(
@@ -298,7 +299,7 @@ async fn read_in_guest_state(
     view: &basalt_model::StateView,
 ) -> InGuestState {
     let (links, processes, measured) = match driver.links(id).await {
-        Ok(Links::Reported { links, processes, measured }) => {
+        Ok(Links::Reported { links, process_count: processes, guest_metrics: measured }) => {
             (links.into_iter().map(from_guest_link).collect(), Some(processes), measured.unwrap_or_default())
         }
         Ok(Links::Namespace(pid)) => (list_namespace_interfaces(pid).await, None, GuestMetrics::default()),
@@ -310,9 +311,13 @@ async fn read_in_guest_state(
     let host_names: BTreeMap<Mac, String> = host_names_by_mac(id, view);
     let add_host_name = |link: LiveInterface| {
         let host_name = link.mac.and_then(|mac| host_names.get(&mac).cloned()).unwrap_or_default();
-        LiveInterface { host_name, ..link }
+        LiveInterface { host_interface_name: host_name, ..link }
     };
-    InGuestState { interfaces: links.into_iter().map(add_host_name).collect(), processes, measured }
+    InGuestState {
+        interfaces: links.into_iter().map(add_host_name).collect(),
+        process_count: processes,
+        guest_metrics: measured,
+    }
 }
 
 async fn list_namespace_interfaces(pid: u32) -> Vec<LiveInterface> {
@@ -329,11 +334,11 @@ async fn list_namespace_interfaces(pid: u32) -> Vec<LiveInterface> {
 fn from_host_link(link: basalt_net::Link) -> LiveInterface {
     LiveInterface {
         name: link.name.to_string(),
-        host_name: String::new(),
+        host_interface_name: String::new(),
         mac: link.mac.map(|m| Mac(m.0)),
         mtu: link.mtu,
         up: link.up,
-        addresses: link.addresses.iter().map(|a| (a.ip, a.prefix)).collect(),
+        addresses: link.addresses.iter().map(|a| (a.ip, a.prefix_length)).collect(),
         bytes_received: link.counters.rx_bytes,
         bytes_sent: link.counters.tx_bytes,
         packets_received: link.counters.rx_packets,
@@ -350,7 +355,7 @@ fn from_guest_link(link: Link) -> LiveInterface {
     let Link { name, mac, mtu, up, addresses, received, sent } = link;
     LiveInterface {
         name,
-        host_name: String::new(),
+        host_interface_name: String::new(),
         mac,
         mtu,
         up,
@@ -368,12 +373,12 @@ fn from_guest_link(link: Link) -> LiveInterface {
 
 fn to_live_file_system(usage: FileSystemUsage) -> LiveFileSystem {
     let FileSystemUsage { device, kind, path, size, free, available } = usage;
-    LiveFileSystem { device, kind, path, size, free, available }
+    LiveFileSystem { device, kind, path, size_bytes: size, free_bytes: free, available_bytes: available }
 }
 
 fn to_live_disk(usage: DiskUsage) -> LiveDisk {
     let DiskUsage { read_bytes, reads, written_bytes, writes } = usage;
-    LiveDisk { read_bytes, reads, written_bytes, writes }
+    LiveDisk { read_bytes, read_count: reads, written_bytes, write_count: writes }
 }
 
 /// Maps the MAC address of each interface to the name of its host end.

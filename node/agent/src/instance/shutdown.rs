@@ -36,9 +36,9 @@ pub const LEASE_TASK: &str = "lease of guests";
 pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
     // Unlike `is-system-running`, this succeeds in every state.
     let query =
-        Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).deadline(RESPONSE_TIMEOUT);
+        Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).time_limit(RESPONSE_TIMEOUT);
     match runner.run(query).await {
-        Ok(output) => output.text().trim() == "stopping",
+        Ok(output) => output.stdout_text().trim() == "stopping",
         Err(error) => {
             tracing::info!(%error, "cannot determine whether the host is shutting down: leaving its guests running");
             false
@@ -56,9 +56,10 @@ pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_
         // Wait for both tasks: otherwise their last proposal could take effect after the guard process has exited.
         shutdown.gate().wait_until_released(REPORT_TASK).await;
         shutdown.gate().wait_until_released(LEASE_TASK).await;
-        let is_guarded = cluster.view().assigned_to(cluster.raft_status().me).any(Instance::is_guarded);
+        let is_guarded =
+            cluster.view().instances_owned_by(cluster.raft_status().local_id).any(Instance::is_lease_guarded);
         // Without a guard there is nothing to revoke, and no reason to wait for a majority.
-        let has_no_guard = !is_guarded && guard::presence(state_dir).await == Presence::Dismissed;
+        let has_no_guard = !is_guarded && guard::process_state(state_dir).await == Presence::Dismissed;
         has_no_guard || release_guarded_instances(cluster).await
     };
     if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, release).await, Ok(true)) {
@@ -70,17 +71,19 @@ pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_
 
 /// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster has recorded that.
 async fn release_guarded_instances(cluster: &dyn Cluster) -> bool {
-    let local_member = cluster.raft_status().me;
+    let local_member = cluster.raft_status().local_id;
     let mut is_first_round = true;
     while let Ok(view) = cluster.linearizable().await {
         // If the agent got no answer, its last proposal may still be in flight. So the first round also revokes what
         // the agent may have proposed, and the next round checks again.
         let is_guarded =
-            |instance: &&Instance| instance.is_guarded() || is_first_round && view.wants_failover(instance);
-        let guarded_instances = view.assigned_to(local_member).filter(is_guarded);
+            |instance: &&Instance| instance.is_lease_guarded() || is_first_round && view.wants_failover(instance);
+        let guarded_instances = view.instances_owned_by(local_member).filter(is_guarded);
         let guarded_instances =
             guarded_instances.filter_map(|instance| Some((instance.id, instance.placement.owner()?.1)));
-        let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
+        let release = |(id, epoch)| {
+            cluster.propose(Command::Failover(FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: false }))
+        };
         let outcomes = join_all(guarded_instances.map(release)).await;
         if outcomes.is_empty() {
             // A fenced member's instances fail over regardless of its reports, so its guard process must stay.

@@ -26,7 +26,7 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
     // Refuses the snapshot if the pool has too little space for it.
     check_reserve(ctx, volume, id).await?;
     // The snapshots of storage volumes that are taken together with this one.
-    let mut group: Vec<_> = state.group_volumes(volume.id, id).iter().map(GroupVolume::key).collect();
+    let mut group: Vec<_> = state.snapshot_group_volumes(volume.id, id).iter().map(GroupVolume::key).collect();
     for (attached_volume, snapshot) in &group {
         if let Some(attached_volume) = state.volume(*attached_volume) {
             check_reserve(ctx, attached_volume, *snapshot).await?;
@@ -34,19 +34,20 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
     }
     if !group.is_empty() || vm.is_none() && snapshots_by_copying(volume) {
         group.push((volume.id, id));
-        let snapshot_task = LockedVolumes::lock(&agent.migration, state, &group).await?.take_snapshots(&migration);
+        let snapshot_task =
+            LockedVolumes::lock(&agent.migration_context, state, &group).await?.take_snapshots(&migration);
         return match vm {
             Some(vm) => take_while_quiesced(ctx, state, vm, id, snapshot_task).await,
             None => snapshot_task.await,
         };
     }
     // Lock first: a copy may hold the volume for a long time, and a VM must not stay paused that long.
-    let _guard = ctx.pools.lock(volume.id).lock_for_snapshot().await;
+    let _guard = ctx.pools.volume_lock(volume.id).lock_for_snapshot().await;
     let snapshot_task = take_snapshot(ctx, volume, id);
     let Some(vm) = vm else { return snapshot_task.await };
     // There is a name if the snapshot includes the VM's memory.
     match memory::name_for_snapshot(state, vm, id) {
-        Some(name) => memory::while_saved(agent, state, vm, name, snapshot_task).await,
+        Some(name) => memory::run_with_memory_saved(agent, state, vm, name, snapshot_task).await,
         None => take_while_quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], snapshot_task)).await,
     }
 }

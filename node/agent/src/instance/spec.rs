@@ -71,7 +71,7 @@ pub(crate) async fn build(
     if instance.spec.kind == Kind::Container {
         container::reject_or_drop_forbidden_keys(view, instance, &mut config, keeps_running)?;
     }
-    let GuestDevices { nics, mut disks, files: device_files, proxies, volumes, missing: mut missing_devices } =
+    let GuestDevices { nics, mut disks, device_files, proxies, volumes, mut missing_devices } =
         device::build(ctx, view, instance, &mut volatile_changes, keeps_running).await?;
     check_missing_devices(&missing_devices, keeps_running)?;
     let cloud_init_id = update_volatile_and_get_id(view, &config, desired, purpose, &mut volatile_changes);
@@ -90,7 +90,7 @@ pub(crate) async fn build(
             let generation_id = volatile_changes.get_or_generate(GENERATION_ID_KEY, || Uuid::new_v4().to_string());
             let generation_id = generation_id.parse().map_err(|_| format!("{GENERATION_ID_KEY}: is not a UUID"))?;
             KindSettings::Vm(vm::DerivedSettings {
-                processors,
+                vcpu_count: processors,
                 vsock_id: get_or_generate_vsock_id(view, &mut volatile_changes)?,
                 generation_id,
             })
@@ -145,18 +145,18 @@ pub(crate) async fn build(
         epoch: desired.epoch,
         // This generation changes with everything that the guest is built from, including its profiles.
         generation: desired.combined_generation,
-        start: desired.run.start,
+        start_number: desired.run_request.start_number,
         hostname: instance.name.to_string(),
         project: instance.project.to_string(),
         architecture: instance.spec.architecture.clone(),
-        has_api: keys::has_guest_api(&config),
+        has_guest_api: keys::has_guest_api(&config),
         limits,
         nics,
         disks,
         device_files,
         proxies,
         missing_devices: missing_devices.into_iter().map(|(device, error)| (device, error.to_string())).collect(),
-        guest,
+        kind_settings: guest,
     })
 }
 
@@ -168,7 +168,8 @@ fn is_incoming(view: &StateView, desired: &Desired) -> bool {
 
 /// Whether a guest that starts here resumes with its memory state instead of booting.
 fn resumes_from_memory(view: &StateView, instance: &Instance, desired: &Desired) -> bool {
-    is_incoming(view, desired) || instance.spec.saved_memory().is_some() && desired.run.memory != Memory::Forget
+    is_incoming(view, desired)
+        || instance.spec.saved_memory_id().is_some() && desired.run_request.memory_action != Memory::DiscardSaved
 }
 
 /// Returns the instance ID for cloud-init, and updates the volatile keys that change with this start or update.
@@ -228,7 +229,9 @@ pub(crate) struct VmDisk {
 pub(crate) async fn open_vm_disk(ctx: &Context, view: &StateView, instance: &Instance) -> Result<VmDisk, StepError> {
     let pool = layout::root_disk(view, instance)?.pool;
     match ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await? {
-        Some(Attached::Device { disk, state, .. }) => Ok(VmDisk { disk_path: disk, state_directory: state }),
+        Some(Attached::Device { disk, state_directory: state, .. }) => {
+            Ok(VmDisk { disk_path: disk, state_directory: state })
+        }
         Some(Attached::Directory { .. }) | None => Err("its root disk is missing".into()),
     }
 }
@@ -251,7 +254,7 @@ pub(super) async fn report_hardware(
     instance: &Instance,
     spec: &GuestSpec,
 ) -> Result<(), StepError> {
-    let Guest::Vm(vm) = &spec.guest else { return Ok(()) };
+    let Guest::Vm(vm) = &spec.kind_settings else { return Ok(()) };
     let Some(engine) = ctx.drivers.hardware_engine(instance) else { return Ok(()) };
     let version = vm.hardware_version.as_deref();
     let Some(machine_type_name) = engine.machine_type(&vm.state_directory, version).await? else { return Ok(()) };
@@ -265,7 +268,7 @@ pub(super) async fn report_hardware(
 }
 
 /// Records whether a VM that is about to be paused can be migrated while paused, for use in migration plans.
-pub(super) async fn report_paused_migration(
+pub(super) async fn report_migratable_while_paused(
     ctx: &Context,
     view: &StateView,
     desired: &Desired,
@@ -290,7 +293,7 @@ pub(super) async fn record_volatile_keys(
     if changes.is_empty() {
         return Ok(());
     }
-    let command = InstanceCommand::SetVolatile { id: desired.id, epoch: desired.epoch, set: changes };
+    let command = InstanceCommand::SetVolatile { id: desired.id, epoch: desired.epoch, changes };
     Ok(ctx.cluster.propose(Command::Instance(command)).await.map(|_| ())?)
 }
 
@@ -335,11 +338,11 @@ fn build_limits(config: &Config, ctx: &Context, id: InstanceId) -> Result<Limits
         cpu_share_percent,
         cpu_priority: keys::LIMITS_CPU_PRIORITY.text(config).and_then(|text| text.parse().ok()),
         disk_priority: keys::LIMITS_DISK_PRIORITY.text(config).and_then(|text| text.parse().ok()),
-        memory_soft: keys::LIMITS_MEMORY_ENFORCE.of(config) == "soft",
+        is_memory_limit_soft: keys::LIMITS_MEMORY_ENFORCE.of(config) == "soft",
         no_swap: !keys::LIMITS_MEMORY_SWAP.of(config),
         rlimits: values_in_family(config, &keys::LIMITS_KERNEL),
         sysctls: sysctls(config)?,
-        memory: keys::LIMITS_MEMORY.of(config).map(|memory| memory.on_host(ctx.host_memory_bytes)),
+        memory_bytes: keys::LIMITS_MEMORY.of(config).map(|memory| memory.bytes_on_host(ctx.host_memory_bytes)),
         processes: keys::LIMITS_PROCESSES.of(config),
         hugepages: keys::LIMITS_HUGEPAGES.iter().filter_map(|key| Some((key.name(), key.of(config)?))).collect(),
         // Set later, because disk limits depend on the host devices behind the disks.

@@ -30,7 +30,7 @@ pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) 
         notify,
         |agent, id, may_retry| async move {
             // The lock is held while an operation of this member pauses the guest.
-            if agent.migration.paused.is_locked(id) {
+            if agent.migration_context.pause_locks.is_locked(id) {
                 // The task is woken when the pause ends. Until then, changes remain pending.
                 return Pass::Done;
             }
@@ -56,8 +56,8 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
         return Pass::Done;
     }
     let view = ctx.cluster.view();
-    if let Some(pool) =
-        crate::background::find_untried_shared_pool(ctx, &view, id).or_else(|| local_root_pool(&view, id, ctx.me))
+    if let Some(pool) = crate::background::find_untried_shared_pool(ctx, &view, id)
+        .or_else(|| local_root_pool(&view, id, ctx.local_member))
     {
         agent.background.wait_for_pool(ctx, pool).await;
     }
@@ -68,14 +68,15 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     {
         return outcome;
     }
-    let desired_state = instance.and_then(|i| desired::for_instance(&view, i, ctx.me, agent.has_restart_budget(id)));
+    let desired_state =
+        instance.and_then(|i| desired::for_instance(&view, i, ctx.local_member, agent.has_restart_budget(id)));
     let Some(mut desired_state) =
-        desired_state.map(|desired_state| agent.pending_starts.with_boot_status(desired_state))
+        desired_state.map(|desired_state| agent.pending_starts.with_start_at_boot(desired_state))
     else {
         return clean_up_orphan(agent, id).await;
     };
     // Expired snapshots stay while they are being sent to a standby copy.
-    defer_removals(ctx, &view, id.into(), &mut desired_state.snapshots);
+    defer_removals(ctx, &view, id.into(), &mut desired_state.snapshot_requests);
     if let Some(instance) = instance
         && let Some(outcome) = apply_lease(agent, &view, instance, &desired_state).await
     {
@@ -86,7 +87,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
         Ok(actual) => actual,
         Err(outcome) => return outcome,
     };
-    if agent.migration.paused.is_locked(id) {
+    if agent.migration_context.pause_locks.is_locked(id) {
         // The pause has begun during this pass, and must not be reported.
         return Pass::Done;
     }
@@ -147,7 +148,7 @@ async fn execute_plan(
         Some(semaphore) => semaphore.acquire().await.ok(),
         None => None,
     };
-    if ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != desired.run) {
+    if ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.desired_run != desired.run_request) {
         // A newer request has arrived: the old plan might start or delete an instance that must stay as it is.
         return Pass::Again;
     }
@@ -155,7 +156,8 @@ async fn execute_plan(
     // Publish the event only after the report: until then, the next pass would detect the same stop again.
     if matches!(outcome, Ok(()) | Err(execute::PassAborted::FailureReported))
         && let Some(instance) = view.instances.get(&id)
-        && let Some(guest_exit) = end::detect_shutdown_or_crash(view, ctx.me, instance, desired, actual, steps)
+        && let Some(guest_exit) =
+            end::detect_shutdown_or_crash(view, ctx.local_member, instance, desired, actual, steps)
     {
         // Sending fails only if there is no subscriber.
         let _ = agent.guest_exits.send(guest_exit);
@@ -163,7 +165,7 @@ async fn execute_plan(
     if outcome.is_ok()
         && let Some(deletion) =
             view.instances.get(&id).and_then(|instance| end::detect_ephemeral_deletion(instance, steps))
-        && ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != desired.run)
+        && ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.desired_run != desired.run_request)
     {
         let _ = agent.guest_exits.send(deletion);
     }
@@ -173,7 +175,7 @@ async fn execute_plan(
             run_blocked_removals(agent, desired, actual, steps, Pass::Done).await
         }
         Err(execute::PassAborted::RetryLater(error)) if !error.is_transient() => {
-            run_blocked_removals(agent, desired, actual, steps, Pass::Later(error)).await
+            run_blocked_removals(agent, desired, actual, steps, Pass::RetryLater(error)).await
         }
         Err(abort_reason) => outcome_after_abort(abort_reason),
     }
@@ -214,7 +216,7 @@ fn semaphore_for_steps<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[
 
 /// Applies this member's failover lease to a guest. Returns `None` if its pass continues as usual.
 async fn apply_lease(agent: &Agent, view: &StateView, instance: &Instance, desired: &Desired) -> Option<Pass> {
-    match fencing::enforce_lease(&agent.migration, view, instance).await {
+    match fencing::enforce_lease(&agent.migration_context, view, instance).await {
         LeaseVerdict::NoLeaseNeeded => None,
         LeaseVerdict::Leased => restart_if_killed_while_paused(&agent.ctx, instance, desired).await,
         LeaseVerdict::MustNotRun(pass) => Some(pass),
@@ -224,12 +226,14 @@ async fn apply_lease(agent: &Agent, view: &StateView, instance: &Instance, desir
 /// Runs a pass for an instance that is being moved. Returns `None` if its guest still runs here, or if it is not moved.
 async fn reconcile_if_moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
     let ctx = &agent.ctx;
-    let active_move = instance.placement.moving()?;
-    match active_move.to == Some(ctx.me) {
+    let active_move = instance.placement.current_move()?;
+    match active_move.to == Some(ctx.local_member) {
         true => Some(target::pass(&agent.for_migration(), view, instance, active_move).await),
         // During the precopy of a live migration, the guest is still reconciled as usual.
-        false if active_move.from == ctx.me && instance.placement.is_supervised() => None,
-        false if active_move.from == ctx.me => Some(source::pass(&agent.migration, view, instance, active_move).await),
+        false if active_move.from == ctx.local_member && instance.placement.is_supervised() => None,
+        false if active_move.from == ctx.local_member => {
+            Some(source::pass(&agent.migration_context, view, instance, active_move).await)
+        }
         // Any other member removes the leftovers of an earlier placement.
         false => Some(clean_up_orphan(agent, instance.id).await),
     }
@@ -244,12 +248,12 @@ async fn observe_or_end_pass(
 ) -> Result<Actual, Pass> {
     let error = match observe::read_actual_state(ctx, desired.id, instance).await {
         Ok(actual) => return Ok(actual),
-        Err(error) if may_retry => return Err(Pass::Later(error)),
+        Err(error) if may_retry => return Err(Pass::RetryLater(error)),
         Err(error) => error,
     };
     match instance {
-        _ if desired.run.intent == Intent::Deleted => {
-            let guest = observe::inspect_guest(ctx, desired.id, instance).await.map_err(Pass::Later)?;
+        _ if desired.run_request.intent == Intent::Deleted => {
+            let guest = observe::inspect_guest(ctx, desired.id, instance).await.map_err(Pass::RetryLater)?;
             // If its pool comes back, a later pass removes the volume, as after a deletion while this member was away.
             tracing::warn!(instance = %desired.id, why = %error, "deleting it without its volume");
             Ok(Actual { guest, ..Actual::default() })
@@ -258,10 +262,10 @@ async fn observe_or_end_pass(
             Err(outcome_after_abort(execute::fail_pending_request(ctx, desired, instance, error).await))
         }
         Some(instance) => {
-            execute::report_down_since_boot(ctx, desired, instance, &error).await.map_err(Pass::Later)?;
-            Err(Pass::Later(error))
+            execute::report_down_since_boot(ctx, desired, instance, &error).await.map_err(Pass::RetryLater)?;
+            Err(Pass::RetryLater(error))
         }
-        None => Err(Pass::Later(error)),
+        None => Err(Pass::RetryLater(error)),
     }
 }
 
@@ -273,7 +277,7 @@ async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, gu
         return;
     }
     if let Err(error) = ctx.networks.confine_instance(ctx, view, instance).await
-        && instance.runs()
+        && instance.is_running_or_frozen()
     {
         tracing::warn!(instance = %instance.id, why = error, "the guest cannot use its networks as configured");
     }
@@ -296,7 +300,7 @@ async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, gu
 /// Returns the pool that holds the instance's volume, or will hold it here after a move.
 fn local_root_pool(view: &StateView, id: InstanceId, member: NodeId) -> Option<&Pool> {
     let instance = view.instances.get(&id)?;
-    let name = match instance.placement.moving() {
+    let name = match instance.placement.current_move() {
         Some(active_move) if active_move.to == Some(member) => {
             view.root_pool(&active_move.plan.project, &active_move.plan.spec)
         }
@@ -308,7 +312,7 @@ fn local_root_pool(view: &StateView, id: InstanceId, member: NodeId) -> Option<&
 fn outcome_after_abort(abort_reason: execute::PassAborted) -> Pass {
     match abort_reason {
         execute::PassAborted::FailureReported | execute::PassAborted::Superseded => Pass::Again,
-        execute::PassAborted::RetryLater(error) => Pass::Later(error),
+        execute::PassAborted::RetryLater(error) => Pass::RetryLater(error),
         execute::PassAborted::RetryIsFutile => Pass::Done,
     }
 }
@@ -321,7 +325,7 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     let ctx = &agent.ctx;
     let actual = match observe::read_actual_state(ctx, id, None).await {
         Ok(actual) => actual,
-        Err(error) => return Pass::Later(error),
+        Err(error) => return Pass::RetryLater(error),
     };
     let leftovers = plan::plan_orphan(&actual);
     let must_keep = |state: &ClusterState| {
@@ -338,9 +342,9 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     }
     let latest_state = match ctx.cluster.linearizable().await {
         Ok(latest_state) => latest_state,
-        Err(error) => return Pass::Later(StepError::NoQuorum(error.to_string())),
+        Err(error) => return Pass::RetryLater(StepError::NoQuorum(error.to_string())),
     };
-    if latest_state.instances.get(&id).is_some_and(|instance| instance.placement.concerns(ctx.me)) {
+    if latest_state.instances.get(&id).is_some_and(|instance| instance.placement.is_on_or_moving_to(ctx.local_member)) {
         return Pass::Again;
     }
     // The answer can differ now, for example after a forced removal of the owner: this may be the last copy.
@@ -353,12 +357,12 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     for leftover in leftovers {
         if leftover == Leftover::Volume
             && let Some(instance) = latest_state.instances.get(&id)
-            && let Err(error) = preserve::preserve_root(&agent.migration, &latest_state, instance).await
+            && let Err(error) = preserve::preserve_root(&agent.migration_context, &latest_state, instance).await
         {
-            return Pass::Later(error);
+            return Pass::RetryLater(error);
         }
         if let Err(error) = execute::destroy(ctx, id, None, leftover).await {
-            return Pass::Later(error);
+            return Pass::RetryLater(error);
         }
     }
     Pass::Again
@@ -367,7 +371,9 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
 /// Whether an instance was deleted while this member was offline, and its disk is not here. Even an open pool may be
 /// unable to determine that, for example because its file system was unmounted.
 async fn is_deleted_and_diskless(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
-    let Some((_, pool)) = view.leftovers.get(&id).filter(|(node, _)| *node == ctx.me) else { return false };
+    let Some((_, pool)) = view.leftover_root_disks.get(&id).filter(|(node, _)| *node == ctx.local_member) else {
+        return false;
+    };
     match ctx.pools.get(pool) {
         Ok(store) => matches!(store.volumes.find(id.into()).await, Ok(None)),
         // A deleted pool holds no disk.
@@ -379,6 +385,6 @@ async fn is_deleted_and_diskless(ctx: &Context, view: &ClusterState, id: Instanc
 async fn propose_forget(ctx: &Context, id: InstanceId, epoch: Epoch) -> Pass {
     match ctx.cluster.propose(Command::Instance(InstanceCommand::Forget { id, epoch })).await {
         Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Gone,
-        Err(error) => Pass::Later(error.into()),
+        Err(error) => Pass::RetryLater(error.into()),
     }
 }

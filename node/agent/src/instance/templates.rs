@@ -52,7 +52,7 @@ pub(super) async fn render(
     instance: &Instance,
     guest: &GuestSpec,
 ) -> Result<(), String> {
-    let volume_directory = match &guest.guest {
+    let volume_directory = match &guest.kind_settings {
         Guest::Container(container) => container.root.path.parent(),
         Guest::Vm(vm) => vm.state_directory.parent(),
     };
@@ -161,7 +161,7 @@ async fn clear_requested_trigger(ctx: &Context, instance: &Instance) {
     }
     let Some((_, epoch)) = instance.placement.owner() else { return };
     let changes = BTreeMap::from([(key.to_owned(), None)]);
-    let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set: changes };
+    let command = InstanceCommand::SetVolatile { id: instance.id, epoch, changes };
     if let Err(error) = ctx.cluster.propose(Command::Instance(command)).await {
         tracing::warn!(instance = %instance.name, %error, "the guest may receive this start's template files again");
     }
@@ -180,7 +180,7 @@ impl TemplateInput<'_> {
     fn render(&self, source: &str) -> Result<Vec<u8>, String> {
         let instance = self.instance;
         let view = self.view;
-        let config = cloud_init::for_templates(view.expanded_config(&instance.project, &instance.spec));
+        let config = cloud_init::config_for_templates(view.expanded_config(&instance.project, &instance.spec));
         let devices = view.expanded_devices(&instance.project, &instance.spec);
         let instance_values = context! {
             name => instance.name.to_string(),
@@ -223,7 +223,7 @@ impl TemplateInput<'_> {
 }
 
 fn format_error_chain(error: &minijinja::Error) -> String {
-    basalt_runtime::chain(error)
+    basalt_runtime::error_chain(error)
 }
 
 /// Buffer that accepts no more than the maximum size of a template.
@@ -272,7 +272,7 @@ async fn write(
             Err(error) => return Err(FileError::Other(format!("{}: {error}", directory.display()))),
         }
     }
-    let options = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
+    let options = OpenOptions { write: true, truncate: true, create_mode: Some(0o644), ..OpenOptions::default() };
     let file = files.open(guest, path, options).await?;
     file.write_at(0, Bytes::from(content)).await?;
     if needs_sync { file.sync().await } else { Ok(()) }

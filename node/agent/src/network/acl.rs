@@ -51,14 +51,14 @@ impl<'a> Policies<'a> {
         let mut nic_acls = Vec::new();
         for interface in interfaces {
             if interface.network.is_same_network(self.network)
-                // `logical` holds the interface's settings that need a managed network, such as ACLs and routes.
-                && let Some(policy) = self.get_or_resolve(&interface.logical)
+                // `managed_settings` holds the interface's settings that need a managed network, such as ACLs and routes.
+                && let Some(policy) = self.get_or_resolve(&interface.managed_settings)
             {
                 nic_acls.push(NicAcl {
                     port: interface.port.clone(),
                     mac: interface.mac,
                     addresses: interface.addresses.clone(),
-                    routes: interface.logical.routes.clone(),
+                    routes: interface.managed_settings.routes.clone(),
                     policy,
                 });
             }
@@ -70,14 +70,14 @@ impl<'a> Policies<'a> {
         if let Some(cached) = self
             .resolved_policies
             .iter()
-            .find(|cached| cached.acls == nic_settings.acls && cached.defaults == nic_settings.defaults)
+            .find(|cached| cached.acls == nic_settings.acls && cached.defaults == nic_settings.acl_defaults)
         {
             return cached.policy.clone();
         }
         let policy = resolve_nic_policy(self.state, self.network, nic_settings).map(Arc::new);
         self.resolved_policies.push(CachedPolicy {
             acls: nic_settings.acls.clone(),
-            defaults: nic_settings.defaults,
+            defaults: nic_settings.acl_defaults,
             policy: policy.clone(),
         });
         policy
@@ -91,10 +91,10 @@ fn resolve_nic_policy(state: &ClusterState, network: &Network, nic_settings: &Ma
     let nic_acls = nic_settings.acls.iter().map(|name| network.in_same_project(name.clone()));
     names.extend(nic_acls.filter(|id| !network.acls().0.contains(id)));
     let defaults = Defaults {
-        ingress: nic_settings.defaults.ingress.or(network_defaults.ingress),
-        egress: nic_settings.defaults.egress.or(network_defaults.egress),
-        ingress_logged: nic_settings.defaults.ingress_logged.or(network_defaults.ingress_logged),
-        egress_logged: nic_settings.defaults.egress_logged.or(network_defaults.egress_logged),
+        ingress: nic_settings.acl_defaults.ingress.or(network_defaults.ingress),
+        egress: nic_settings.acl_defaults.egress.or(network_defaults.egress),
+        logs_ingress: nic_settings.acl_defaults.logs_ingress.or(network_defaults.logs_ingress),
+        logs_egress: nic_settings.acl_defaults.logs_egress.or(network_defaults.logs_egress),
     };
     build_policy(state, network, &names, defaults)
 }
@@ -109,8 +109,8 @@ fn build_policy(state: &ClusterState, network: &Network, names: &[AclKey], defau
     };
     Some(AclPolicy {
         rules: names.iter().filter_map(|name| state.acls.get(name)).flat_map(|acl| enabled_rules(state, acl)).collect(),
-        ingress_default: default_verdict(defaults.ingress, defaults.ingress_logged, "ingress"),
-        egress_default: default_verdict(defaults.egress, defaults.egress_logged, "egress"),
+        ingress_default: default_verdict(defaults.ingress, defaults.logs_ingress, "ingress"),
+        egress_default: default_verdict(defaults.egress, defaults.logs_egress, "egress"),
     })
 }
 
@@ -127,7 +127,7 @@ fn enabled_rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRul
             Some(AclRule {
                 direction,
                 verdict,
-                terms: parse_rule(rule, direction).ok()?.expand_address_sets(state, &acl.project),
+                match_criteria: parse_rule(rule, direction).ok()?.expand_address_sets(state, &acl.project),
             })
         };
         rules.iter().enumerate().filter_map(convert_rule).collect::<Vec<_>>()
@@ -142,14 +142,18 @@ pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> 
     let mut host_forwards = Vec::new();
     for forward in network.forwards.values() {
         let mut reserved_ports = cluster_ports::all(state);
-        reserved_ports.retain(|cluster_port| cluster_port.ip() == Some(forward.listen));
+        reserved_ports.retain(|cluster_port| cluster_port.ip() == Some(forward.listen_address));
         let mut mappings = forward.port_mappings();
         mappings.retain(|(transport, port, ..)| {
             !reserved_ports.iter().any(|cluster_port| cluster_port.is_within(*transport, *port, *port))
         });
-        host_forwards.append(&mut merge_into_port_ranges(forward.listen, mappings));
-        let default_forward =
-            |target: IpAddr| Forward { listen: forward.listen, ports: None, target, target_port: None };
+        host_forwards.append(&mut merge_into_port_ranges(forward.listen_address, mappings));
+        let default_forward = |target: IpAddr| Forward {
+            listen_address: forward.listen_address,
+            ports: None,
+            target_address: target,
+            target_port: None,
+        };
         host_forwards.extend(forward.default_target().map(default_forward));
     }
     host_forwards
@@ -164,16 +168,17 @@ pub(super) fn merge_into_port_ranges(
     mappings.sort_unstable();
     let mut ranges: Vec<Forward> = Vec::new();
     for (transport, listen_port, target, target_port) in mappings {
-        let can_extend =
-            |range: &Forward| range.target == target && continues_range(range, transport, listen_port, target_port);
+        let can_extend = |range: &Forward| {
+            range.target_address == target && continues_range(range, transport, listen_port, target_port)
+        };
         match ranges.last_mut().filter(|range| can_extend(range)) {
             Some(range) => {
                 range.ports = range.ports.map(|(transport, first_port, _)| (transport, first_port, listen_port))
             }
             None => ranges.push(Forward {
-                listen: listen_address,
+                listen_address,
                 ports: Some((transport, listen_port, listen_port)),
-                target,
+                target_address: target,
                 target_port: (target_port != listen_port).then_some(target_port),
             }),
         }
@@ -213,7 +218,7 @@ mod tests {
         };
         let listen: IpAddr = "192.0.2.1".parse().unwrap();
         let forward = balance::Forward {
-            listen,
+            listen_address: listen,
             description: String::new(),
             config: [("target_address".to_owned(), "10.0.0.5".to_owned())].into(),
             ports: vec![
@@ -275,8 +280,12 @@ mod tests {
         assert_eq!(logged, [None, Some("web-ingress-2")]);
         assert_eq!((guard.ingress_default.action, guard.egress_default.action), (Action::Reject, Action::Allow));
         let defaults = Defaults { ingress: Some(Action::Drop), ..Defaults::default() };
-        let own =
-            resolve_nic_policy(&state, &network, &ManagedSettings { defaults, ..ManagedSettings::default() }).unwrap();
+        let own = resolve_nic_policy(
+            &state,
+            &network,
+            &ManagedSettings { acl_defaults: defaults, ..ManagedSettings::default() },
+        )
+        .unwrap();
         assert_eq!(
             (own.ingress_default.action, own.egress_default.action),
             (Action::Drop, Action::Allow),
@@ -300,7 +309,7 @@ mod tests {
         acl.ingress = vec![rule(RuleState::Enabled), rule(RuleState::Enabled)];
         acl.ingress[0].source = "$office,10.0.0.1".into();
         acl.ingress[1].source = "$nobody".into();
-        let reported: Vec<Vec<Subject>> = enabled_rules(&state, &acl).map(|rule| rule.terms.sources).collect();
+        let reported: Vec<Vec<Subject>> = enabled_rules(&state, &acl).map(|rule| rule.match_criteria.sources).collect();
         let net = |text: &str| Subject::Net(text.parse().unwrap());
         let office = vec![net("192.0.2.9/32"), net("2001:db8::/32"), net("10.0.0.1/32")];
         // A rule for an empty address set must not become a rule for every address.

@@ -51,7 +51,7 @@ pub struct Networks {
     /// for a load.
     instances_with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
     acls: acls::Acls,
-    forwards: tokio::sync::Mutex<forwards::AppliedForwarding>,
+    applied_forwarding: tokio::sync::Mutex<forwards::AppliedForwarding>,
     /// On each bridge, the MAC address to which each IP address is assigned.
     address_assignments: Mutex<BTreeMap<IfName, owners::MacByAddress>>,
     /// The firewall rules that isolate the guests of restricted projects.
@@ -82,7 +82,7 @@ impl InterfaceRules {
         self.version = view.version;
         // A guest that is moving here, or being deleted, may be running too.
         let rules_by_instance = view
-            .instances_on_or_moving_to(ctx.me)
+            .instances_on_or_moving_to(ctx.local_member)
             .map(|instance| (instance.id, filter::rules_for_instance(&view, instance)));
         self.rules = rules_by_instance.filter(|(_, rules)| !rules.is_empty()).collect();
     }
@@ -102,7 +102,7 @@ impl Networks {
             interface_rules: tokio::sync::Mutex::default(),
             instances_with_rules: Mutex::default(),
             acls: acls::Acls::default(),
-            forwards: tokio::sync::Mutex::default(),
+            applied_forwarding: tokio::sync::Mutex::default(),
             address_assignments: Mutex::default(),
             unknown_guests: UnknownGuests::default(),
             applied_versions: AppliedVersions::default(),
@@ -126,8 +126,8 @@ impl Networks {
 
     /// Returns why dnsmasq rejects the `raw.dnsmasq` of a network that is not saved yet; `None` if it accepts it.
     pub(crate) async fn check_dnsmasq(&self, ctx: &Context, network: &Network) -> Result<Option<String>, String> {
-        let spec = desired_bridge_spec(network, &ctx.cluster.view(), ctx.me)?;
-        self.host.check_dnsmasq(&spec).await.map_err(|error| basalt_runtime::chain(&error))
+        let spec = desired_bridge_spec(network, &ctx.cluster.view(), ctx.local_member)?;
+        self.host.check_dnsmasq(&spec).await.map_err(|error| basalt_runtime::error_chain(&error))
     }
 
     /// Creates or updates the defined bridges, and removes those that are no longer defined. Returns the networks that
@@ -153,7 +153,7 @@ impl Networks {
         drop(locations);
         self.reconnect_guests(ctx, view).await;
         self.apply_all_interface_rules(ctx).await;
-        self.nat_proxies.repair(view, ctx.me).await;
+        self.nat_proxies.repair(view, ctx.local_member).await;
         self.remove_leaked_ports(ctx).await;
         errors
     }
@@ -180,7 +180,7 @@ impl Networks {
                 continue;
             }
             let name = &network.name;
-            let desired_spec = desired_bridge_spec(network, view, ctx.me)?;
+            let desired_spec = desired_bridge_spec(network, view, ctx.local_member)?;
             let is_up_to_date = self
                 .applied_specs
                 .lock()
@@ -198,8 +198,8 @@ impl Networks {
 
     /// Makes sure that an interface of this host for a VLAN exists.
     async fn ensure_vlan_interface(&self, name: &str, parent: &str, vlan: u16) -> Result<(), String> {
-        let [name, parent] = [name, parent].map(|name| IfName::new(name).map_err(|e| basalt_runtime::chain(&e)));
-        self.host.ensure_vlan(&name?, &parent?, vlan).await.map_err(|e| basalt_runtime::chain(&e))
+        let [name, parent] = [name, parent].map(|name| IfName::new(name).map_err(|e| basalt_runtime::error_chain(&e)));
+        self.host.ensure_vlan(&name?, &parent?, vlan).await.map_err(|e| basalt_runtime::error_chain(&e))
     }
 
     /// Whether guests can use a bridge, even if it is not quite as configured.
@@ -251,9 +251,9 @@ impl Networks {
         desired_spec: BridgeSpec,
         result: Result<(), basalt_net::Error>,
     ) -> Result<(), String> {
-        // `Partial` means that the bridge works, but not as specified.
-        let is_usable = matches!(result, Ok(()) | Err(basalt_net::Error::Partial { .. }));
-        let result = result.map_err(|e| basalt_runtime::chain(&e));
+        // `PartlyApplied` means that the bridge works, but not as specified.
+        let is_usable = matches!(result, Ok(()) | Err(basalt_net::Error::PartlyApplied { .. }));
+        let result = result.map_err(|e| basalt_runtime::error_chain(&e));
         if let Err(error) = &result {
             tracing::warn!(network = %network.name, %error, "cannot create or update the network; trying again");
         }
@@ -295,7 +295,7 @@ impl Networks {
         }
         // A change to a running guest often comes from a profile or project, so load the rules of all local guests at
         // once.
-        if instance.runs()
+        if instance.is_running_or_frozen()
             && view.version >= interface_rules.version
             && let Some((member, _)) = instance.placement.owner()
         {
@@ -324,7 +324,7 @@ impl Networks {
             ids.extend(interface_rules.rules.keys());
         }
         interface_rules.is_applied = false;
-        self.host.ensure_port_rules(&port_rules).await.map_err(|e| basalt_runtime::chain(&e))?;
+        self.host.ensure_port_rules(&port_rules).await.map_err(|e| basalt_runtime::error_chain(&e))?;
         interface_rules.is_applied = true;
         *self.instances_with_rules.lock() = Some(interface_rules.rules.keys().copied().collect());
         Ok(())
@@ -359,7 +359,7 @@ impl Networks {
         let view = ctx.cluster.view();
         // An incoming instance may have its interfaces before it is placed here.
         let expected_names: Vec<String> = view
-            .instances_on_or_moving_to(ctx.me)
+            .instances_on_or_moving_to(ctx.local_member)
             .flat_map(|i| {
                 view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface_name(i.id, &d))
             })
@@ -413,6 +413,6 @@ fn defined_bridges(view: &StateView) -> impl Iterator<Item = &Network> {
 /// Returns the complete spec of a network's bridge on this node, from the latest state.
 fn latest_bridge_spec(ctx: &Context, network: &Network) -> Result<BridgeSpec, String> {
     let view = ctx.cluster.view();
-    let spec = desired_bridge_spec(view.networks.get(&network.id()).unwrap_or(network), &view, ctx.me);
+    let spec = desired_bridge_spec(view.networks.get(&network.id()).unwrap_or(network), &view, ctx.local_member);
     spec.inspect_err(|error| tracing::error!(network = %network.name, why = %error, "cannot configure the network"))
 }

@@ -32,19 +32,21 @@ fn addressing<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic:
         return None;
     }
     let mac = instance.spec.mac(name, nic.mac);
-    let derive_ipv6 = || if nic.filter.no_ipv6 { None } else { eui64(network.and_then(Network::subnet6)?, mac?) };
-    let assigned_ipv4 = state.addresses.get(&(instance.id, name.to_owned())).and_then(|assignment| assignment.ipv4);
+    let derive_ipv6 =
+        || if nic.filter.is_ipv6_disabled { None } else { eui64(network.and_then(Network::subnet6)?, mac?) };
+    let assigned_ipv4 = state.nic_addresses.get(&(instance.id, name.to_owned())).and_then(|assignment| assignment.ipv4);
     let addresses =
         (assigned_ipv4.or(nic.ipv4).into_iter().collect(), nic.ipv6.into_iter().chain(derive_ipv6()).collect());
     Some(Addressing { network, mac, addresses })
 }
 
 fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
-    let Nic { filter, managed: managed_settings, .. } = device;
-    let rates = state.enforced_rates(&instance.project, device.rates);
+    let Nic { filter, managed_settings, .. } = device;
+    let rates = state.enforced_rates(&instance.project, device.rate_limits);
     let Addressing { network, mac, addresses: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
     let has_acls = managed_settings.has_acls();
-    let needs_source_filter = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || has_acls;
+    let needs_source_filter =
+        filter.filters_mac == Some(true) || filter.filters_ipv4 || filter.filters_ipv6 || has_acls;
     // ACLs need address filters only for routed traffic. On a LAN, the guest gets its addresses from other servers.
     let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
     let has_acl_filters = has_acls && (is_addressed || device.addresses().next().is_some());
@@ -55,8 +57,8 @@ fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: 
         needs_source_filter && !(is_confined && network.is_some() && filter.disabled_address_key().is_none());
     let source = needs_source_filter.then(|| SourceFilter {
         mac: mac.map(|mac| HwAddr(mac.0)),
-        ipv4: (filter.ipv4 || has_acl_filters).then_some(ipv4),
-        ipv6: (filter.ipv6 || has_acl_filters).then_some(ipv6),
+        ipv4: (filter.filters_ipv4 || has_acl_filters).then_some(ipv4),
+        ipv6: (filter.filters_ipv6 || has_acl_filters).then_some(ipv6),
         routes: managed_settings.routes.clone(),
         // Whether the guest may answer DHCP requests.
         serves_dhcp: !network.is_some_and(Network::spans_cluster),
@@ -70,7 +72,7 @@ fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: 
         return None;
     }
     let name = IfName::new(nic::host_interface_name(instance.id, name)).ok()?;
-    Some(PortRules { name, rates, source, isolated: filter.isolated, unbridged })
+    Some(PortRules { name, rates, source_filter: source, isolated: filter.isolated, unbridged_kind: unbridged })
 }
 
 /// A guest interface on a managed bridge.
@@ -82,7 +84,7 @@ pub(super) struct Interface<'a> {
     /// Excludes addresses that a member's DHCP server chooses.
     pub(super) addresses: Vec<IpAddr>,
     /// The settings that need a managed network, such as ACLs and routes.
-    pub(super) logical: ManagedSettings,
+    pub(super) managed_settings: ManagedSettings,
     /// Whether its instance has a proxy with `nat=true`.
     pub(super) has_nat_proxy: bool,
 }
@@ -99,7 +101,7 @@ pub(super) fn managed_bridge_interfaces<'a>(state: &'a ClusterState, instance: &
             port: IfName::new(nic::host_interface_name(instance.id, name)).ok()?,
             mac: HwAddr(mac?.0),
             addresses: ipv4.into_iter().map(IpAddr::V4).chain(ipv6.into_iter().map(IpAddr::V6)).collect(),
-            logical: device.managed.clone(),
+            managed_settings: device.managed_settings.clone(),
             has_nat_proxy,
         })
     };

@@ -13,7 +13,7 @@
 //! reboots by itself is back on its network immediately, even while no agent runs, because this needs no action by the
 //! agent. The kernel's datapath attaches an interface by name each time the interface appears. The userspace datapath
 //! does not notice that the interface was replaced, so the engine that creates the interface registers it again
-//! ([`Attachment::Userspace`]). The agent manages a port only if its iface-id is the name of an instance's interface.
+//! ([`Attachment::UserspaceSwitch`]). The agent manages a port only if its iface-id is the name of an instance's interface.
 //! Nothing else in the database is changed, except what the configuration specifies. The ports of an incoming live
 //! migration are added before the VM is paused, so that OVN knows them by the time it resumes.
 //!
@@ -39,7 +39,7 @@ use basalt_model::network::{NetworkKind, port};
 use basalt_model::{Cluster, ClusterState, InstanceId, StateView, keys};
 use basalt_net::{Host, IfName};
 use basalt_ovn::vswitch::{BoundPort, PORT_TAG, Switch, SwitchSettings};
-use basalt_runtime::{CommandRunner, chain, fs};
+use basalt_runtime::{CommandRunner, error_chain, fs};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -67,7 +67,7 @@ pub struct Overlay {
     host: Arc<Host>,
     runner: Arc<dyn CommandRunner>,
     /// The name of this host in OVN, once it is known.
-    chassis: watch::Sender<Option<String>>,
+    chassis_name: watch::Sender<Option<String>>,
     /// Why logical networks do not work on this host, if they do not.
     fault: watch::Sender<Option<String>>,
     created_at: Instant,
@@ -78,12 +78,12 @@ impl Overlay {
     pub fn new(switch: Switch, options: OvnConfig, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
         let chassis = watch::Sender::new(None);
         let fault = watch::Sender::new(None);
-        Overlay { switch, options, host, runner, chassis, fault, created_at: Instant::now() }
+        Overlay { switch, options, host, runner, chassis_name: chassis, fault, created_at: Instant::now() }
     }
 
     /// Returns the name of this host in OVN, once the switch has reported it.
     pub fn subscribe_to_chassis_name(&self) -> watch::Receiver<Option<String>> {
-        self.chassis.subscribe()
+        self.chassis_name.subscribe()
     }
 
     /// Binds the ports of an instance that is about to start, once their addresses are chosen.
@@ -131,10 +131,10 @@ impl Overlay {
                 .collect(),
             Some(_) | None => BTreeMap::new(),
         };
-        // A switch that has never answered must not delay instances on bridges. `facts` returns the host's OVN
+        // A switch that has never answered must not delay instances on bridges. `settings` returns the host's OVN
         // settings, which are cached after the switch's first answer.
         if desired_ports.is_empty()
-            && timeout_at(self.created_at + FIRST_RESPONSE_TIMEOUT, self.switch.facts()).await.is_err()
+            && timeout_at(self.created_at + FIRST_RESPONSE_TIMEOUT, self.switch.settings()).await.is_err()
         {
             return Ok(());
         }
@@ -156,7 +156,7 @@ impl Overlay {
         };
         for (interface, port) in desired_ports.iter().filter(|(interface, port)| !is_bound_to(interface, port)) {
             let bridge = &self.options.integration_bridge;
-            self.switch.bind_port(bridge, interface, port).await.map_err(|e| chain(&e))?;
+            self.switch.bind_port(bridge, interface, port).await.map_err(|e| error_chain(&e))?;
         }
         for interface in
             desired_ports.keys().filter(|name| bound_ports.get(*name).is_some_and(|bound_port| bound_port.is_down))
@@ -174,7 +174,7 @@ impl Overlay {
             if let Err(error) = self.switch.wait_until_port_up(&name, PORT_UP_TIMEOUT).await {
                 let instance = &instance.name;
                 let device = &port.device;
-                tracing::warn!(%instance, device, port = name, error = chain(&error), "the interface is not up yet");
+                tracing::warn!(%instance, device, port = name, error = error_chain(&error), "the interface is not up yet");
             }
         }
     }
@@ -193,22 +193,22 @@ impl Overlay {
             tracing::warn!(%network, mtu, max_mtu, "packets of this size exceed the MTU between members: set bridge.mtu");
         }
         let switch_port = || SwitchPort {
-            database: self.options.switch_socket.clone(),
+            database_socket: self.options.switch_socket.clone(),
             bridge: self.options.integration_bridge.clone(),
-            port: port.name(),
-            keys: vec!["iface-id", PORT_TAG],
+            logical_port: port.name(),
+            external_id_keys: vec!["iface-id", PORT_TAG],
         };
         let attachment = if self.uses_userspace_datapath().await {
-            Attachment::Userspace(switch_port())
+            Attachment::UserspaceSwitch(switch_port())
         } else {
-            Attachment::Kernel
+            Attachment::KernelSwitch
         };
         (attachment, mtu)
     }
 
     /// Returns the largest guest packet that fits into a packet between chassis; `None` if the link cannot be found.
     pub async fn max_mtu(&self) -> Option<u32> {
-        let address: IpAddr = self.switch.facts().await.ok()?.encap_ip?.parse().ok()?;
+        let address: IpAddr = self.switch.settings().await.ok()?.encap_ip?.parse().ok()?;
         let links = self.host.list_links().await.ok()?;
         let link = links.iter().find(|link| link.addresses.iter().any(|a| a.ip == address))?;
         let overhead = if address.is_ipv4() { GENEVE_OVERHEAD.0 } else { GENEVE_OVERHEAD.1 };
@@ -217,14 +217,14 @@ impl Overlay {
 
     /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
     async fn uses_userspace_datapath(&self) -> bool {
-        let reported_datapath = self.switch.facts().await.ok().and_then(|settings| datapath(&settings));
+        let reported_datapath = self.switch.settings().await.ok().and_then(|settings| datapath(&settings));
         // A running guest gets its new configuration even while the switch is unreachable.
         reported_datapath.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
     }
 
     /// Returns the interfaces that are bound to a port of an instance. The agent may unbind only these.
     async fn list_instance_ports(&self) -> Result<Vec<BoundPort>, String> {
-        let bound_ports = self.switch.ports().await.map_err(|e| chain(&e))?;
+        let bound_ports = self.switch.ports().await.map_err(|e| error_chain(&e))?;
         Ok(bound_ports.into_iter().filter(|port| instance_of_port(&port.iface_id).is_some()).collect())
     }
 
@@ -236,12 +236,12 @@ impl Overlay {
         match self.host.ensure_up(&name).await {
             Ok(()) => tracing::info!(interface, "interface was down; brought it up"),
             // The interface may be gone with its guest.
-            Err(error) => tracing::debug!(interface, error = chain(&error), "cannot bring up the interface"),
+            Err(error) => tracing::debug!(interface, error = error_chain(&error), "cannot bring up the interface"),
         }
     }
 
     async fn unbind(&self, interface: &str) -> Result<(), String> {
-        self.switch.unbind_port(interface).await.map_err(|e| chain(&e))
+        self.switch.unbind_port(interface).await.map_err(|e| error_chain(&e))
     }
 
     /// Removes ports of instances that are not placed here, and updates the uplinks.
@@ -249,7 +249,7 @@ impl Overlay {
         let needs_switch = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
         // After the switch's first answer, its settings are cached, even while it is down.
         let time_limit = if needs_switch { FIRST_RESPONSE_TIMEOUT } else { Duration::ZERO };
-        if timeout(time_limit, self.switch.facts()).await.is_err() {
+        if timeout(time_limit, self.switch.settings()).await.is_err() {
             if needs_switch {
                 tracing::warn!("the host's switch is not responding: logical networks are not available here yet");
             }
@@ -261,7 +261,7 @@ impl Overlay {
         let Ok(bound_ports) = self.list_instance_ports().await else { return };
         let is_stray = |view: &ClusterState, port: &str| {
             instance_of_port(port)
-                .is_some_and(|id| !view.instances_on_or_moving_to(ctx.me).any(|instance| instance.id == id))
+                .is_some_and(|id| !view.instances_on_or_moving_to(ctx.local_member).any(|instance| instance.id == id))
         };
         let stray_ports: Vec<_> = bound_ports.into_iter().filter(|port| is_stray(view, &port.iface_id)).collect();
         if stray_ports.is_empty() {

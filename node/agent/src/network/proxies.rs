@@ -110,23 +110,24 @@ impl NatProxies {
 
     async fn load_rules(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
         let translations: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
-        let result = self.host.ensure_translations(&translations).await;
-        result.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
+        let result = self.host.ensure_proxy_nat(&translations).await;
+        result.map_err(|error| StepError::Host(basalt_runtime::error_chain(&error)))
     }
 }
 
 /// Returns the applied rules of all local instances that were running at their last report.
 fn adopt_applied_rules(host: &Host, view: &ClusterState, local_member: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
-    // `last_translations` returns a predicate that tests whether a rule was in the last applied set.
-    let is_applied = match host.last_translations() {
+    // `was_applied_predicate` returns a predicate that tests whether a rule was in the last applied set.
+    let is_applied = match host.was_applied_predicate() {
         Ok(is_applied) => is_applied,
         Err(error) => {
-            let error = basalt_runtime::chain(&error);
+            let error = basalt_runtime::error_chain(&error);
             tracing::warn!(error, "cannot determine the firewall's proxy rules; reapplying them");
             return BTreeMap::new();
         }
     };
-    let was_running = |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.runs());
+    let was_running =
+        |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.is_running_or_frozen());
     let applied_rules_of = |instance: &Instance| {
         let desired_rules = rules_for_instance(view, instance).unwrap_or_default().into_iter();
         (instance.id, desired_rules.filter(|(_, rule)| is_applied(rule)).collect::<Vec<Rule>>())
@@ -147,8 +148,8 @@ fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Ru
         let target = nat::target(view, &instance.project, &devices, proxy);
         let target = target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
         let Some(nat::Target { ip, subnet }) = target else { continue };
-        // `neighbours` are the addresses that reach the guest without being routed by this host.
-        let make_rule = |forward| (name.clone(), Translation { forward, neighbours: subnet });
+        // `guest_subnet` are the addresses that reach the guest without being routed by this host.
+        let make_rule = |forward| (name.clone(), Translation { forward, guest_subnet: subnet });
         rules.extend(proxy_forwards(proxy, ip).into_iter().map(make_rule));
     }
     Ok(rules)
@@ -195,7 +196,7 @@ fn forwards_overlap(forward: &Forward, other: &Forward) -> bool {
         }
         (None, _) | (_, None) => true,
     };
-    forward.listen == other.listen && ports_overlap
+    forward.listen_address == other.listen_address && ports_overlap
 }
 
 /// Refuses a port at which a program of this host listens.
@@ -203,7 +204,7 @@ fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
     for (device, Translation { forward, .. }) in rules {
         let Some((transport, first_port, last_port)) = forward.ports else { continue };
         for port in first_port..=last_port {
-            let address = SocketAddr::new(forward.listen, port);
+            let address = SocketAddr::new(forward.listen_address, port);
             let bind_result = match transport {
                 Transport::Tcp => TcpListener::bind(address).map(drop),
                 Transport::Udp => UdpSocket::bind(address).map(drop),
@@ -225,10 +226,10 @@ fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
 fn format_listen_address(forward: &Forward) -> String {
     match forward.ports {
         Some((transport, first_port, last_port)) => {
-            let ports = Ports { ip: forward.listen, ranges: vec![(first_port, last_port)] };
+            let ports = Ports { ip: forward.listen_address, ranges: vec![(first_port, last_port)] };
             format!("{}:{ports}", transport.as_str())
         }
-        None => forward.listen.to_string(),
+        None => forward.listen_address.to_string(),
     }
 }
 
@@ -257,7 +258,7 @@ mod tests {
     fn rules_lead_to_the_fixed_address() {
         let reported = |listen, connect| {
             let all = rules(listen, connect).into_iter().map(|(_, rule)| rule.forward);
-            all.map(|f| (f.ports, f.target.to_string(), f.target_port)).collect::<Vec<_>>()
+            all.map(|f| (f.ports, f.target_address.to_string(), f.target_port)).collect::<Vec<_>>()
         };
         let tcp = |first, last, port| (Some((Transport::Tcp, first, last)), "10.0.0.5".to_owned(), port);
         assert_eq!(
@@ -300,7 +301,8 @@ mod tests {
         let generation = Generation(1);
         let at = Timestamp(1);
         web.placement = Placement::On { node: me, epoch };
-        web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        web.report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at });
         let mut view = ClusterState::default();
         view.instances.insert(web.id, web.clone());
         let first = NatProxies::new(host(&directory));
@@ -334,12 +336,12 @@ mod tests {
         let program = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = program.local_addr().unwrap().port();
         let forward = Forward {
-            listen: "127.0.0.1".parse().unwrap(),
+            listen_address: "127.0.0.1".parse().unwrap(),
             ports: Some((Transport::Tcp, port, port)),
-            target: "10.0.0.5".parse().unwrap(),
+            target_address: "10.0.0.5".parse().unwrap(),
             target_port: None,
         };
-        let translation = Translation { forward, neighbours: "10.0.0.5/32".parse().unwrap() };
+        let translation = Translation { forward, guest_subnet: "10.0.0.5/32".parse().unwrap() };
         let rule = ("web".to_owned(), translation);
         let refused = check_ports_unused(vec![rule.clone()]).unwrap_err().to_string();
         assert!(refused.starts_with(&format!("device web: listen: tcp:127.0.0.1:{port}: ")), "{refused}");

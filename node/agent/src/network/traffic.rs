@@ -32,7 +32,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// another index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Reading {
-    index: u32,
+    #[serde(rename = "index")]
+    interface_index: u32,
     bytes: u64,
 }
 
@@ -40,12 +41,14 @@ struct Reading {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Counts {
     /// Boot id of the host at the last readings. `None` before the first readings.
-    boot: Option<String>,
+    #[serde(rename = "boot")]
+    boot_id: Option<String>,
     /// The last reading of each interface, by interface name.
     readings: BTreeMap<String, Reading>,
     /// Bytes sent, by month (such as 203001 for January 2030) and project. Future months are kept, in case the clock is
     /// wrong for a while.
-    sent: BTreeMap<u32, Traffic>,
+    #[serde(rename = "sent")]
+    sent_by_month: BTreeMap<u32, Traffic>,
 }
 
 impl Counts {
@@ -59,25 +62,25 @@ impl Counts {
         projects: &BTreeMap<String, Timestamp>,
     ) {
         let mut previous_readings = std::mem::take(&mut self.readings);
-        match self.boot.replace(boot_id.to_owned()) {
+        match self.boot_id.replace(boot_id.to_owned()) {
             // These are the first readings. They count as the baseline, because existing counters may include earlier
             // months.
             None => previous_readings.clone_from(&new_readings),
             Some(previous_boot_id) if previous_boot_id != boot_id => previous_readings.clear(),
             Some(_) => {}
         }
-        self.sent.retain(|counted_month, _| *counted_month >= month);
+        self.sent_by_month.retain(|counted_month, _| *counted_month >= month);
         for (name, reading) in new_readings {
             let previous_bytes = previous_readings
                 .get(&name)
-                .filter(|previous| previous.index == reading.index)
+                .filter(|previous| previous.interface_index == reading.interface_index)
                 .map_or(0, |previous| previous.bytes);
             let mut bytes = previous_bytes;
             // A veth shows zero while it is being deleted.
             if let Some(project) = projects.get(&name)
                 && reading.bytes > previous_bytes
             {
-                let sum = self.sent.entry(month).or_default().entry(*project).or_default();
+                let sum = self.sent_by_month.entry(month).or_default().entry(*project).or_default();
                 *sum = sum.saturating_add(reading.bytes - previous_bytes);
                 bytes = reading.bytes;
             }
@@ -89,8 +92,8 @@ impl Counts {
     /// traffic of a removed interface cannot be read again.
     fn have_interfaces_changed(&self, saved_counts: &Counts) -> bool {
         let interface_indexes =
-            |counts: &Counts| counts.readings.values().map(|reading| reading.index).collect::<Vec<_>>();
-        self.boot != saved_counts.boot || interface_indexes(self) != interface_indexes(saved_counts)
+            |counts: &Counts| counts.readings.values().map(|reading| reading.interface_index).collect::<Vec<_>>();
+        self.boot_id != saved_counts.boot_id || interface_indexes(self) != interface_indexes(saved_counts)
     }
 
     fn load(file: &Path) -> Counts {
@@ -159,11 +162,11 @@ pub async fn run(agent: Arc<Agent>) {
 impl Agent {
     /// Returns what guests have sent on this member in a month.
     pub async fn traffic_in_month(&self, month: u32) -> Traffic {
-        self.traffic_meter.counts.lock().await.sent.get(&month).cloned().unwrap_or_default()
+        self.traffic_meter.counts.lock().await.sent_by_month.get(&month).cloned().unwrap_or_default()
     }
 
     /// Reads the counters before the interfaces of a guest are removed, if its project has a limit.
-    pub(crate) async fn count_last_traffic(&self, state: &ClusterState, project: &ProjectName) {
+    pub(crate) async fn count_traffic_before_removal(&self, state: &ClusterState, project: &ProjectName) {
         if state.projects.get(project).is_some_and(has_traffic_limit) {
             self.count_traffic().await;
         }
@@ -184,11 +187,12 @@ impl Agent {
         let links = ctx.networks.host.list_links().await.map_err(io::Error::other)?;
         let guest_links = links.into_iter().filter(|link| link.name.starts_with(nic::HOST_INTERFACE_PREFIX));
         // The host end receives what the guest sends.
-        let new_readings =
-            guest_links.map(|link| (link.name, Reading { index: link.index, bytes: link.counters.rx_bytes })).collect();
-        let projects = project_by_interface(&ctx.cluster.view(), ctx.me);
+        let new_readings = guest_links
+            .map(|link| (link.name, Reading { interface_index: link.index, bytes: link.counters.rx_bytes }))
+            .collect();
+        let projects = project_by_interface(&ctx.cluster.view(), ctx.local_member);
         let mut counts = meter.counts.lock().await;
-        counts.add_readings(&ctx.boot.id, clock::month(ctx.clock.now()), new_readings, &projects);
+        counts.add_readings(&ctx.host_boot.id, clock::year_and_month(ctx.clock.now()), new_readings, &projects);
         if *counts == last_saved.0
             || last_saved.1.elapsed() < SAVE_INTERVAL && !counts.have_interfaces_changed(&last_saved.0)
         {
@@ -214,8 +218,13 @@ mod tests {
     /// Reads the only interface, and returns the sum of the month.
     fn read(counts: &mut Counts, (boot, month): (&str, u32), index: u32, bytes: u64) -> u64 {
         let name = "bst1".to_owned();
-        counts.add_readings(boot, month, [(name.clone(), Reading { index, bytes })].into(), &[(name, PROJECT)].into());
-        counts.sent.get(&month).map_or(0, |sent| sent[&PROJECT])
+        counts.add_readings(
+            boot,
+            month,
+            [(name.clone(), Reading { interface_index: index, bytes })].into(),
+            &[(name, PROJECT)].into(),
+        );
+        counts.sent_by_month.get(&month).map_or(0, |sent| sent[&PROJECT])
     }
 
     #[test]
@@ -229,7 +238,7 @@ mod tests {
         counts.add_readings(
             now.0,
             now.1,
-            [("bst1".to_owned(), Reading { index: 6, bytes: 2010 })].into(),
+            [("bst1".to_owned(), Reading { interface_index: 6, bytes: 2010 })].into(),
             &BTreeMap::new(),
         );
         assert_eq!(read(&mut counts, now, 6, 2020), 2120, "its instance was unknown for a moment");
@@ -237,7 +246,7 @@ mod tests {
         assert_eq!(read(&mut counts, ("second", 197_001), 6, 3000), 0);
         assert_eq!(read(&mut counts, ("second", 203_001), 6, 3000), 5120, "the clock was wrong");
         assert_eq!(read(&mut counts, ("second", 203_002), 6, 3005), 5, "a new month");
-        assert_eq!(counts.sent.len(), 1);
+        assert_eq!(counts.sent_by_month.len(), 1);
     }
 
     #[test]

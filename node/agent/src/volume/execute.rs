@@ -107,7 +107,7 @@ pub(crate) async fn running_users<'a>(ctx: &Context, volume: Volume<'a>) -> Resu
 pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> Result<(), StepError> {
     let store = store_of(ctx, volume)?;
     // No guest starts while the lock is held. One that starts later sees the job, and waits for its end.
-    let _guard = ctx.pools.lock(volume.id).write().await;
+    let _guard = ctx.pools.volume_lock(volume.id).write().await;
     // After a crash, the view may show a job that has ended. Guests may have written to the volume since.
     let latest_state = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let job = latest_state
@@ -137,7 +137,7 @@ async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Res
     if let Record::Custom(custom) = volume.record
         && custom.content == Content::Block
     {
-        store.volumes.resize(volume.id, custom.size(), layout::volume_accounting(custom)).await?;
+        store.volumes.resize(volume.id, custom.size(), layout::volume_size_accounting(custom)).await?;
     }
     Ok(())
 }
@@ -165,7 +165,7 @@ async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) ->
 /// content, so their presence shows completion.
 async fn is_refreshed(store: &Store, volume: Volume<'_>) -> Result<bool, StepError> {
     let snapshots_in_pool = store.snapshots.list(volume.id).await?;
-    let snapshots = volume.state.snapshots_of_any(volume.id);
+    let snapshots = volume.state.snapshots_of_any_volume(volume.id);
     let mut incoming_snapshots = snapshots.filter(|record| record.stage == snapshot::Stage::Receiving).peekable();
     Ok(incoming_snapshots.peek().is_some() && incoming_snapshots.all(|record| snapshots_in_pool.contains(&record.id)))
 }
@@ -173,11 +173,11 @@ async fn is_refreshed(store: &Store, volume: Volume<'_>) -> Result<bool, StepErr
 /// Describes an existing volume as the target of a refresh.
 async fn refresh_target(store: &Store, volume: Volume<'_>) -> Result<NewVolume, StepError> {
     Ok(match volume.record {
-        Record::Custom(custom) => layout::custom_volume(store, custom),
+        Record::Custom(custom) => layout::new_custom_volume(store, custom),
         Record::Root(instance) => {
             // After a failed rebuild, the root volume has an earlier epoch than its instance.
             let epoch = store.volumes.find(volume.id).await?.ok_or(MISSING_VOLUME_MESSAGE)?.epoch;
-            layout::root_volume(volume.state, instance, epoch, &layout::root_disk(volume.state, instance)?)
+            layout::new_root_volume(volume.state, instance, epoch, &layout::root_disk(volume.state, instance)?)
         }
     })
 }
@@ -193,8 +193,8 @@ pub(crate) async fn copy_volume(
     let source_volume = volume.state.volume(copy_spec.source).ok_or(gone_message)?;
     let (node, epoch) = source_volume.owner().ok_or(gone_message)?;
     let selection = Selection {
-        point: copy_spec.point.map_or(Point::Now, Point::Snapshot),
-        snapshots: copy_spec.snapshots.clone(),
+        content_point: copy_spec.source_snapshot.map_or(Point::Now, Point::Snapshot),
+        snapshots: copy_spec.snapshot_id_pairs.clone(),
     };
     let source = Source {
         node,

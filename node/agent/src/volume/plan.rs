@@ -15,13 +15,13 @@ pub(crate) const MISSING_VOLUME_MESSAGE: &str = "its volume is missing from the 
 pub(crate) struct Desired<'a> {
     pub(crate) epoch: Epoch,
     /// The epoch of the previous volume, which remains valid after a failed rebuild.
-    pub(crate) kept_epoch: Option<Epoch>,
+    pub(crate) kept_volume_epoch: Option<Epoch>,
     /// Whether its creation has been reported.
     pub(crate) is_created: bool,
     /// Whether its creation replaces a volume of an earlier epoch.
     pub(crate) replaces_earlier_epoch: bool,
     pub(crate) job: Option<&'a Job>,
-    pub(crate) snapshots: &'a [SnapshotRequest],
+    pub(crate) snapshot_requests: &'a [SnapshotRequest],
 }
 
 /// Requested operation on a snapshot.
@@ -65,14 +65,14 @@ pub(crate) enum Plan {
 
 /// Returns the snapshots that the task of a volume must take or remove, those of its backups included.
 pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotRequest> {
-    let snapshots = state.snapshots_of_any(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
+    let snapshots = state.snapshots_of_any_volume(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(volume).map(|backup| (backup.id, &backup.stage));
     let requests = snapshots.chain(backups).filter_map(|(id, stage)| match stage {
-        // `group_root` finds the instance's snapshot or backup that includes this one. The task of that instance takes
+        // `snapshot_group_root` finds the instance's snapshot or backup that includes this one. The task of that instance takes
         // them all.
-        Stage::Pending => state.group_root((volume, id)).is_none().then_some(SnapshotRequest::Take(id)),
+        Stage::Pending => state.snapshot_group_root((volume, id)).is_none().then_some(SnapshotRequest::Take(id)),
         Stage::Deleting => Some(SnapshotRequest::Remove(id)),
-        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => None,
+        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Obsolete => None,
     });
     requests.collect()
 }
@@ -80,7 +80,9 @@ pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<Snapshot
 pub(crate) fn plan(desired: &Desired<'_>, volume_on_disk: Option<FoundVolume>) -> Plan {
     match volume_on_disk.filter(|volume| volume.is_complete).map(|volume| volume.epoch) {
         Some(epoch) if epoch > desired.epoch => Plan::Stale,
-        Some(epoch) if epoch == desired.epoch || Some(epoch) == desired.kept_epoch => plan_existing_volume(desired),
+        Some(epoch) if epoch == desired.epoch || Some(epoch) == desired.kept_volume_epoch => {
+            plan_existing_volume(desired)
+        }
         Some(_) if desired.is_created || !desired.replaces_earlier_epoch => {
             Plan::Unusable("its volume on this member is from an earlier placement")
         }
@@ -97,7 +99,7 @@ pub(crate) fn plan(desired: &Desired<'_>, volume_on_disk: Option<FoundVolume>) -
 fn plan_existing_volume(desired: &Desired<'_>) -> Plan {
     let mut take_steps = Vec::new();
     let mut remove_steps = Vec::new();
-    for request in desired.snapshots {
+    for request in desired.snapshot_requests {
         match *request {
             SnapshotRequest::Take(id) => take_steps.push(VolumeStep::TakeSnapshot(id)),
             SnapshotRequest::Remove(id) => remove_steps.push(VolumeStep::RemoveSnapshot(id)),

@@ -19,7 +19,7 @@ pub(super) fn remove(
     if view.is_owner_fenced(instance) {
         return None;
     }
-    let max_age = view.max_copy_age(instance);
+    let max_age = view.max_standby_copy_age(instance);
     let candidates = copies.get_mut(&instance.id)?;
     let had_copy = !candidates.is_empty();
     candidates.retain(|(_, age_secs)| Duration::from_secs(*age_secs).saturating_sub(silence) <= max_age);
@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(usable(&state, &[690, 691]), (1, false), "nothing was written during the silence");
         assert_eq!(usable(&state, &[691]), (0, true));
         assert_eq!(usable(&state, &[]), (0, false));
-        state.failover.fenced.insert(NodeId(1), Timestamp(1));
+        state.failover.fenced_members.insert(NodeId(1), Timestamp(1));
         assert_eq!(usable(&state, &[9000]), (1, false));
     }
 }

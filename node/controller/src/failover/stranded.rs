@@ -30,7 +30,7 @@ pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> Strande
     let warning_for =
         |instance: &Instance| unguarded_message(view, instance, now).map(|why| (failover_cause(instance), why));
     let offline_members = view.members.values().filter(|member| member.health != Health::Online);
-    offline_members.flat_map(|member| view.assigned_to(member.id)).filter_map(warning_for).collect()
+    offline_members.flat_map(|member| view.instances_owned_by(member.id)).filter_map(warning_for).collect()
 }
 
 fn unguarded_message(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
@@ -38,7 +38,7 @@ fn unguarded_message(view: &ClusterState, instance: &Instance, now: Timestamp) -
     let member = view.members.get(&node)?;
     let Health::Offline { since } = member.health else { return None };
     let should_run = instance.should_run() && instance.has_root_volume();
-    if !should_run || instance.is_guarded() || !view.wants_failover(instance) {
+    if !should_run || instance.is_lease_guarded() || !view.wants_failover(instance) {
         return None;
     }
     let name = &member.name;
@@ -83,13 +83,14 @@ mod tests {
         let member = testing::member(NodeId(1), "node1");
         state.members.insert(member.id, Member { health: Health::Offline { since: SINCE }, ..member });
         web.spec.config = map(&[("replication.failover", "true")]);
-        (web.run.intent, web.placement) = (Intent::Running, Placement::On { node: NodeId(1), epoch: Epoch(1) });
+        (web.desired_run.intent, web.placement) = (Intent::Running, Placement::On { node: NodeId(1), epoch: Epoch(1) });
         let epoch = Epoch(1);
         let generation = Generation(1);
         let phase = Phase::Running;
         let at = Timestamp(1);
-        web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
-        state.standbys.insert(web.id, [NodeId(2)].into());
+        web.report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at });
+        state.standby_members.insert(web.id, [NodeId(2)].into());
         (state, web)
     }
 
@@ -103,20 +104,20 @@ mod tests {
         let (mut state, mut web) = lost();
         assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS - 1), None, "it may boot");
         assert!(reported(&mut state, &web, WARNING_DELAY_SECS).unwrap().contains("`basalt cluster fence node1`"));
-        state.failover.fenced.insert(NodeId(1), SINCE);
+        state.failover.fenced_members.insert(NodeId(1), SINCE);
         assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None, "others take over");
-        state.standbys.remove(&web.id);
+        state.standby_members.remove(&web.id);
         assert!(reported(&mut state, &web, 0).unwrap().contains("replication.targets"), "nobody can");
-        state.failover.fenced.clear();
+        state.failover.fenced_members.clear();
         assert_eq!(reported(&mut state, &web, 0), None);
-        web.run.intent = Intent::Stopped;
+        web.desired_run.intent = Intent::Stopped;
         assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None, "it is not to run");
     }
 
     #[test]
     fn a_guarded_instance_is_taken_over() {
         let (mut state, mut web) = lost();
-        web.pending.guarded = Some(Epoch(1));
+        web.pending.lease_guard_epoch = Some(Epoch(1));
         assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None);
     }
 }

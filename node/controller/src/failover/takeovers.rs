@@ -24,15 +24,15 @@ pub struct Takeovers {
 #[derive(Debug)]
 struct Takeover {
     /// The lost owner.
-    from: NodeId,
+    lost_owner: NodeId,
     /// The instance's epoch on the lost owner.
     epoch: Epoch,
     /// When another member was instructed to take over.
     started_at: Instant,
     /// Time between the lost owner's last heartbeat and `started_at`.
-    silence: Duration,
+    owner_silence_at_start: Duration,
     /// Whether the instance has its new owner, and the event has been published.
-    has_arrived: bool,
+    has_new_owner: bool,
 }
 
 impl Takeovers {
@@ -45,14 +45,23 @@ impl Takeovers {
         let Some((from, epoch)) = instance.placement.owner() else { return };
         let started_at = Instant::now();
         let has_arrived = false;
-        let new_takeover = || Takeover { from, epoch, started_at, silence: heartbeats.silence(from), has_arrived };
+        let new_takeover = || Takeover {
+            lost_owner: from,
+            epoch,
+            started_at,
+            owner_silence_at_start: heartbeats.time_since_heartbeat(from),
+            has_new_owner: has_arrived,
+        };
         self.in_progress.entry(instance.id).or_insert_with(new_takeover);
     }
 
     /// Updates the tracked failovers from the state, and publishes their events and metrics.
     pub(super) fn update_progress(&mut self, view: &ClusterState, heartbeats: &Heartbeats) {
         // A former leader may have started some of the failovers.
-        view.instances.unsettled().filter(|instance| is_failing_over(instance)).for_each(|i| self.begin(i, heartbeats));
+        view.instances
+            .needing_controller()
+            .filter(|instance| is_failing_over(instance))
+            .for_each(|i| self.begin(i, heartbeats));
         let Takeovers { events, metrics, in_progress } = self;
         in_progress.retain(|id, takeover| {
             let Some(instance) = view.instances.get(id) else { return false };
@@ -61,12 +70,14 @@ impl Takeovers {
                 // Stop tracking a failover that was aborted because the copy could not be used.
                 return is_failing_over(instance);
             }
-            if !std::mem::replace(&mut takeover.has_arrived, true) {
+            if !std::mem::replace(&mut takeover.has_new_owner, true) {
                 metrics.takeovers.inc();
-                events.publish_lifecycle(failover_event(view, instance, [takeover.from, owner]));
+                events.publish_lifecycle(failover_event(view, instance, [takeover.lost_owner, owner]));
             }
-            if instance.is_settled() && instance.runs() {
-                metrics.downtime.observe((takeover.silence + takeover.started_at.elapsed()).as_secs_f64());
+            if instance.is_settled() && instance.is_running_or_frozen() {
+                metrics
+                    .downtime
+                    .observe((takeover.owner_silence_at_start + takeover.started_at.elapsed()).as_secs_f64());
             }
             !instance.is_settled()
         });
@@ -80,7 +91,7 @@ impl Takeovers {
 
 /// Whether the instance is being moved away from a lost owner.
 fn is_failing_over(instance: &Instance) -> bool {
-    instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost)
+    instance.placement.current_move().and_then(Move::stage) == Some(LiveStage::Lost)
 }
 
 /// Builds the lifecycle event of a move, with failover as its reason.
@@ -90,7 +101,7 @@ fn failover_event(view: &ClusterState, instance: &Instance, source_and_target: [
     let context = [("reason", "failover".to_owned()), ("from", source_name), ("to", target_name)];
     LifecycleEvent {
         action: "instance-migrated".into(),
-        source: format!("/1.0/instances/{}", instance.name),
+        source_url: format!("/1.0/instances/{}", instance.name),
         name: instance.name.to_string(),
         project: Some(instance.project.clone()),
         requestor: None,
@@ -110,20 +121,20 @@ mod tests {
     const OWNERS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
     fn moving(web: &Instance) -> Placement {
-        let Instance { target, project, name, spec, .. } = web.clone();
+        let Instance { placement_target: target, project, name, spec, .. } = web.clone();
         Placement::Moving(Box::new(Move {
             from: OWNERS[0],
             epoch: Epoch(1),
             to: Some(OWNERS[1]),
             target_epoch: Epoch(2),
-            plan: MovePlan { target, project, name, spec },
+            plan: MovePlan { placement_target: target, project, name, spec },
             live: Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) }),
         }))
     }
 
     #[test]
     fn each_takeover_is_reported_once() {
-        let events = EventHub::new(LocalCluster::begun(testing::init()));
+        let events = EventHub::new(LocalCluster::initialised_with(testing::init()));
         let mut reported = events.subscribe(true);
         let heartbeats = Heartbeats::default();
         let metrics = FailoverMetrics::register(&Registry::new()).unwrap();
@@ -133,7 +144,7 @@ mod tests {
         for node in OWNERS {
             state.members.insert(node, testing::member(node, &format!("node{node}")));
         }
-        (web.run.intent, web.run.request) = (Intent::Running, 1);
+        (web.desired_run.intent, web.desired_run.request_number) = (Intent::Running, 1);
         let [owner, new_owner] = [1, 2].map(|id| Placement::On { node: NodeId(id), epoch: Epoch(id) });
         web.placement = owner.clone();
         takeovers.begin(&web, &heartbeats);
@@ -154,7 +165,8 @@ mod tests {
         let generation = Generation(1);
         let phase = Phase::Running;
         let at = Timestamp(1);
-        web.report = Some(Report { epoch, generation, phase, made: true, request: 1, reason: None, at });
+        web.report =
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 1, reason: None, at });
         state.instances.insert(web.id, web);
         takeovers.update_progress(&state, &heartbeats);
         takeovers.update_progress(&state, &heartbeats);

@@ -32,7 +32,7 @@ const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 pub(super) struct NorthboundSynchronizer {
     cluster_id: Uuid,
     /// The rows that the replicated state requires.
-    desired: DesiredRowsCache,
+    desired_rows_cache: DesiredRowsCache,
     reconciler: Reconciler,
     open_database: Option<OpenDatabase>,
     /// Start of the current outage.
@@ -43,7 +43,7 @@ pub(super) struct NorthboundSynchronizer {
 
 #[derive(Debug)]
 struct OpenDatabase {
-    connection: ConnectionSettings,
+    connection_settings: ConnectionSettings,
     northbound: Arc<dyn Northbound>,
     /// Version of the database's contents at the start of the last pass.
     snapshot_version: Option<u64>,
@@ -55,7 +55,7 @@ impl NorthboundSynchronizer {
         let reconciler = Reconciler::new(cluster_id);
         NorthboundSynchronizer {
             cluster_id,
-            desired,
+            desired_rows_cache: desired,
             reconciler,
             open_database: None,
             outage_since: None,
@@ -88,7 +88,7 @@ impl NorthboundSynchronizer {
                     .flat_map(|refused_transaction| record_refusals(view, refused_transaction, &mut problems))
                     .collect();
                 dependencies.written_version.record_complete_pass(view.version, refusals);
-                report.transactions > 0
+                report.transaction_count > 0
             }
             Err(error) => {
                 self.record_pass_error(&error, &mut problems);
@@ -132,24 +132,24 @@ impl NorthboundSynchronizer {
         let _timer = dependencies.metrics.pass_seconds.start_timer();
         dependencies.metrics.passes.inc();
         if let Ok(snapshot) = northbound.snapshot() {
-            self.desired.set_northd_release(snapshot.northd_release);
+            self.desired_rows_cache.set_northd_release(snapshot.northd_release);
         }
         let desired_rows = self.desired_rows(view).await?;
         self.reconciler.run_pass(&*northbound, desired_rows, term).await
     }
 
     async fn desired_rows(&mut self, view: &StateView) -> Result<Arc<Rows>, PassError> {
-        if let Some(rows) = self.desired.cached_rows(view.version) {
+        if let Some(rows) = self.desired_rows_cache.cached_rows(view.version) {
             return Ok(rows);
         }
-        let mut cache = std::mem::replace(&mut self.desired, DesiredRowsCache::new(self.cluster_id));
+        let mut cache = std::mem::replace(&mut self.desired_rows_cache, DesiredRowsCache::new(self.cluster_id));
         let view = view.clone();
         let computation = basalt_runtime::spawn_blocking("topology", move || {
             let rows = cache.compute_rows(&view);
             (cache, rows)
         });
         let (cache, rows) = computation.await.map_err(|panic| PassError::Plan(panic.to_string()))?;
-        self.desired = cache;
+        self.desired_rows_cache = cache;
         Ok(rows)
     }
 
@@ -160,12 +160,12 @@ impl NorthboundSynchronizer {
         connection: ConnectionSettings,
     ) -> Result<Arc<dyn Northbound>, Error> {
         let open_database = match self.open_database.take() {
-            Some(open_database) if open_database.connection == connection => open_database,
+            Some(open_database) if open_database.connection_settings == connection => open_database,
             Some(_) | None => {
                 // Rows written to another database say nothing about this one.
                 self.reconciler = Reconciler::new(self.cluster_id);
-                let northbound = dependencies.connect.open(&connection)?;
-                OpenDatabase { connection, northbound, snapshot_version: None }
+                let northbound = dependencies.connector.open(&connection)?;
+                OpenDatabase { connection_settings: connection, northbound, snapshot_version: None }
             }
         };
         let snapshot_version = open_database.northbound.snapshot().ok().map(|snapshot| snapshot.version);
@@ -184,11 +184,11 @@ impl NorthboundSynchronizer {
             // this cluster's identity in the database, which an administrator must be told.
             PassError::Superseded { .. } | PassError::Plan(_) | PassError::Northbound(_) => {
                 let outage_since = *self.outage_since.get_or_insert_with(|| {
-                    tracing::warn!(error = basalt_runtime::chain(error), "cannot reconcile OVN networks");
+                    tracing::warn!(error = basalt_runtime::error_chain(error), "cannot reconcile OVN networks");
                     Instant::now()
                 });
                 if outage_since.elapsed() >= OUTAGE_GRACE_PERIOD {
-                    problems.insert(unreachable_cause(), basalt_runtime::chain(error));
+                    problems.insert(unreachable_cause(), basalt_runtime::error_chain(error));
                 }
             }
         }
@@ -200,15 +200,15 @@ fn unreachable_cause() -> Cause {
 }
 
 fn update_metrics(dependencies: &Dependencies, report: &PassReport) {
-    dependencies.metrics.transactions.inc_by(report.transactions);
+    dependencies.metrics.transactions.inc_by(report.transaction_count);
     dependencies.metrics.refusals.inc_by(report.refused.len() as u64);
-    for (fault, row_count) in &report.repairs {
+    for (fault, row_count) in &report.repair_counts {
         tracing::info!(?fault, rows = row_count, "repaired logical network rows");
         let counter = match fault {
-            Fault::Missing => &dependencies.metrics.repairs.missing,
-            Fault::Altered => &dependencies.metrics.repairs.altered,
-            Fault::Reference => &dependencies.metrics.repairs.reference,
-            Fault::Surplus => &dependencies.metrics.repairs.surplus,
+            Fault::Missing => &dependencies.metrics.repairs.missing_rows,
+            Fault::Altered => &dependencies.metrics.repairs.altered_rows,
+            Fault::WrongReference => &dependencies.metrics.repairs.wrong_references,
+            Fault::Surplus => &dependencies.metrics.repairs.surplus_rows,
         };
         counter.inc_by(*row_count);
     }
@@ -225,7 +225,7 @@ fn record_refusals(
         // A unit is a group of rows that are written together. The unit of a network is named `net` plus the network's
         // number.
         let number: Option<u32> = unit.strip_prefix("net").and_then(|text| text.parse().ok());
-        let network = state.networks.values().find(|network| Some(network.number) == number);
+        let network = state.networks.values().find(|network| Some(network.ovn_number) == number);
         let entity = network.map_or_else(|| "/1.0".to_owned(), |network| format!("/1.0/networks/{}", network.name));
         let project = network.map(|network| network.project.clone()).filter(|project| !project.is_default());
         let cause = Cause { kind: Kind::NetworkFailure, project, entity, node: None };

@@ -20,7 +20,7 @@ struct Outcome {
     version: Version,
     refusals: Refusals,
     /// During an outage of the database, the time at which callers stop waiting.
-    time_limit: Option<Instant>,
+    wait_deadline: Option<Instant>,
 }
 
 impl WrittenVersion {
@@ -34,7 +34,7 @@ impl WrittenVersion {
                 if outcome.version >= version {
                     return Some(outcome.refusals.clone());
                 }
-                outcome.time_limit
+                outcome.wait_deadline
             };
             match time_limit {
                 Some(deadline) => drop(timeout_at(deadline, outcomes.changed()).await.ok()?),
@@ -46,13 +46,13 @@ impl WrittenVersion {
 
     /// Records a complete pass.
     pub(super) fn record_complete_pass(&self, version: Version, refusals: Refusals) {
-        self.0.send_replace(Outcome { version, refusals, time_limit: None });
+        self.0.send_replace(Outcome { version, refusals, wait_deadline: None });
     }
 
     /// Records a pass that did not complete. If the database is unreachable, `time_limit` is the time at which callers
     /// stop waiting.
     pub(super) fn record_interrupted_pass(&self, time_limit: Option<Instant>) {
-        self.0.send_modify(|outcome| outcome.time_limit = time_limit);
+        self.0.send_modify(|outcome| outcome.wait_deadline = time_limit);
     }
 
     /// Discards the outcome when this member's leadership ends.

@@ -74,7 +74,7 @@ impl FakeHost {
     }
 
     /// The next `op` on `id` takes effect, but is reported as failed with `text`.
-    pub fn fail_after(&self, id: InstanceId, op: Op, text: &str) -> Result<(), Error> {
+    pub fn fail_next_after_effect(&self, id: InstanceId, op: Op, text: &str) -> Result<(), Error> {
         self.add_failure(id, Failure { op, text: text.to_owned(), takes_effect: true })
     }
 
@@ -129,7 +129,7 @@ impl FakeHost {
 
     /// Number of calls of `op` for `id`, including failed ones.
     pub fn call_count(&self, id: InstanceId, op: Op) -> Result<u64, Error> {
-        Ok(self.slot(id)?.calls.get(&op).copied().unwrap_or(0))
+        Ok(self.slot(id)?.call_counts.get(&op).copied().unwrap_or(0))
     }
 
     /// All guests.
@@ -164,7 +164,7 @@ impl FakeHost {
     /// Counts a call of `op`, and fails if it is scripted to fail without effect.
     pub(super) fn begin_operation(&self, id: InstanceId, op: Op) -> Result<(), Error> {
         self.edit_slot(id, |slot| {
-            *slot.calls.entry(op).or_default() += 1;
+            *slot.call_counts.entry(op).or_default() += 1;
             slot.take_failure(id, op, false)
         })?
     }

@@ -25,7 +25,7 @@ impl FakeHost {
 
 /// Deletes the saved memory of a guest that is about to run. Returns whether there was any.
 pub(super) fn take(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
-    let Some(directory) = &guest.directory else { return Ok(false) };
+    let Some(directory) = &guest.state_directory else { return Ok(false) };
     let file = directory.join(MEMORY_FILE);
     let existed = file.exists();
     ignore_missing(std::fs::remove_file(file)).map_err(step_error(id, "delete its saved memory"))?;
@@ -45,7 +45,7 @@ impl Stateful for FakeDriver {
             if limit.is_some_and(|limit| limit < MEMORY_BYTES) {
                 return Err(Error::OverLimit("its memory exceeds the size limit".into()));
             }
-            let Some(directory) = &guest.directory else {
+            let Some(directory) = &guest.state_directory else {
                 return Err(Error::Unsupported("containers have no directory for saved memory".into()));
             };
             std::fs::write(directory.join(MEMORY_FILE), name.to_string()).map_err(step_error(id, "save its memory"))?;

@@ -14,8 +14,12 @@ use crate::{Error, ExecRequest, GuestIo, GuestProcess};
 
 /// Starts the program of `request`: `true`, `false`, `echo`, `cat` or `sleep`, by any path; others exit with 127.
 pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-    let to_error =
-        |error: io::Error| Error::Step { id, doing: "exec", detail: error.to_string(), source: Some(Box::new(error)) };
+    let to_error = |error: io::Error| Error::StepFailed {
+        id,
+        action: "exec",
+        detail: error.to_string(),
+        source: Some(Box::new(error)),
+    };
     let (io, streams) = open_streams(request.terminal).map_err(to_error)?;
     let (signal_reader, signal_writer) = io::pipe().map_err(to_error)?;
     let (code_sender, code) = watch::channel(None);
@@ -26,7 +30,7 @@ pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<
         drop(program);
         code_sender.send_replace(Some(code));
     });
-    Ok((io, Box::new(FakeProcess { id, signal_pipe: OwnedFd::from(signal_writer).into(), code })))
+    Ok((io, Box::new(FakeProcess { id, signal_pipe: OwnedFd::from(signal_writer).into(), exit_code: code })))
 }
 
 /// Dropping it closes `signal_pipe`, which ends the program. A signal is sent as one byte on that pipe.
@@ -34,7 +38,7 @@ pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<
 struct FakeProcess {
     id: InstanceId,
     signal_pipe: File,
-    code: watch::Receiver<Option<i32>>,
+    exit_code: watch::Receiver<Option<i32>>,
 }
 
 #[async_trait]
@@ -45,9 +49,9 @@ impl GuestProcess for FakeProcess {
         match (&self.signal_pipe).write_all(&[byte]) {
             // The program has already ended.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            result => result.map_err(|error| Error::Step {
+            result => result.map_err(|error| Error::StepFailed {
                 id: self.id,
-                doing: "signal",
+                action: "signal",
                 detail: error.to_string(),
                 source: Some(Box::new(error)),
             }),
@@ -60,8 +64,13 @@ impl GuestProcess for FakeProcess {
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| *code);
-        code.ok_or(Error::Step { id: self.id, doing: "exec", detail: "its thread panicked".into(), source: None })
+        let code = self.exit_code.wait_for(Option::is_some).await.ok().and_then(|code| *code);
+        code.ok_or(Error::StepFailed {
+            id: self.id,
+            action: "exec",
+            detail: "its thread panicked".into(),
+            source: None,
+        })
     }
 }
 

@@ -16,16 +16,18 @@ pub(super) struct Guest {
     pub(super) epoch: Epoch,
     pub(super) generation: Generation,
     /// The number of the guest's last start; 0 if it never started.
-    pub(super) start: u64,
+    #[serde(rename = "start")]
+    pub(super) start_number: u64,
     /// The number of the start whose console output was cleared.
     #[serde(default, rename = "cleared")]
-    pub(super) cleared_start: u64,
+    pub(super) console_cleared_start_number: u64,
     #[serde(with = "state_name")]
     pub(super) state: State,
     pub(super) pid: Option<u32>,
     pub(super) started_at: Option<Timestamp>,
     /// The memory limit in bytes.
-    pub(super) memory: Option<u64>,
+    #[serde(rename = "memory")]
+    pub(super) memory_limit_bytes: Option<u64>,
     /// Sources of its disks, by device.
     #[serde(default)]
     pub(super) disks: BTreeMap<String, PathBuf>,
@@ -36,12 +38,13 @@ pub(super) struct Guest {
     /// The engine's state directory on the volume, for a virtual machine.
     #[serde(default)]
     #[serde(rename = "folder")]
-    pub(super) directory: Option<PathBuf>,
+    pub(super) state_directory: Option<PathBuf>,
     /// Whether the guest resumed from saved memory when it started.
     #[serde(default, rename = "went_on")]
     pub(super) has_resumed: bool,
     /// The number of the host's boot in which the guest was created or last started.
-    boot: u64,
+    #[serde(rename = "boot")]
+    boot_number: u64,
 }
 
 impl Guest {
@@ -50,25 +53,25 @@ impl Guest {
             name: spec.hostname.clone(),
             epoch: spec.epoch,
             generation: spec.generation,
-            start: 0,
-            cleared_start: 0,
+            start_number: 0,
+            console_cleared_start_number: 0,
             state: State::Stopped,
             pid: None,
             started_at: None,
-            memory: spec.limits.memory,
+            memory_limit_bytes: spec.limits.memory_bytes,
             disks: BTreeMap::new(),
             unreleased_disk: None,
             ignores_stop: false,
-            directory: None,
+            state_directory: None,
             has_resumed: false,
-            boot,
+            boot_number: boot,
         }
     }
 
     pub(super) fn mark_started(&mut self, start: u64, boot: u64, pid: u32) {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.start = start;
-        self.boot = boot;
+        self.start_number = start;
+        self.boot_number = boot;
         self.state = State::Running;
         self.pid = Some(pid);
         self.started_at = Some(Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)));
@@ -85,11 +88,11 @@ impl Guest {
             id,
             epoch: self.epoch,
             state: self.state,
-            start: self.start,
+            start_number: self.start_number,
             generation: self.generation,
             pid: self.pid,
             started_at: self.started_at,
-            started_in_this_boot: self.boot == current_boot,
+            started_in_this_boot: self.boot_number == current_boot,
             failure: None,
         }
     }
@@ -111,7 +114,8 @@ pub(super) struct Failure {
 pub(super) struct InstanceSlot {
     pub(super) guest: Option<Guest>,
     pub(super) failures: Vec<Failure>,
-    pub(super) calls: BTreeMap<Op, u64>,
+    #[serde(rename = "calls")]
+    pub(super) call_counts: BTreeMap<Op, u64>,
 }
 
 impl InstanceSlot {
@@ -122,7 +126,7 @@ impl InstanceSlot {
             return Ok(());
         };
         let detail = self.failures.remove(index).text;
-        Err(Error::Step { id, doing: op.as_str(), detail, source: None })
+        Err(Error::StepFailed { id, action: op.as_str(), detail, source: None })
     }
 }
 

@@ -12,7 +12,7 @@ fn guest() -> GuestSpec {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let n = NEXT.fetch_add(1, Ordering::Relaxed);
     let guest = Guest::Container(Container {
-        root: RootFs { path: "/nowhere".into(), shifted: None },
+        root: RootFs { path: "/nowhere".into(), on_disk_id_map: None },
         id_map: None,
         privileged: false,
         nesting: false,
@@ -45,25 +45,26 @@ async fn conforms_in_a_directory() {
 #[tokio::test]
 async fn guests_outlive_the_driver() {
     let host = FakeHost::new();
-    testing::adoption(|| async { FakeDriver::new(host.clone()) }, guest()).await;
+    testing::check_adoption(|| async { FakeDriver::new(host.clone()) }, guest()).await;
 }
 
 #[tokio::test]
 async fn guests_outlive_the_process_in_a_directory() {
     let directory = tempfile::tempdir().unwrap();
-    testing::adoption(|| async { FakeDriver::new(FakeHost::in_directory(directory.path()).unwrap()) }, guest()).await;
+    testing::check_adoption(|| async { FakeDriver::new(FakeHost::in_directory(directory.path()).unwrap()) }, guest())
+        .await;
 }
 
 #[tokio::test]
 async fn memory_is_saved() {
     let directory = tempfile::tempdir().unwrap();
     let vm = Vm { state_directory: directory.path().to_owned(), ..Vm::default() };
-    let mut guest = GuestSpec { guest: Guest::Vm(vm), ..guest() };
+    let mut guest = GuestSpec { kind_settings: Guest::Vm(vm), ..guest() };
     let driver = FakeDriver::for_engine(FakeHost::new(), Engine::Qemu);
     driver.prepare(&guest).await.unwrap();
     driver.start(&guest).await.unwrap();
     assert!(!driver.host().resumed_from_memory(guest.id).unwrap());
-    testing::saving(&driver, &mut guest).await;
+    testing::check_saved_memory(&driver, &mut guest).await;
     assert!(driver.host().resumed_from_memory(guest.id).unwrap());
 }
 
@@ -74,7 +75,7 @@ async fn an_exit_sends_an_event() {
     let mut events = driver.take_events().unwrap();
     assert!(driver.take_events().is_none(), "taken once");
     let kill = |_| async { assert!(driver.host().kill(guest.id).unwrap()) };
-    testing::exit_event(&driver, &mut events, guest.id, kill).await;
+    testing::check_exit_event(&driver, &mut events, guest.id, kill).await;
 }
 
 #[tokio::test]
@@ -84,7 +85,8 @@ async fn an_exit_scripted_by_another_process_sends_an_event() {
     let guest = running(&driver).await;
     let mut events = driver.take_events().unwrap();
     let other = FakeHost::in_directory(directory.path()).unwrap();
-    testing::exit_event(&driver, &mut events, guest.id, |_| async { assert!(other.kill(guest.id).unwrap()) }).await;
+    testing::check_exit_event(&driver, &mut events, guest.id, |_| async { assert!(other.kill(guest.id).unwrap()) })
+        .await;
     assert!(!other.kill(guest.id).unwrap(), "it does not run any more");
 }
 
@@ -98,7 +100,7 @@ async fn failures_happen_once_before_or_after_the_effect() {
     let error = driver.start(&guest).await.unwrap_err().to_string();
     assert_eq!(error, format!("start of instance {}: no memory", guest.id));
     assert_eq!(host.running_count().unwrap(), 0);
-    host.fail_after(guest.id, Op::Start, "lost").unwrap();
+    host.fail_next_after_effect(guest.id, Op::Start, "lost").unwrap();
     assert!(driver.start(&guest).await.is_err());
     assert_eq!(host.running_count().unwrap(), 1, "it started all the same");
     driver.start(&guest).await.unwrap();
@@ -131,7 +133,7 @@ async fn a_reboot_stops_everything() {
         let guest = running(&driver).await;
         driver.host().reboot().unwrap();
         let found = driver.inspect(guest.id).await.unwrap().unwrap();
-        assert_eq!((found.state, found.started_in_this_boot, found.start), (State::Stopped, false, 1));
+        assert_eq!((found.state, found.started_in_this_boot, found.start_number), (State::Stopped, false, 1));
         driver.start(&guest).await.unwrap();
         assert!(driver.inspect(guest.id).await.unwrap().unwrap().started_in_this_boot);
     }
@@ -152,9 +154,9 @@ async fn a_vm_changes_engines_only_while_it_is_stopped() {
     let qemu = driver(Engine::Qemu);
     let vmm = driver(Engine::Vmm);
     let drivers = Drivers::new([qemu.clone(), vmm.clone()]);
-    let usual = GuestSpec { guest: Guest::Vm(Vm::default()), ..guest() };
-    let micro = Vm { micro: Some(Box::default()), ..Vm::default() };
-    let micro = GuestSpec { guest: Guest::Vm(micro), ..usual.clone() };
+    let usual = GuestSpec { kind_settings: Guest::Vm(Vm::default()), ..guest() };
+    let micro = Vm { microvm: Some(Box::default()), ..Vm::default() };
+    let micro = GuestSpec { kind_settings: Guest::Vm(micro), ..usual.clone() };
     let mut instance = Instance { id: usual.id, ..basalt_model::testing::instance("v1") };
     instance.spec.kind = Kind::VirtualMachine;
     for (wanted, other) in [(&usual, &micro), (&micro, &usual), (&usual, &micro)] {

@@ -39,11 +39,11 @@ pub enum Version {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Layout {
     /// Version 1 hierarchies by controller, also `name=systemd`.
-    v1: BTreeMap<String, PathBuf>,
+    v1_hierarchies: BTreeMap<String, PathBuf>,
     /// The unified hierarchy and its controllers.
-    v2: Option<(PathBuf, BTreeSet<String>)>,
+    v2_hierarchy: Option<(PathBuf, BTreeSet<String>)>,
     /// Sizes of the huge pages that this kernel can have, in KiB.
-    hugepages: BTreeSet<u64>,
+    huge_page_sizes_kib: BTreeSet<u64>,
     /// Whether version 2 can limit swap.
     can_limit_swap: bool,
 }
@@ -52,13 +52,13 @@ impl Layout {
     /// Reads the layout that this process sees.
     pub fn read_from_host() -> io::Result<Self> {
         let mut layout = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
-        if let Some((mount, controllers)) = &mut layout.v2 {
+        if let Some((mount, controllers)) = &mut layout.v2_hierarchy {
             let names = fs::read_to_string(mount.join("cgroup.controllers"))?;
             controllers.extend(names.split_whitespace().map(str::to_owned));
             // The root group has no such file, so look in its children.
             let has_limit = |group: std::fs::DirEntry| fs::exists(group.path().join("memory.swap.max"));
             layout.can_limit_swap = fs::read_dir(mount)?.flatten().any(has_limit);
-            if !layout.v1.is_empty() {
+            if !layout.v1_hierarchies.is_empty() {
                 // LXC sets no version 2 limits on a hybrid host, and only LXC guests use the `hugetlb` controller.
                 controllers.remove("hugetlb");
             }
@@ -66,7 +66,7 @@ impl Layout {
         for entry in fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten() {
             let name = entry?.file_name().to_string_lossy().into_owned();
             let size = name.strip_prefix("hugepages-").and_then(|size| size.strip_suffix("kB")?.parse::<u64>().ok());
-            layout.hugepages.extend(size);
+            layout.huge_page_sizes_kib.extend(size);
         }
         Ok(layout)
     }
@@ -78,11 +78,11 @@ impl Layout {
             let Some(mount) = mount_fields.split(' ').nth(4).map(PathBuf::from) else { continue };
             let mut type_fields = type_fields.split(' ');
             match (type_fields.next(), type_fields.next(), type_fields.next()) {
-                (Some("cgroup2"), ..) => layout.v2 = layout.v2.or(Some((mount, BTreeSet::new()))),
+                (Some("cgroup2"), ..) => layout.v2_hierarchy = layout.v2_hierarchy.or(Some((mount, BTreeSet::new()))),
                 (Some("cgroup"), _, Some(options)) => {
                     let names = options.split(',').filter(|option| !matches!(*option, "rw" | "ro" | "xattr"));
                     for name in names.filter(|name| !name.starts_with("release_agent") && *name != "clone_children") {
-                        layout.v1.entry(name.to_owned()).or_insert_with(|| mount.clone());
+                        layout.v1_hierarchies.entry(name.to_owned()).or_insert_with(|| mount.clone());
                     }
                 }
                 _ => {}
@@ -93,37 +93,45 @@ impl Layout {
 
     /// Cgroup version of this controller, if the host has it.
     pub fn version(&self, controller: &str) -> Option<Version> {
-        if self.v1.contains_key(controller) {
+        if self.v1_hierarchies.contains_key(controller) {
             return Some(Version::V1);
         }
-        self.v2.as_ref().filter(|(_, controllers)| controllers.contains(controller)).map(|_| Version::V2)
+        self.v2_hierarchy.as_ref().filter(|(_, controllers)| controllers.contains(controller)).map(|_| Version::V2)
     }
 
     /// Mount point of the hierarchy with this controller.
     fn mount(&self, controller: &str) -> Option<&Path> {
-        let unified_mount =
-            || self.v2.as_ref().filter(|(_, controllers)| controllers.contains(controller)).map(|(mount, _)| mount);
-        self.v1.get(controller).or_else(unified_mount).map(PathBuf::as_path)
+        let unified_mount = || {
+            self.v2_hierarchy
+                .as_ref()
+                .filter(|(_, controllers)| controllers.contains(controller))
+                .map(|(mount, _)| mount)
+        };
+        self.v1_hierarchies.get(controller).or_else(unified_mount).map(PathBuf::as_path)
     }
 
     /// All hierarchies, each once.
     fn mounts(&self) -> BTreeSet<&Path> {
-        self.v1.values().chain(self.v2.as_ref().map(|(mount, _)| mount)).map(PathBuf::as_path).collect()
+        self.v1_hierarchies
+            .values()
+            .chain(self.v2_hierarchy.as_ref().map(|(mount, _)| mount))
+            .map(PathBuf::as_path)
+            .collect()
     }
 
     /// Whether only the unified hierarchy is mounted.
     pub fn is_unified(&self) -> bool {
-        self.v1.is_empty() && self.v2.is_some()
+        self.v1_hierarchies.is_empty() && self.v2_hierarchy.is_some()
     }
 
     /// Whether processes can be frozen.
     pub fn can_freeze(&self) -> bool {
-        self.v1.contains_key("freezer") || self.v2.is_some()
+        self.v1_hierarchies.contains_key("freezer") || self.v2_hierarchy.is_some()
     }
 
     /// Whether no hierarchy is mounted.
     pub fn is_empty(&self) -> bool {
-        self.v1.is_empty() && self.v2.is_none()
+        self.v1_hierarchies.is_empty() && self.v2_hierarchy.is_none()
     }
 }
 

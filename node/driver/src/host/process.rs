@@ -101,7 +101,7 @@ impl Process {
     }
 
     /// File name of the program, as the process sees it.
-    pub fn program(self) -> Option<String> {
+    pub fn program_name(self) -> Option<String> {
         let path = fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?;
         Some(path.file_name()?.to_string_lossy().into_owned())
     }
@@ -119,7 +119,7 @@ impl Process {
     }
 
     /// Whether a child in a nested pid namespace is a zombie.
-    pub fn has_zombie_inside(self) -> bool {
+    pub fn has_namespaced_zombie_child(self) -> bool {
         let parent_depth = namespace_depth(self.pid);
         self.children().into_iter().any(|pid| Process::find(pid).is_none() && namespace_depth(pid) > parent_depth)
     }
@@ -131,7 +131,7 @@ impl Process {
     }
 
     /// Id of the process group.
-    pub fn group(self) -> Option<u32> {
+    pub fn process_group_id(self) -> Option<u32> {
         let stat = read(self.pid, "stat").ok()?;
         stat_fields(&stat)?.nth(2)?.parse().ok()
     }

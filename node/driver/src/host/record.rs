@@ -31,25 +31,28 @@ pub struct Stamp {
     pub epoch: Epoch,
     pub generation: Generation,
     /// The host ends of the guest's network interfaces. The guest counts as gone only when these interfaces are gone.
-    pub host_names: Vec<String>,
+    #[serde(rename = "host_names")]
+    pub host_interface_names: Vec<String>,
 }
 
 /// Records of the starts of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Run {
     /// The last successful start.
-    pub last: Option<Started>,
+    #[serde(rename = "last")]
+    pub last_start: Option<Started>,
     /// A start whose result is not recorded (yet).
-    pub starting: Option<Starting>,
+    #[serde(rename = "starting")]
+    pub start_in_progress: Option<Starting>,
 }
 
 impl Run {
     /// Converts the content of `starting.json` to a start in progress. After the guest has rebooted itself, the file is
     /// a copy of the previous start's record.
     fn into_start_in_progress(self) -> Self {
-        let Run { last: Some(last_start), starting: None } = self else { return self };
-        let starting = Some(Starting { start: last_start.start, boot: last_start.boot.clone() });
-        Run { last: Some(Started { monitor: None, init: None, ..last_start }), starting }
+        let Run { last_start: Some(last_start), start_in_progress: None } = self else { return self };
+        let starting = Some(Starting { start_number: last_start.start_number, boot_id: last_start.boot_id.clone() });
+        Run { last_start: Some(Started { monitor: None, init: None, ..last_start }), start_in_progress: starting }
     }
 }
 
@@ -57,23 +60,28 @@ impl Run {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
     /// The number of the start.
-    pub start: u64,
+    #[serde(rename = "start")]
+    pub start_number: u64,
     /// The host's boot id.
-    pub boot: String,
+    #[serde(rename = "boot")]
+    pub boot_id: String,
     /// The monitor process. `None`, like `init`, if it had already ended when the start returned.
     pub monitor: Option<Process>,
     pub init: Option<Process>,
     /// The time of the start.
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub started_at: Timestamp,
 }
 
 /// A start in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starting {
     /// The number of the start.
-    pub start: u64,
+    #[serde(rename = "start")]
+    pub start_number: u64,
     /// The host's boot id.
-    pub boot: String,
+    #[serde(rename = "boot")]
+    pub boot_id: String,
 }
 
 /// The runtime directory of one instance.
@@ -132,7 +140,7 @@ impl Directory {
     pub fn write_starting(&self, last_start: Option<Started>, starting: Starting) -> io::Result<()> {
         let path = self.file("starting.json");
         ignore_missing(fs::remove_file(&path))?;
-        fs::write(path, serde_json::to_vec(&Run { last: last_start, starting: Some(starting) })?)
+        fs::write(path, serde_json::to_vec(&Run { last_start, start_in_progress: Some(starting) })?)
     }
 
     /// Records the result of a start, or the start that an inspection has found.
@@ -142,7 +150,7 @@ impl Directory {
             let temporary_path = self.file(&format!("run.{:?}.next", std::thread::current().id()));
             let path = self.file("run.json");
             ignore_missing(std::fs::remove_file(&temporary_path))?;
-            std::fs::write(&temporary_path, serde_json::to_vec(&Run { last: last_start, starting: None })?)?;
+            std::fs::write(&temporary_path, serde_json::to_vec(&Run { last_start, start_in_progress: None })?)?;
             // The files are exchanged atomically, because a guest that reboots itself may copy `run.json` at any
             // moment, even after the agent was killed here.
             match renameat_with(CWD, &temporary_path, CWD, &path, RenameFlags::EXCHANGE) {
@@ -230,7 +238,7 @@ mod tests {
         let directory = Directory::for_instance(root.path(), id);
         assert_eq!(directory.read_stamp().unwrap(), None);
         std::fs::create_dir(directory.path()).unwrap();
-        let stamp = Stamp { id, epoch: Epoch(2), generation: Generation(3), host_names: vec!["v1".into()] };
+        let stamp = Stamp { id, epoch: Epoch(2), generation: Generation(3), host_interface_names: vec!["v1".into()] };
         directory.write_stamp(&stamp).unwrap();
         assert_eq!(directory.read_stamp().unwrap(), Some(stamp));
         assert_eq!(directory.read_run().unwrap(), Some(Run::default()));
@@ -247,28 +255,31 @@ mod tests {
         let directory = Directory::for_instance(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         assert!(!directory.is_starting().unwrap());
-        directory.write_starting(None, Starting { start: 1, boot: "a".into() }).unwrap();
+        directory.write_starting(None, Starting { start_number: 1, boot_id: "a".into() }).unwrap();
         assert!(directory.is_starting().unwrap());
         directory.write_run(None).unwrap();
         assert!(!directory.is_starting().unwrap());
         // The guest reboots, which stays known once somebody has read it. Scripts of earlier releases write the second.
         let me = Process::find(std::process::id());
-        let last = Started { start: 1, boot: "a".into(), monitor: me, init: me, at: Timestamp(5) };
+        let last = Started { start_number: 1, boot_id: "a".into(), monitor: me, init: me, started_at: Timestamp(5) };
         directory.write_run(Some(last.clone())).unwrap();
-        let starting = Starting { start: 1, boot: "a".into() };
+        let starting = Starting { start_number: 1, boot_id: "a".into() };
         for record in [
             std::fs::read_to_string(directory.file("run.json")).unwrap(),
             serde_json::to_string(&Run {
-                last: Some(Started { monitor: None, init: None, ..last.clone() }),
-                starting: Some(starting.clone()),
+                last_start: Some(Started { monitor: None, init: None, ..last.clone() }),
+                start_in_progress: Some(starting.clone()),
             })
             .unwrap(),
         ] {
             std::fs::write(directory.file("reboot.json"), record).unwrap();
             assert!(directory.is_starting().unwrap());
             let run = directory.read_run().unwrap().unwrap();
-            assert_eq!(run.starting, Some(starting.clone()));
-            assert!(run.last.is_some_and(|last| last.start == 1 && last.monitor.is_none() && last.init.is_none()));
+            assert_eq!(run.start_in_progress, Some(starting.clone()));
+            assert!(
+                run.last_start
+                    .is_some_and(|last| last.start_number == 1 && last.monitor.is_none() && last.init.is_none())
+            );
             assert!(directory.is_starting().unwrap());
         }
     }

@@ -6,7 +6,7 @@ use super::*;
 
 fn ordinary() -> Container {
     Container {
-        root: RootFs { path: "/root".into(), shifted: None },
+        root: RootFs { path: "/root".into(), on_disk_id_map: None },
         id_map: Some(IdMap { base: 1_000_000, size: 65536 }),
         privileged: false,
         nesting: false,
@@ -22,11 +22,11 @@ fn only_ordinary_containers_share_a_profile() {
         support.settings(&container).iter().map(|(_, value)| *value).collect::<Vec<_>>().join("|")
     };
     assert_eq!(values(Support::None, ordinary()), "");
-    assert_eq!(values(Support::Shared, ordinary()), SHARED_PROFILE_NAME);
+    assert_eq!(values(Support::WithSharedProfile, ordinary()), SHARED_PROFILE_NAME);
     let generated = "generated|1|deny network vsock,";
-    assert_eq!(values(Support::Generated, ordinary()), generated);
-    let rules = LowLevelSettings { apparmor: Some("\n  deny /x r,\n".into()), ..LowLevelSettings::default() };
-    let syscalls = Syscalls::Deny { default: false, more: String::new() };
+    assert_eq!(values(Support::GeneratedProfilesOnly, ordinary()), generated);
+    let rules = LowLevelSettings { raw_apparmor: Some("\n  deny /x r,\n".into()), ..LowLevelSettings::default() };
+    let syscalls = Syscalls::Deny { includes_default_list: false, extra_rules: String::new() };
     for (container, expected) in [
         (Container { nesting: true, ..ordinary() }, generated),
         (Container { raw_lxc: Some("lxc.apparmor.raw = deny /x r,".into()), ..ordinary() }, generated),
@@ -37,7 +37,7 @@ fn only_ordinary_containers_share_a_profile() {
             "generated|1",
         ),
     ] {
-        assert_eq!(values(Support::Shared, container), expected);
+        assert_eq!(values(Support::WithSharedProfile, container), expected);
     }
 }
 
@@ -65,11 +65,11 @@ async fn the_profile_compiles_and_has_the_denials_of_lxc() {
     basalt_facility::require!(
         find_program("apparmor_parser").is_none().then(|| "apparmor is not installed".to_owned())
     );
-    assert_eq!(Support::with_parser(), Support::Shared);
+    assert_eq!(Support::with_parser(), Support::WithSharedProfile);
     HostRunner.run(load_profile_command().arg("--skip-kernel-load")).await.unwrap();
     let print = async |what: &str| {
         let parser = Invocation::new("apparmor_parser").args(["--skip-kernel-load", "--skip-cache", what]);
-        HostRunner.run(parser.stdin(SHARED_PROFILE_TEXT)).await.unwrap().text()
+        HostRunner.run(parser.stdin(SHARED_PROFILE_TEXT)).await.unwrap().stdout_text()
     };
     assert_eq!(print("--names").await.trim(), SHARED_PROFILE_NAME);
     let rules = print("--preprocess").await;

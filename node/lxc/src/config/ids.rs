@@ -9,38 +9,38 @@ pub(super) fn id_map_values(container_range: IdMap, host_ids: &[HostIds]) -> Vec
     let values_for_kind = |(kind, letter): (IdKind, char)| {
         let host_ids = host_ids.iter().filter(|ids| ids.kind == kind).copied().collect();
         let ranges = split_around_host_ids(container_range, host_ids).into_iter();
-        ranges.map(move |range| format!("{letter} {} {} {}", range.guest, range.host, range.count))
+        ranges.map(move |range| format!("{letter} {} {} {}", range.guest_start, range.host_start, range.count))
     };
     [(IdKind::User, 'u'), (IdKind::Group, 'g')].into_iter().flat_map(values_for_kind).collect()
 }
 
 /// A run of `count` consecutive ids, with its first id in the guest and on the host.
 struct Range {
-    guest: u32,
-    host: u32,
+    guest_start: u32,
+    host_start: u32,
     count: u32,
 }
 
 fn split_around_host_ids(container_range: IdMap, mut host_ids: Vec<HostIds>) -> Vec<Range> {
-    host_ids.sort_by_key(|ids| ids.guest);
+    host_ids.sort_by_key(|ids| ids.first_guest_id);
     let mut ranges = Vec::new();
     let mut next_guest_id = 0;
     for ids in host_ids {
-        let end = ids.guest.min(container_range.size);
+        let end = ids.first_guest_id.min(container_range.size);
         if next_guest_id < end {
             ranges.push(Range {
-                guest: next_guest_id,
-                host: container_range.base + next_guest_id,
+                guest_start: next_guest_id,
+                host_start: container_range.base + next_guest_id,
                 count: end - next_guest_id,
             });
         }
-        ranges.push(Range { guest: ids.guest, host: ids.host, count: ids.count });
-        next_guest_id = ids.guest + ids.count;
+        ranges.push(Range { guest_start: ids.first_guest_id, host_start: ids.first_host_id, count: ids.count });
+        next_guest_id = ids.first_guest_id + ids.count;
     }
     if next_guest_id < container_range.size {
         ranges.push(Range {
-            guest: next_guest_id,
-            host: container_range.base + next_guest_id,
+            guest_start: next_guest_id,
+            host_start: container_range.base + next_guest_id,
             count: container_range.size - next_guest_id,
         });
     }

@@ -54,7 +54,7 @@ fn resolve_guest_path(guest: &GuestSpec, device: &str, path: &str) -> Result<Str
 
 /// Whether the disk needs an id-mapped mount. A privileged container has the host's IDs, and never does.
 fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
-    disk.options.shift && guest.container().is_ok_and(|container| container.id_map.is_some())
+    disk.options.is_id_mapped && guest.container().is_ok_and(|container| container.id_map.is_some())
 }
 
 /// Formats the value of an `lxc.mount.entry` line, in the syntax of fstab(5).

@@ -8,8 +8,13 @@ use basalt_driver::{Attachment, Error, Nic, Routed, SwitchPort};
 
 use super::{Config, GuestContext, mtu};
 
-pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &GuestContext<'_>) -> Result<(), Error> {
-    if let Attachment::Userspace(port) = &nic.attachment {
+pub(super) fn add_interface(
+    config: &mut Config,
+    index: usize,
+    nic: &Nic,
+    context: &GuestContext<'_>,
+) -> Result<(), Error> {
+    if let Attachment::UserspaceSwitch(port) = &nic.attachment {
         config.set("lxc.hook.start-host", &registration_hook(nic, port)?)?;
     }
     if let Attachment::Ipvlan(ipvlan_settings, addresses) = &nic.attachment
@@ -18,20 +23,20 @@ pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &Gu
         // Removes the routes and proxy entries that remain if LXC's monitor was killed.
         config.set("lxc.hook.pre-start", &cleanup_command)?;
     }
-    let is_bridge_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::Vlans(..));
+    let is_bridge_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::BridgeWithVlans(..));
     // On a bridge, a hook sets the MTU.
     if let Some(guest_mtu) = nic.mtu
         && is_bridge_port
     {
-        check_shell_safe(nic, &[&nic.host_name, &nic.name])?;
-        config.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_name, &nic.name, guest_mtu))?;
+        check_shell_safe(nic, &[&nic.host_interface_name, &nic.name])?;
+        config.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_interface_name, &nic.name, guest_mtu))?;
     }
     let mut set = |key: &str, value: &str| config.set(&format!("lxc.net.{index}.{key}"), value);
     let kind = match &nic.attachment {
         Attachment::Bridge(_)
-        | Attachment::Vlans(..)
-        | Attachment::Kernel
-        | Attachment::Userspace(_)
+        | Attachment::BridgeWithVlans(..)
+        | Attachment::KernelSwitch
+        | Attachment::UserspaceSwitch(_)
         | Attachment::Unattached
         | Attachment::Routed(_) => "veth",
         Attachment::Ipvlan(..) => "ipvlan",
@@ -40,7 +45,7 @@ pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &Gu
     };
     set("type", kind)?;
     set("flags", "up")?;
-    let host_interface = &nic.host_name;
+    let host_interface = &nic.host_interface_name;
     match &nic.attachment {
         // LXC cannot see this bridge, so a script attaches the interface. LXC runs the script in a shell each time it
         // creates the interface, also when the guest reboots. `#` hides the arguments that LXC appends.
@@ -50,7 +55,7 @@ pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &Gu
         }
         Attachment::Bridge(bridge) => set("link", bridge)?,
         // LXC checks that the bridge filters VLANs.
-        Attachment::Vlans(bridge, vlans) => {
+        Attachment::BridgeWithVlans(bridge, vlans) => {
             set("link", bridge)?;
             if let Some(vlan) = vlans.untagged {
                 set("veth.vlan.id", &vlan.to_string())?;
@@ -59,12 +64,12 @@ pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &Gu
                 set("veth.vlan.tagged.id", &vlan.to_string())?;
             }
         }
-        Attachment::Kernel | Attachment::Userspace(_) => {}
+        Attachment::KernelSwitch | Attachment::UserspaceSwitch(_) => {}
         // This is LXC's default. Writing it lets `crate::device` distinguish the interface from those of logical
         // networks.
         Attachment::Unattached => set("veth.mode", "bridge")?,
         Attachment::Ipvlan(ipvlan_settings, addresses) => {
-            check_shell_safe(nic, &[&ipvlan_settings.link])?;
+            check_shell_safe(nic, &[&ipvlan_settings.host_interface])?;
             for (key, value) in ipvlan::settings(ipvlan_settings, addresses) {
                 set(&key, &value)?;
             }
@@ -146,12 +151,15 @@ fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
 /// back. The hook's last command brings the interface up again, because a switch that attached it concurrently may have
 /// reset that flag.
 fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Error> {
-    let host_interface = &nic.host_name;
+    let host_interface = &nic.host_interface_name;
     let bridge = &switch_port.bridge;
-    let database = switch_port.database.to_string_lossy();
+    let database = switch_port.database_socket.to_string_lossy();
     check_shell_safe(nic, &[host_interface, &nic.name, bridge])?;
-    if [&switch_port.port, &*database].iter().any(|text| text.contains(['\'', '"', '\\', '$', '`'])) {
-        return Err(Error::Unsupported(format!("device {}: port {:?} of {database:?}", nic.device, switch_port.port)));
+    if [&switch_port.logical_port, &*database].iter().any(|text| text.contains(['\'', '"', '\\', '$', '`'])) {
+        return Err(Error::Unsupported(format!(
+            "device {}: port {:?} of {database:?}",
+            nic.device, switch_port.logical_port
+        )));
     }
     let fill_checksums = format!("/usr/bin/nsenter -t $LXC_PID -n /sbin/ethtool -K {} tx off", nic.name);
     let vsctl = format!("/usr/bin/ovs-vsctl --timeout=10 \"--db=unix:{database}\"");
@@ -159,8 +167,8 @@ fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Erro
     let register = format!(
         "{vsctl} --if-exists del-port {host_interface}; {vsctl} --may-exist add-port {bridge} {host_interface}"
     );
-    let format_id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", switch_port.port);
-    let ids = switch_port.keys.iter().map(format_id).collect::<Vec<_>>().join(" ");
+    let format_id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", switch_port.logical_port);
+    let ids = switch_port.external_id_keys.iter().map(format_id).collect::<Vec<_>>().join(" ");
     // Use a separate shell, as LXC accepts only a program here. `#` hides the arguments that LXC appends.
     Ok(format!(
         "/bin/sh -c '{fill_checksums}; {register} -- set interface {host_interface} {ids}; /sbin/ip link set dev {host_interface} up; :' #"

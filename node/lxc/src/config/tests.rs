@@ -15,7 +15,7 @@ use crate::proxy::settings_of;
 
 fn guest() -> GuestSpec {
     let guest = Guest::Container(Container {
-        root: RootFs { path: "/pool/c1/rootfs".into(), shifted: None },
+        root: RootFs { path: "/pool/c1/rootfs".into(), on_disk_id_map: None },
         id_map: Some(IdMap { base: 1_000_000, size: 65536 }),
         privileged: false,
         nesting: false,
@@ -31,14 +31,14 @@ fn host(layout: Layout) -> HostFacts {
         cgroup_layout: layout,
         apparmor: Support::None,
         has_seccomp: true,
-        devices: vec!["/dev/fuse".into()],
+        default_device_paths: vec!["/dev/fuse".into()],
         lxcfs_directory: "/nowhere".into(),
     }
 }
 
 fn text(guest: &GuestSpec, host: &HostFacts) -> String {
     let context = GuestContext {
-        directory: Path::new("/s/lxc/1"),
+        runtime_directory: Path::new("/s/lxc/1"),
         cgroup_prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
@@ -98,12 +98,12 @@ fn network_limits_and_disks() {
     guest.nics.push(Nic {
         device: "eth0".into(),
         name: "eth0".into(),
-        host_name: "veth1a".into(),
+        host_interface_name: "veth1a".into(),
         attachment: Attachment::Bridge("br0".into()),
         mac: "00:16:3e:00:00:01".parse().unwrap(),
         mtu: Some(1400),
     });
-    guest.limits = Limits { cpu_quota: Some((20_000, 100_000)), memory: Some(1 << 20), ..Limits::default() };
+    guest.limits = Limits { cpu_quota: Some((20_000, 100_000)), memory_bytes: Some(1 << 20), ..Limits::default() };
     let disk = Disk {
         device: "d".into(),
         source: "/".into(),
@@ -149,7 +149,7 @@ fn weights_are_set_on_the_group_of_the_whole_instance() {
     let name = "eth0".to_owned();
     let mac = "00:16:3e:00:00:01".parse().unwrap();
     let attachment = Attachment::Bridge("br0".into());
-    guest.nics = vec![Nic { device: name.clone(), name, host_name: "v1".into(), attachment, mac, mtu: None }];
+    guest.nics = vec![Nic { device: name.clone(), name, host_interface_name: "v1".into(), attachment, mac, mtu: None }];
     let without = parse_devices(&text(&guest, &host(unified())));
     guest.limits.cpu_share_percent = Some(50);
     guest.limits.disk_priority = Some(10);
@@ -181,18 +181,31 @@ fn each_limited_disk_has_a_line() {
 #[test]
 fn hidden_bridges_are_attached_by_a_hook() {
     let hidden_bridges = BTreeSet::from(["br0".to_owned()]);
-    let context = GuestContext { directory: Path::new("/s"), cgroup_prefix: "p", init: Init::Other, hidden_bridges };
+    let context =
+        GuestContext { runtime_directory: Path::new("/s"), cgroup_prefix: "p", init: Init::Other, hidden_bridges };
     let mut guest = guest();
     let mac = "00:16:3e:00:00:01".parse().unwrap();
     let attachment = Attachment::Bridge("br0".into());
-    guest.nics.push(Nic { device: "e".into(), name: "e".into(), host_name: "v1".into(), attachment, mac, mtu: None });
+    guest.nics.push(Nic {
+        device: "e".into(),
+        name: "e".into(),
+        host_interface_name: "v1".into(),
+        attachment,
+        mac,
+        mtu: None,
+    });
     let text = complete(&guest, &context, &host(unified())).unwrap();
     assert!(text.contains("lxc.net.0.script.up = /sbin/ip link set dev v1 master br0 #\n"), "{text}");
     assert!(!text.contains("lxc.net.0.link"), "{text}");
     let port = |port: &str| {
         let database = "/run/db.sock".into();
         let bridge = "br-int".into();
-        Attachment::Userspace(SwitchPort { database, bridge, port: port.into(), keys: vec!["iface-id", "own"] })
+        Attachment::UserspaceSwitch(SwitchPort {
+            database_socket: database,
+            bridge,
+            logical_port: port.into(),
+            external_id_keys: vec!["iface-id", "own"],
+        })
     };
     guest.nics[0].attachment = port("net-1 e");
     let text = complete(&guest, &context, &host(unified())).unwrap();
@@ -201,7 +214,7 @@ fn hidden_bridges_are_attached_by_a_hook() {
         /usr/bin/ovs-vsctl --timeout=10 \"--db=unix:/run/db.sock\" --may-exist add-port br-int v1 \
         -- set interface v1 \"external_ids:iface-id=\\\"net-1 e\\\"\" \"external_ids:own=\\\"net-1 e\\\"\"; /sbin/ip link set dev v1 up; :' #";
     assert!(text.contains(&format!("lxc.hook.start-host = {script}\n")), "{text}");
-    for attachment in [Attachment::Kernel, Attachment::Unattached] {
+    for attachment in [Attachment::KernelSwitch, Attachment::Unattached] {
         guest.nics[0].attachment = attachment;
         let text = complete(&guest, &context, &host(unified())).unwrap();
         let attached = ["start-host", "script.up", "lxc.net.0.link"].iter().any(|line| text.contains(line));
@@ -212,7 +225,7 @@ fn hidden_bridges_are_attached_by_a_hook() {
         assert!(complete(&guest, &context, &host(unified())).is_err(), "{bad:?}");
     }
     for attachment in [Attachment::Bridge("br0".into()), port("p")] {
-        guest.nics[0] = Nic { host_name: "v;reboot".into(), attachment, ..guest.nics[0].clone() };
+        guest.nics[0] = Nic { host_interface_name: "v;reboot".into(), attachment, ..guest.nics[0].clone() };
         assert!(complete(&guest, &context, &host(unified())).is_err());
     }
 }
@@ -225,7 +238,7 @@ fn interfaces_without_an_end_on_the_host() {
         let device = "e".into();
         let name = "eth1".into();
         let host_name = "v1".into();
-        guest.nics = vec![Nic { device, name, host_name, attachment, mac, mtu: Some(1400) }];
+        guest.nics = vec![Nic { device, name, host_interface_name: host_name, attachment, mac, mtu: Some(1400) }];
         let text = text(&guest, &host(unified()));
         let own = text.lines().filter_map(|line| line.strip_prefix("lxc.net.0."));
         own.map(str::to_owned).collect::<Vec<_>>()
@@ -239,7 +252,7 @@ fn interfaces_without_an_end_on_the_host() {
     assert_eq!(lines(Attachment::Physical("up0".into())), moved);
     let link = "up0".to_owned();
     let none = Gateway::None;
-    let ipvlan = Ipvlan { link, is_routed: false, ipv4_gateway: none, ipv6_gateway: none };
+    let ipvlan = Ipvlan { host_interface: link, is_routed: false, ipv4_gateway: none, ipv6_gateway: none };
     let same_address = ["type = ipvlan", "flags = up", "ipvlan.mode = l2", "link = up0", "name = eth1", "mtu = 1400"];
     assert_eq!(lines(Attachment::Ipvlan(ipvlan, Vec::new())), same_address);
 }
@@ -251,8 +264,8 @@ fn ports_with_vlans() {
     guest.nics.push(Nic {
         device: "e".into(),
         name: "eth1".into(),
-        host_name: "v1".into(),
-        attachment: Attachment::Vlans("br0".into(), vlans),
+        host_interface_name: "v1".into(),
+        attachment: Attachment::BridgeWithVlans("br0".into(), vlans),
         mac: "00:16:3e:00:00:01".parse().unwrap(),
         mtu: None,
     });
@@ -271,7 +284,7 @@ fn routed_interfaces() {
         let device = "e".into();
         let name = "eth1".into();
         let host_name = "v1".into();
-        guest.nics = vec![Nic { device, name, host_name, attachment, mac, mtu: None }];
+        guest.nics = vec![Nic { device, name, host_interface_name: host_name, attachment, mac, mtu: None }];
         let text = text(&guest, &host(unified()));
         let own = text.lines().filter_map(|line| line.strip_prefix("lxc.net.0."));
         own.map(str::to_owned).collect::<Vec<_>>()
@@ -300,9 +313,9 @@ fn routed_interfaces() {
 #[test]
 fn privileged_nested_shifted() {
     let mut guest = guest();
-    container(&mut guest).root.shifted = container(&mut guest).id_map;
+    container(&mut guest).root.on_disk_id_map = container(&mut guest).id_map;
     assert_eq!(diff(&text(&guest, &host(unified()))), ["-lxc.rootfs.options = idmap=container"]);
-    container(&mut guest).root.shifted = None;
+    container(&mut guest).root.on_disk_id_map = None;
     container(&mut guest).nesting = true;
     let nested = [
         "lxc.mount.entry = proc dev/.lxc/proc proc create=dir,optional 0 0",
@@ -312,8 +325,8 @@ fn privileged_nested_shifted() {
     container(&mut guest).nesting = false;
     container(&mut guest).privileged = true;
     container(&mut guest).id_map = None;
-    container(&mut guest).low_level.apparmor = Some("mount fstype=nfs,\n\n  deny /x r,\n".into());
-    let lines = diff(&text(&guest, &HostFacts { apparmor: Support::Shared, ..host(hybrid()) }));
+    container(&mut guest).low_level.raw_apparmor = Some("mount fstype=nfs,\n\n  deny /x r,\n".into());
+    let lines = diff(&text(&guest, &HostFacts { apparmor: Support::WithSharedProfile, ..host(hybrid()) }));
     for line in [
         "-lxc.idmap = u 0 1000000 65536",
         "-lxc.rootfs.options = idmap=container",
@@ -326,7 +339,7 @@ fn privileged_nested_shifted() {
     ] {
         assert!(lines.iter().any(|has| has == line), "{line} in {lines:#?}");
     }
-    container(&mut guest).low_level.apparmor = None;
+    container(&mut guest).low_level.raw_apparmor = None;
     assert!(text(&guest, &host(unified())).contains("lxc.cgroup2.devices.deny = a"));
     container(&mut guest).nesting = true;
     assert!(text(&guest, &host(unified())).contains("proc:mixed sys:mixed"));
@@ -373,7 +386,7 @@ fn a_disk_does_not_cover_another_one() {
 fn only_unprivileged_containers_translate_owners() {
     let mut guest = guest();
     let disk = |device: &str, path: &str, shift| {
-        let options = MountOptions { shift, ..MountOptions::default() };
+        let options = MountOptions { is_id_mapped: shift, ..MountOptions::default() };
         Disk { device: device.into(), source: "/".into(), path: Some(path.into()), options, ..Disk::default() }
     };
     guest.disks = vec![disk("d", "/mnt", true)];
@@ -382,7 +395,7 @@ fn only_unprivileged_containers_translate_owners() {
     // LXC mounts it last.
     guest.disks = vec![disk("d", "/mnt", true), disk("more", "/mnt/a", false)];
     let context = GuestContext {
-        directory: Path::new("/s"),
+        runtime_directory: Path::new("/s"),
         cgroup_prefix: "p",
         init: Init::Other,
         hidden_bridges: BTreeSet::new(),
@@ -419,7 +432,7 @@ fn device_files_are_mounted_and_allowed() {
     container(&mut guest).low_level = Default::default();
     guest.device_files[0].uid = 65536;
     let context = GuestContext {
-        directory: Path::new("/s"),
+        runtime_directory: Path::new("/s"),
         cgroup_prefix: "p",
         init: Init::Other,
         hidden_bridges: BTreeSet::new(),
@@ -450,7 +463,7 @@ fn proxies_are_comments_to_lxc() {
 #[test]
 fn users_cannot_add_config_lines() {
     let context = GuestContext {
-        directory: Path::new("/s"),
+        runtime_directory: Path::new("/s"),
         cgroup_prefix: "p",
         init: Init::Other,
         hidden_bridges: BTreeSet::from(["br0".to_owned()]),
@@ -473,7 +486,7 @@ fn users_cannot_add_config_lines() {
 #[test]
 fn abilities_are_those_of_the_table() {
     let context = GuestContext {
-        directory: Path::new("/s/lxc/1"),
+        runtime_directory: Path::new("/s/lxc/1"),
         cgroup_prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
@@ -499,17 +512,17 @@ fn what_is_refused_costs_nothing_else() {
         ..Disk::default()
     };
     guest.disks = vec![disk("bad", "../../etc"), disk("good", "/mnt")];
-    guest.limits.memory = Some(1 << 30);
+    guest.limits.memory_bytes = Some(1 << 30);
     container(&mut guest).environment.insert("A=B".into(), String::new());
     let context = GuestContext {
-        directory: Path::new("/s"),
+        runtime_directory: Path::new("/s"),
         cgroup_prefix: "p",
         init: Init::Other,
         hidden_bridges: BTreeSet::new(),
     };
     // Without any controller.
     let config = render(&guest, &context, &host(Layout::default())).unwrap();
-    let refused: Vec<&Section> = config.refused.iter().map(|(section, _)| section).collect();
+    let refused: Vec<&Section> = config.refused_sections.iter().map(|(section, _)| section).collect();
     assert_eq!(refused, [&Section::Limits, &Section::Device("bad".into()), &Section::StartOnly]);
     assert!(config.text.contains("# device = good\nlxc.mount.entry = / mnt none "), "{}", config.text);
     assert!(!config.text.contains("bad") && !config.text.contains("A=B"), "{}", config.text);
@@ -518,18 +531,18 @@ fn what_is_refused_costs_nothing_else() {
 #[test]
 fn what_a_host_cannot_confine_is_refused() {
     let context = GuestContext {
-        directory: Path::new("/s/lxc/1"),
+        runtime_directory: Path::new("/s/lxc/1"),
         cgroup_prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
     };
     let refusal = |guest: &GuestSpec, host: &HostFacts| complete(guest, &context, host).unwrap_err().to_string();
     let without_apparmor = host(unified());
-    let with_apparmor = HostFacts { apparmor: Support::Shared, ..host(unified()) };
+    let with_apparmor = HostFacts { apparmor: Support::WithSharedProfile, ..host(unified()) };
     let without_seccomp = HostFacts { has_seccomp: false, ..host(unified()) };
 
     let mut with_rules = guest();
-    container(&mut with_rules).low_level.apparmor = Some("deny /x r,".into());
+    container(&mut with_rules).low_level.raw_apparmor = Some("deny /x r,".into());
     assert!(refusal(&with_rules, &without_apparmor).starts_with("raw.apparmor: this host has no AppArmor"));
     complete(&with_rules, &context, &with_apparmor).unwrap();
 
@@ -538,7 +551,8 @@ fn what_a_host_cannot_confine_is_refused() {
     complete(&old, &context, &with_apparmor).unwrap();
     assert!(refusal(&guest(), &without_seccomp).starts_with("this host cannot filter system calls"));
 
-    container(&mut old).low_level.syscalls = Syscalls::Deny { default: false, more: String::new() };
+    container(&mut old).low_level.syscalls =
+        Syscalls::Deny { includes_default_list: false, extra_rules: String::new() };
     complete(&old, &context, &without_apparmor).unwrap();
     complete(&old, &context, &without_seccomp).unwrap();
 }

@@ -32,7 +32,7 @@ pub(crate) struct ConfigParts {
     /// Lines that take effect only at a start, other than those of `raw.lxc`.
     start_only_lines: Vec<String>,
     pub(crate) devices: Vec<DeviceEntry>,
-    pub(crate) limits: Vec<String>,
+    pub(crate) limit_lines: Vec<String>,
     /// The user's lines from `raw.lxc`.
     raw_lxc_lines: Vec<String>,
 }
@@ -121,16 +121,16 @@ impl ConfigParts {
                 }
                 (_, None) => key
                     .strip_prefix(PROXY_KEY_PREFIX)
-                    .map(|device| Device::Proxy(Proxy { device: device.to_owned(), settings: value.to_owned() })),
+                    .map(|device| Device::Proxy(Proxy { device: device.to_owned(), settings_json: value.to_owned() })),
             };
             match device {
                 Some(device) => parts.devices.push(DeviceEntry { name: name.take(), device, lines: entry_lines }),
-                None if is_limit(key) => parts.limits.append(&mut entry_lines),
+                None if is_limit(key) => parts.limit_lines.append(&mut entry_lines),
                 None => parts.start_only_lines.append(&mut entry_lines),
             }
         }
         // A hook that no interface follows sets the weights.
-        parts.limits.extend(hook.map(|hook| format!("{START_HOOK_KEY} = {hook}")));
+        parts.limit_lines.extend(hook.map(|hook| format!("{START_HOOK_KEY} = {hook}")));
         parts.raw_lxc_lines = lines.map(str::to_owned).collect();
         parts
     }
@@ -165,8 +165,8 @@ impl ConfigParts {
     /// Reverts `refused_limits` to their values in `current_parts`, or removes them if they have no value there.
     pub(crate) fn revert_refused_limits(&mut self, current_parts: &ConfigParts, refused_limits: &[Setting]) {
         let is_refused = |line: &String| refused_limits.iter().any(|setting| is_line_for_limit(line, setting));
-        self.limits.retain(|line| !is_refused(line));
-        self.limits.extend(current_parts.limits.iter().filter(|line| is_refused(line)).cloned());
+        self.limit_lines.retain(|line| !is_refused(line));
+        self.limit_lines.extend(current_parts.limit_lines.iter().filter(|line| is_refused(line)).cloned());
     }
 
     /// Returns the config.
@@ -193,7 +193,7 @@ impl ConfigParts {
             lines.push("lxc.net.0.type = empty".to_owned());
         }
         // Limits follow the interfaces, so that the hook for weights is not parsed as an interface's hook.
-        lines.extend(self.limits.iter().cloned());
+        lines.extend(self.limit_lines.iter().cloned());
         if !self.raw_lxc_lines.is_empty() {
             lines.push(RAW_LXC_MARKER.to_owned());
             lines.extend(self.raw_lxc_lines.iter().cloned());

@@ -43,14 +43,14 @@ fn text_of(devices: Vec<DeviceEntry>) -> String {
 #[test]
 fn devices_are_read_from_the_config() {
     let first = Interface {
-        host_name: "bst1".into(),
+        host_interface_name: "bst1".into(),
         name: "eth0".into(),
         mac: "00:16:3e:00:00:01".into(),
         link: Some("br0".into()),
         ..Interface::default()
     };
     let second = Interface {
-        host_name: "bst2".into(),
+        host_interface_name: "bst2".into(),
         name: "eth1".into(),
         mac: "00:16:3e:00:00:02".into(),
         mtu: Some("1400".into()),
@@ -184,7 +184,7 @@ fn a_config_is_written_as_it_was_read() {
     let named = CONFIG.replace("lxc.net.0.type", "# device = eth0\nlxc.net.0.type");
     let limits = "lxc.cgroup2.pids.max = 9\nlxc.hook.start-host = /bin/sh -ec 'echo 50 > w' #\n# raw.lxc";
     let parts = ConfigParts::parse(&named.replace("# raw.lxc", limits));
-    assert_eq!(parts.limits.len(), 2, "{parts:?}");
+    assert_eq!(parts.limit_lines.len(), 2, "{parts:?}");
     let names: Vec<_> = parts.devices.iter().map(|entry| entry.id()).collect();
     assert_eq!(names, ["eth0", "eth1", "/mnt/my data", "/a"]);
     let text = parts.to_config_text();
@@ -239,14 +239,14 @@ fn what_the_host_has_lost_does_not_prevent_a_reboot() {
 
 #[test]
 fn a_guest_keeps_refused_limits() {
-    let limits = Limits { memory: Some(1 << 20), processes: Some(9), ..Limits::default() };
+    let limits = Limits { memory_bytes: Some(1 << 20), processes: Some(9), ..Limits::default() };
     let settings = start_settings(&limits, &unified()).unwrap();
     let current = ConfigParts::parse("lxc.cgroup2.memory.max = 5\nlxc.cgroup2.pids.max = 5\n");
     let mut parts = ConfigParts::parse("lxc.cgroup2.memory.max = 1048576\nlxc.cgroup2.pids.max = 9\n");
     parts.revert_refused_limits(&current, &settings[1..]);
-    assert_eq!(parts.limits, ["lxc.cgroup2.memory.max = 1048576", "lxc.cgroup2.pids.max = 5"]);
+    assert_eq!(parts.limit_lines, ["lxc.cgroup2.memory.max = 1048576", "lxc.cgroup2.pids.max = 5"]);
     parts.revert_refused_limits(&ConfigParts::default(), &settings[..1]);
-    assert_eq!(parts.limits, ["lxc.cgroup2.pids.max = 5"], "it had none");
+    assert_eq!(parts.limit_lines, ["lxc.cgroup2.pids.max = 5"], "it had none");
 }
 
 #[test]

@@ -31,7 +31,7 @@ impl ErrorExplanations {
             // set.
             let source = staged::mount_source(directory, disk).unwrap_or_else(|_| disk.source.clone());
             // LXC's message differs for an ID-mapped mount.
-            let fragment = match disk.options.shift {
+            let fragment = match disk.options.is_id_mapped {
                 // As in: Failed to create detached recursive mount of 13/srv/data
                 true => source.display().to_string(),
                 false => format!("Failed to mount \"{}\"", source.display()),
@@ -44,7 +44,10 @@ impl ErrorExplanations {
             Some((format!("Failed to mount \"{}\"", source.display()), explanation))
         });
         let nics = guest.nics.iter().map(|nic| {
-            (format!("\"{}\"", nic.host_name), format!("device {}: its interface cannot be set up", nic.device))
+            (
+                format!("\"{}\"", nic.host_interface_name),
+                format!("device {}: its interface cannot be set up", nic.device),
+            )
         });
         let describe_refusal = |key: String| format!("{key}: the kernel does not accept the value");
         let sysctls = guest.limits.sysctls.keys();
@@ -63,12 +66,12 @@ impl ErrorExplanations {
 
 /// Returns the low-level keys that may have caused a failure. `has_raw_lxc` means that `raw.lxc` is set.
 fn list_suspect_keys(
-    LowLevelSettings { syscalls, apparmor, .. }: &LowLevelSettings,
+    LowLevelSettings { syscalls, raw_apparmor: apparmor, .. }: &LowLevelSettings,
     has_raw_lxc: bool,
 ) -> Vec<&'static str> {
     let syscall_key = match syscalls {
         // `more` has the calls that the user denies besides the default list.
-        Syscalls::Deny { more, .. } => (!more.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
+        Syscalls::Deny { extra_rules: more, .. } => (!more.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
         Syscalls::Allow(_) => Some(SECURITY_SYSCALLS_ALLOW.name()),
         Syscalls::Profile(_) => Some(RAW_SECCOMP.name()),
     };
@@ -187,9 +190,10 @@ mod tests {
         let with = |syscalls| LowLevelSettings { syscalls, ..LowLevelSettings::default() };
         assert_eq!(list_suspect_keys(&with(Syscalls::default()), false), Vec::<&str>::new());
         assert_eq!(list_suspect_keys(&with(Syscalls::Allow("read\n".into())), false), ["security.syscalls.allow"]);
-        let denied = Syscalls::Deny { default: true, more: "execve errno 1\n".into() };
+        let denied = Syscalls::Deny { includes_default_list: true, extra_rules: "execve errno 1\n".into() };
         assert_eq!(list_suspect_keys(&with(denied), true), ["security.syscalls.deny", "raw.lxc"]);
-        let rules = LowLevelSettings { apparmor: Some("deny /** w,".into()), ..with(Syscalls::Profile("2\n".into())) };
+        let rules =
+            LowLevelSettings { raw_apparmor: Some("deny /** w,".into()), ..with(Syscalls::Profile("2\n".into())) };
         assert_eq!(list_suspect_keys(&rules, false), ["raw.seccomp", "raw.apparmor"]);
     }
 }

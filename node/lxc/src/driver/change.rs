@@ -18,7 +18,7 @@ use std::io;
 use basalt_driver::error::LIVE_UPDATE_STEP;
 use basalt_driver::host::interface_exists;
 use basalt_driver::{Error, GuestSpec};
-use basalt_runtime::{chain, fs, ignore_missing};
+use basalt_runtime::{error_chain, fs, ignore_missing};
 
 use super::follow::{DeviceReconciler, Failure, Failures, Hotplug, NoRetryDevice};
 use super::plug::RunningGuest;
@@ -50,7 +50,7 @@ impl LxcDriver {
     pub(super) async fn change_guest(
         &self,
         guest: &GuestSpec,
-        Config { text, refused: refused_sections }: Config,
+        Config { text, refused_sections }: Config,
         init: Process,
     ) -> Result<Option<ChangeOutcome>, Error> {
         let running_guest = RunningGuest { driver: self, id: guest.id, init };
@@ -67,7 +67,7 @@ impl LxcDriver {
                     continue;
                 }
                 Section::StartOnly => includes_start_settings = false,
-                Section::Limits => new_parts.limits.clone_from(&old_parts.limits),
+                Section::Limits => new_parts.limit_lines.clone_from(&old_parts.limit_lines),
             }
             errors.push(error);
         }
@@ -86,7 +86,7 @@ impl LxcDriver {
         // A device whose change fails is retained by its name. Without a name, the guest would lose it.
         if old_parts.has_unnamed_devices() && !has_same_devices {
             let detail = "the container was started by an earlier release: restart it to change its devices".to_owned();
-            errors.push(Error::Step { id: guest.id, doing: LIVE_UPDATE_STEP, detail, source: None });
+            errors.push(Error::StepFailed { id: guest.id, action: LIVE_UPDATE_STEP, detail, source: None });
             new_parts.devices = old_parts.devices;
             return Ok(Some(ChangeOutcome {
                 config: new_parts.to_config_text(),
@@ -135,7 +135,7 @@ impl LxcDriver {
             previous: old_parts.devices,
             desired: desired_devices,
             failures,
-            no_retry: no_retry_devices,
+            devices_not_to_retry: no_retry_devices,
         };
         new_parts.devices = reconciler.compute_target();
         let (removed_devices, added_devices) = removed_and_added(&reconciler.current, &new_parts.devices);
@@ -153,7 +153,8 @@ impl LxcDriver {
             // change first undoes this one, using `config.begun`.
             return Ok(None);
         }
-        write_no_retry_devices(&directory, init, &reconciler.no_retry).map_err(step_error(id, "record the change"))?;
+        write_no_retry_devices(&directory, init, &reconciler.devices_not_to_retry)
+            .map_err(step_error(id, "record the change"))?;
         let has_failed = |entry: &DeviceEntry| reconciler.failures.contains_key(&*entry.id());
         let adapt_if_failed = |entry: DeviceEntry| {
             // A reboot must succeed even if the host no longer has the device's resource.
@@ -182,7 +183,7 @@ async fn recover_and_read_config(
     let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &pending_parts.devices);
     let log_failure = |entry: &DeviceEntry, error: &io::Error| {
         // Only log: the new change may be the one that removes this device.
-        tracing::error!(instance = %running_guest.id, device = %entry.id(), error = chain(error), "cannot restore a device");
+        tracing::error!(instance = %running_guest.id, device = %entry.id(), error = error_chain(error), "cannot restore a device");
     };
     // Unmount nested disks before their parents.
     for entry in added_devices.into_iter().rev().chain(removed_devices.iter().copied().rev()) {

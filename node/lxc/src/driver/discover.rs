@@ -61,12 +61,12 @@ impl LxcDriver {
         let directory = self.directory(id);
         // A `Run` records the last successful start, and any start whose result is not recorded yet.
         let mut run = directory.read_run().map_err(step_error(id, "read the record"))?;
-        let is_unresolved = run.as_ref().is_none_or(|run| run.starting.is_some());
+        let is_unresolved = run.as_ref().is_none_or(|run| run.start_in_progress.is_some());
         if is_unresolved && wait_for_transition {
             run = Some(self.resolve_start(stamp, run).await?);
         }
-        let Some(mut last_start) = run.and_then(|run| run.last) else { return Ok(GuestProcesses::default()) };
-        if last_start.boot != self.boot_id {
+        let Some(mut last_start) = run.and_then(|run| run.last_start) else { return Ok(GuestProcesses::default()) };
+        if last_start.boot_id != self.boot_id {
             return Ok(GuestProcesses { last_start: Some(last_start), ..GuestProcesses::default() });
         }
         let monitor = last_start.monitor.filter(|monitor| monitor.is_alive());
@@ -100,9 +100,10 @@ impl LxcDriver {
         let id = stamp.id;
         let run = run.unwrap_or_default();
         let live_monitor = self.wait_for_starts(id).await.map_err(step_error(id, "look for processes"))?;
-        let mut resolved_run = Run { last: run.last, starting: None };
+        let mut resolved_run = Run { last_start: run.last_start, start_in_progress: None };
         if let Some(monitor) = live_monitor {
-            let is_recorded = resolved_run.last.as_ref().is_some_and(|last_start| last_start.monitor == Some(monitor));
+            let is_recorded =
+                resolved_run.last_start.as_ref().is_some_and(|last_start| last_start.monitor == Some(monitor));
             // The init of a failed start outlives `lxc-start` for a moment. Its monitor then runs hooks, and unloads its
             // AppArmor profile.
             let exits_within =
@@ -111,13 +112,14 @@ impl LxcDriver {
                 && (exits_within(NO_INIT_TIMEOUT).await?
                     || init_of(monitor).is_none() && exits_within(START_TIMEOUT).await?);
             if !is_recorded && !has_failed {
-                let start = run.starting.map(|starting| starting.start);
-                let start = start.or(resolved_run.last.as_ref().map(|last_start| last_start.start)).unwrap_or(0);
+                let start = run.start_in_progress.map(|starting| starting.start_number);
+                let start =
+                    start.or(resolved_run.last_start.as_ref().map(|last_start| last_start.start_number)).unwrap_or(0);
                 tracing::info!(instance = %id, start, pid = monitor.pid, "adopted a guest after a reboot or crash");
-                resolved_run.last = Some(self.new_start_record(start, Some(monitor), init_of(monitor)));
+                resolved_run.last_start = Some(self.new_start_record(start, Some(monitor), init_of(monitor)));
             }
         }
-        self.directory(id).write_run(resolved_run.last.clone()).map_err(step_error(id, "write the record"))?;
+        self.directory(id).write_run(resolved_run.last_start.clone()).map_err(step_error(id, "write the record"))?;
         Ok(resolved_run)
     }
 

@@ -19,7 +19,7 @@ use basalt_driver::Error;
 use basalt_driver::error::LIVE_UPDATE_STEP;
 use basalt_driver::host::interface_exists;
 use basalt_model::InstanceId;
-use basalt_runtime::{chain, fs};
+use basalt_runtime::{error_chain, fs};
 use serde::{Deserialize, Serialize};
 
 use crate::device::{Device, DeviceEntry, Interface, desired_except_failed, removed_and_added};
@@ -72,7 +72,7 @@ pub(super) struct DeviceReconciler<'a> {
     pub(super) previous: Vec<DeviceEntry>,
     pub(super) desired: Vec<DeviceEntry>,
     pub(super) failures: Failures,
-    pub(super) no_retry: Vec<NoRetryDevice>,
+    pub(super) devices_not_to_retry: Vec<NoRetryDevice>,
 }
 
 impl Failure {
@@ -93,10 +93,10 @@ impl Failure {
         match self {
             Failure::Refused(reason) => Error::Unsupported(with_device_name(reason)),
             Failure::NeedsRestart(reason) => {
-                Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail: with_device_name(reason) }
+                Error::DeferredToNextStart { id, action: LIVE_UPDATE_STEP, detail: with_device_name(reason) }
             }
             Failure::Failed(reason) => {
-                Error::Step { id, doing: LIVE_UPDATE_STEP, detail: with_device_name(reason), source: None }
+                Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail: with_device_name(reason), source: None }
             }
         }
     }
@@ -111,7 +111,7 @@ impl DeviceReconciler<'_> {
             let [removed_devices, added_devices] = [removed_devices, added_devices]
                 .map(|entries| entries.into_iter().cloned().collect::<Vec<DeviceEntry>>());
             if self.try_apply_changes(removed_devices, &added_devices).await {
-                self.no_retry
+                self.devices_not_to_retry
                     .retain(|no_retry_device| self.desired.iter().any(|entry| entry.lines == no_retry_device.lines));
                 return target;
             }
@@ -168,7 +168,8 @@ impl DeviceReconciler<'_> {
 
     /// Detects the usual mistakes in `new_entry`, before `removed_devices` are unplugged.
     fn predict_failure(&self, new_entry: &DeviceEntry, removed_devices: &[&DeviceEntry]) -> Option<Failure> {
-        let no_retry_device = self.no_retry.iter().find(|no_retry_device| no_retry_device.lines == new_entry.lines);
+        let no_retry_device =
+            self.devices_not_to_retry.iter().find(|no_retry_device| no_retry_device.lines == new_entry.lines);
         let failure = match &new_entry.device {
             Device::Interface(interface) => {
                 self.predict_interface_failure(interface, new_entry.device.needs_restart(), removed_devices)
@@ -264,7 +265,7 @@ impl DeviceReconciler<'_> {
         for entry in entries {
             let name = entry.id().into_owned();
             if let Err(error) = self.guest.unplug(&entry.device).await {
-                let reason = chain(&error);
+                let reason = error_chain(&error);
                 let has_failed = self.failures.contains_key(&name);
                 if !has_failed {
                     self.failures.insert(name, Failure::Failed(reason));
@@ -283,7 +284,7 @@ impl DeviceReconciler<'_> {
             return true;
         };
         let name = new_entry.id().into_owned();
-        let reason = chain(&error);
+        let reason = error_chain(&error);
         if self.failures.contains_key(&name) {
             tracing::error!(device = name, why = reason, "cannot restore a device of the running guest");
             self.previous.retain(|old_entry| old_entry != new_entry);
@@ -296,7 +297,7 @@ impl DeviceReconciler<'_> {
             reason
         };
         if is_replacement {
-            self.no_retry.push(NoRetryDevice { lines: new_entry.lines.clone(), why: reason.clone() });
+            self.devices_not_to_retry.push(NoRetryDevice { lines: new_entry.lines.clone(), why: reason.clone() });
         }
         self.failures.insert(name, Failure::for_failed_plug(&new_entry.device, reason));
         false

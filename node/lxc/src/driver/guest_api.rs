@@ -31,7 +31,7 @@ impl LxcDriver {
                 DirBuilder::new().recursive(true).create(&directory)?;
                 // Override the umask: on the host, the container's root is an unprivileged user.
                 set_permissions(&directory, Permissions::from_mode(0o755))?;
-                if guest.has_api {
+                if guest.has_guest_api {
                     self.guest_api_sockets.open(guest.id, runtime_directory.path(), &socket, root_ids)
                 } else {
                     self.guest_api_sockets.close(guest.id);

@@ -52,7 +52,7 @@ impl LxcDriver {
 
     async fn run_ip_neigh(&self, args: &[&str]) -> Result<String, ExecError> {
         let command = Invocation::new("ip").arg("neigh").args(args.iter().copied());
-        self.runner.run(command).await.map(|output| output.text())
+        self.runner.run(command).await.map(|output| output.stdout_text())
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use async_trait::async_trait;
 use basalt_driver::host::interface_exists;
 use basalt_model::InstanceId;
-use basalt_runtime::{ExecError, Invocation, chain, fs};
+use basalt_runtime::{ExecError, Invocation, error_chain, fs};
 
 use super::LxcDriver;
 use super::follow::Hotplug;
@@ -35,7 +35,7 @@ impl Hotplug for RunningGuest<'_> {
         if result.is_err()
             && let Err(error) = self.unplug(device).await
         {
-            tracing::warn!(instance = %self.id, error = chain(&error), "cannot clean up after a device");
+            tracing::warn!(instance = %self.id, error = error_chain(&error), "cannot clean up after a device");
         }
         result
     }
@@ -60,7 +60,7 @@ impl Hotplug for RunningGuest<'_> {
 
 impl RunningGuest<'_> {
     async fn unplug_interface(&self, interface: &Interface) -> io::Result<()> {
-        let Interface { kind, host_name, name, .. } = interface;
+        let Interface { kind, host_interface_name: host_name, name, .. } = interface;
         let still_exists = || match kind {
             InterfaceKind::Veth => interface_exists(host_name),
             InterfaceKind::Macvlan => self.has_interface(name),
@@ -102,7 +102,7 @@ impl RunningGuest<'_> {
 
     async fn add_veth_pair(&self, interface: &Interface) -> Result<(), ExecError> {
         // `link` is the bridge, if the interface has one.
-        let Interface { host_name, name, mac, link, .. } = interface;
+        let Interface { host_interface_name: host_name, name, mac, link, .. } = interface;
         let pid = self.init.pid.to_string();
         let bridge_mtu = match link {
             Some(bridge) => parse_mtu(&self.run(ip_command(&["-o", "link", "show", "dev", bridge])).await?),
@@ -138,7 +138,7 @@ impl RunningGuest<'_> {
 
     /// Runs a program of the host, and returns its output.
     async fn run(&self, command: Invocation) -> Result<String, ExecError> {
-        self.driver.runner.run(command).await.map(|output| output.text())
+        self.driver.runner.run(command).await.map(|output| output.stdout_text())
     }
 }
 

@@ -44,7 +44,7 @@ impl LxcDriver {
         let directory = self.directory(id);
         let old_stamp = self.read_stamp(id)?;
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
-            return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
+            return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         // `change_guest` returns `None` if the guest has ended or rebooted meanwhile; the change is then repeated.
         let ChangeOutcome { config, includes_start_settings, failure } = loop {
@@ -103,8 +103,8 @@ impl LxcDriver {
         let modules_result = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
         let apparmor_result = self.load_apparmor_profile(container).await;
         let errors = [raw_lxc_result, modules_result, apparmor_result].into_iter().filter_map(Result::err);
-        // `refused` lists the omitted parts of the config. These settings take effect only at a start.
-        config.refused.extend(errors.map(|error| (Section::StartOnly, error)));
+        // `refused_sections` lists the omitted parts of the config. These settings take effect only at a start.
+        config.refused_sections.extend(errors.map(|error| (Section::StartOnly, error)));
         Ok(config)
     }
 
@@ -131,7 +131,7 @@ impl LxcDriver {
         block_in_place(write_file).map_err(check_error)?;
         let [path, rcfile] = [&self.lxc_path, &file].map(|path| path.to_string_lossy());
         let args = ["-P", &path, "-n", &name, "-s", "--rcfile", &rcfile, "-o", "/dev/stderr", "-l", "ERROR"];
-        let parse_result = self.runner.run(Invocation::new(self.programs.info.to_string_lossy()).args(args)).await;
+        let parse_result = self.runner.run(Invocation::new(self.programs.lxc_info.to_string_lossy()).args(args)).await;
         ignore_missing(fs::remove_file(&file))
             .and_then(|()| remove_lock(&self.lxc_path, &name))
             .map_err(check_error)?;
@@ -146,9 +146,9 @@ impl LxcDriver {
         let init = Init::detect_in_root(&guest.container()?.root.path);
         let bridges = guest.nics.iter().filter_map(|nic| match &nic.attachment {
             Attachment::Bridge(bridge) => Some(bridge),
-            Attachment::Vlans(..)
-            | Attachment::Kernel
-            | Attachment::Userspace(_)
+            Attachment::BridgeWithVlans(..)
+            | Attachment::KernelSwitch
+            | Attachment::UserspaceSwitch(_)
             | Attachment::Unattached
             | Attachment::Ipvlan(..)
             | Attachment::Macvlan(_)
@@ -158,7 +158,12 @@ impl LxcDriver {
         let hidden_bridges = bridges.filter(|bridge| is_hidden_in_sysfs(bridge)).cloned().collect();
         render(
             guest,
-            &GuestContext { directory: directory.path(), cgroup_prefix: &self.cgroup_prefix, init, hidden_bridges },
+            &GuestContext {
+                runtime_directory: directory.path(),
+                cgroup_prefix: &self.cgroup_prefix,
+                init,
+                hidden_bridges,
+            },
             &self.host,
         )
     }
@@ -169,20 +174,20 @@ impl LxcDriver {
         let id = guest.id;
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         if stamp.epoch != guest.epoch {
-            return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
+            return Err(Error::EpochMismatch { id, found: stamp.epoch, given: guest.epoch });
         }
         let processes = self.discover(&stamp, true).await?;
         if let (Some(last_start), true) = (&processes.last_start, processes.init.is_some()) {
-            if last_start.start == guest.start {
+            if last_start.start_number == guest.start_number {
                 return Ok(());
             }
-            let detail = format!("it is still running (start {})", last_start.start);
-            return Err(Error::Step { id, doing: "start", detail, source: None });
+            let detail = format!("it is still running (start {})", last_start.start_number);
+            return Err(Error::StepFailed { id, action: "start", detail, source: None });
         }
         self.clean_up(&stamp, &processes).await?;
         self.update_api_socket(guest)?;
         let directory = self.directory(id);
-        let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
+        let starting = Starting { start_number: guest.start_number, boot_id: self.boot_id.clone() };
         let mount_failures = staged::mount_all(directory.path(), guest).await;
         let first_failure = device_file::create_all(directory.path(), guest).into_iter().chain(mount_failures).next();
         if let Some((_, error)) = first_failure {
@@ -200,7 +205,7 @@ impl LxcDriver {
         let files = guest.device_files.iter().map(|file| file.path.as_str());
         let mount_points = guest.disks.iter().filter_map(|disk| disk.path.as_deref()).chain(files);
         let record_result =
-            CreatedMountPoints::of(directory.path()).add_missing(&guest.container()?.root.path, mount_points);
+            CreatedMountPoints::in_directory(directory.path()).add_missing(&guest.container()?.root.path, mount_points);
         record_result.map_err(step_error(id, "write the record"))?;
         self.write_reboot_script(&directory, id).map_err(step_error(id, "write the reboot script"))?;
         directory.write_starting(processes.last_start.clone(), starting).map_err(step_error(id, "write the record"))?;
@@ -217,7 +222,7 @@ impl LxcDriver {
             self.undo_failed_start(&stamp, processes.last_start, monitor).await?;
             return Err(start_error(guest, &directory, error));
         }
-        let start_record = Some(self.new_start_record(guest.start, monitor, init));
+        let start_record = Some(self.new_start_record(guest.start_number, monitor, init));
         let proxies_result = match init {
             Some(init) => self.start_proxies(id, init, listeners).await,
             None => Ok(()),
@@ -231,7 +236,7 @@ impl LxcDriver {
 
     /// Writes the script that starts the guest again when it reboots from inside.
     pub(super) fn write_reboot_script(&self, directory: &Directory, id: InstanceId) -> std::io::Result<()> {
-        let command = std::iter::once(self.programs.start.to_string_lossy().into_owned());
+        let command = std::iter::once(self.programs.lxc_start.to_string_lossy().into_owned());
         let command: Vec<String> = command.chain(self.lxc_start_args(id, directory)).collect();
         directory.write_if_changed(REBOOT_SCRIPT, &reboot::script(&command, LXC_PATH_VARIABLE, &self.cgroup(id)))
     }
@@ -251,10 +256,10 @@ impl LxcDriver {
             // Left by an earlier start. If one cannot be removed, LXC will report why.
             let _ = ignore_missing(fs::remove_file(directory.file(name)));
         }
-        let invocation = seccomp::lxc_command(directory, &self.programs.start)
+        let invocation = seccomp::lxc_command(directory, &self.programs.lxc_start)
             .args(self.lxc_start_args(id, directory))
             .env("PATH", LXC_PATH_VARIABLE)
-            .deadline(START_TIMEOUT);
+            .time_limit(START_TIMEOUT);
         self.runner.run(invocation).await.map(drop)
     }
 
@@ -278,7 +283,7 @@ impl LxcDriver {
     pub(super) fn new_start_record(&self, start: u64, monitor: Option<Process>, init: Option<Process>) -> Started {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let started_at = Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX));
-        Started { start, boot: self.boot_id.clone(), monitor, init, at: started_at }
+        Started { start_number: start, boot_id: self.boot_id.clone(), monitor, init, started_at }
     }
 }
 
@@ -296,7 +301,7 @@ fn start_error(guest: &GuestSpec, directory: &Directory, error: ExecError) -> Er
         .map(|container| ErrorExplanations::for_guest(directory.path(), guest, container))
         .unwrap_or_default();
     let detail = explain_start_failure(&log, &explanations).unwrap_or_else(|| error.to_string());
-    Error::Step { id, doing: "start", detail, source: Some(Box::new(error)) }
+    Error::StepFailed { id, action: "start", detail, source: Some(Box::new(error)) }
 }
 
 fn log_head(directory: &Directory) -> String {
@@ -312,14 +317,14 @@ fn is_hidden_in_sysfs(bridge: &str) -> bool {
 /// Returns the stamp of a prepared guest. After a failure it has no generation, because the guest has neither the
 /// complete old nor the complete new configuration.
 fn build_stamp(guest: &GuestSpec, old_stamp: Option<&Stamp>, has_failed: bool) -> Stamp {
-    let mut host_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
+    let mut host_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
     if has_failed {
-        let old_names = old_stamp.into_iter().flat_map(|stamp| stamp.host_names.clone());
+        let old_names = old_stamp.into_iter().flat_map(|stamp| stamp.host_interface_names.clone());
         let kept_names: Vec<String> = old_names.filter(|name| !host_names.contains(name)).collect();
         host_names.extend(kept_names);
     }
     let generation = if has_failed { Generation::default() } else { guest.generation };
-    Stamp { id: guest.id, epoch: guest.epoch, generation, host_names }
+    Stamp { id: guest.id, epoch: guest.epoch, generation, host_interface_names: host_names }
 }
 
 /// Writes the config and the seccomp `profile`. Without a `profile`, the existing one stays.

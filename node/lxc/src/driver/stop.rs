@@ -29,7 +29,7 @@ impl LxcDriver {
         match kind {
             // systemd needs a real-time signal; `lxc-stop` sends the one that the config names.
             Some(Init::Systemd) => {
-                let invocation = Invocation::new(self.programs.stop.to_string_lossy())
+                let invocation = Invocation::new(self.programs.lxc_stop.to_string_lossy())
                     .args([
                         "-P".to_owned(),
                         self.lxc_path.to_string_lossy().into_owned(),
@@ -80,7 +80,7 @@ async fn wait_for_handlers(init: Process) -> Option<Init> {
         if !init.is_alive() {
             return None;
         }
-        let program = init.program().unwrap_or_default();
+        let program = init.program_name().unwrap_or_default();
         let kind = Init::from_program_name(&program);
         // LXC's child becomes the init only at its exec.
         let is_ready = !program.starts_with("lxc-start") && init.handled_signals() & stop_signal_mask(kind) != 0;

@@ -30,8 +30,8 @@ type Connections = JoinSet<io::Result<()>>;
 pub(super) async fn forward_all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
     let mut tasks = JoinSet::new();
     for (socket, (listen, upstream)) in sockets.into_iter().zip(proxy.socket_pairs()) {
-        // `tells_client`: each connection begins with a PROXY protocol header.
-        tasks.spawn(serve_socket(socket, listen, upstream, proxy.tells_client));
+        // `uses_proxy_protocol`: each connection begins with a PROXY protocol header.
+        tasks.spawn(serve_socket(socket, listen, upstream, proxy.uses_proxy_protocol));
     }
     match tasks.join_next().await {
         Some(result) => result.map_err(io::Error::other)?,
@@ -190,7 +190,7 @@ mod tests {
     use crate::proxy::settings_of;
 
     fn proxy(listen: &str, connect: &str) -> Proxy {
-        Proxy { tells_client: true, ..settings_of(&[("listen", listen), ("connect", connect)]) }
+        Proxy { uses_proxy_protocol: true, ..settings_of(&[("listen", listen), ("connect", connect)]) }
     }
 
     #[tokio::test]

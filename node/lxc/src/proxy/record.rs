@@ -23,20 +23,28 @@ pub(super) const RECORDS_DIRECTORY: &str = "proxies";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     /// The host's boot id.
-    boot: String,
+    #[serde(rename = "boot")]
+    boot_id: String,
     /// The process that serves the proxy device.
     process: Process,
     /// Init of the guest that the proxy serves.
     pub(super) init: Process,
     pub(super) proxy: Proxy,
     /// Device and inode of the socket file, if the proxy listens on one in the guest.
-    pub(super) file: Option<(u64, u64)>,
+    #[serde(rename = "file")]
+    pub(super) socket_device_and_inode: Option<(u64, u64)>,
 }
 
 impl Record {
     pub(super) fn new(process: Process, init: Process, proxy: Proxy) -> io::Result<Self> {
         let file = proxy.socket_inode_in_guest(init);
-        Ok(Record { boot: boot_id().map_err(io::Error::other)?, process, init, proxy, file })
+        Ok(Record {
+            boot_id: boot_id().map_err(io::Error::other)?,
+            process,
+            init,
+            proxy,
+            socket_device_and_inode: file,
+        })
     }
 
     /// `directory` is the guest's runtime directory.
@@ -47,7 +55,7 @@ impl Record {
     }
 
     pub(super) fn is_process_alive(&self) -> bool {
-        boot_id().is_ok_and(|boot| boot == self.boot) && self.process.is_alive()
+        boot_id().is_ok_and(|boot| boot == self.boot_id) && self.process.is_alive()
     }
 
     /// Kills the process, and removes its socket file and this record, which is at `path`.

@@ -68,12 +68,12 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
     let guest = init.open()?.ok_or_else(|| io::Error::other("the guest has ended"))?;
     let own_process =
         Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not belong to this host"))?;
-    let recorded_proxy = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
+    let recorded_proxy = super::Proxy { device: device.to_owned(), settings_json: settings.to_owned() };
     // The record in the directory identifies this process, the init and the proxy that it serves.
     Record::new(own_process, init, recorded_proxy)?.write(directory)?;
 
-    // `bind` is the side that listens.
-    let connects_in_guest = proxy.bind == Side::Member;
+    // `listening_side` is the side that listens.
+    let connects_in_guest = proxy.listening_side == Side::Member;
     if connects_in_guest {
         setns(&network_namespace, CloneFlags::CLONE_NEWNET)?;
     }
@@ -89,8 +89,8 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
     // Unix socket servers may accept only root. In all other cases without a user namespace, root would be the host's
     // root, so `nobody` is used.
     let default_id = if enters_user_namespace || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
-    let uid = proxy.connects_as.0.unwrap_or(default_id);
-    let gid = proxy.connects_as.1.unwrap_or(default_id);
+    let uid = proxy.connect_uid_gid.0.unwrap_or(default_id);
+    let gid = proxy.connect_uid_gid.1.unwrap_or(default_id);
     let set_id_error =
         |key: &str, id: u32, error: Errno| io::Error::other(format!("{key}: cannot become {id}: {error}"));
     setgid(Gid::from_raw(gid)).map_err(|error| set_id_error(SECURITY_GID.name(), gid, error))?;

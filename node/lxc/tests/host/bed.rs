@@ -123,7 +123,7 @@ fn shift(path: &Path) {
 
 pub(crate) fn guest(id: InstanceId, root: PathBuf, kind: RootKind) -> GuestSpec {
     let guest = Guest::Container(Container {
-        root: RootFs { path: root, shifted: (kind == RootKind::Shifted).then_some(MAP) },
+        root: RootFs { path: root, on_disk_id_map: (kind == RootKind::Shifted).then_some(MAP) },
         id_map: (kind != RootKind::Privileged).then_some(MAP),
         privileged: kind == RootKind::Privileged,
         nesting: false,

@@ -17,15 +17,15 @@ async fn exec_passes_all_data_and_exit_codes() {
     launch(&driver, &guest).await;
     let blob = vec![0xa5u8; 100 << 20];
     let output = testing::run(access(&driver), guest.id, testing::request(&["cat"]), blob).await;
-    assert_eq!((output.code, output.stdout.len(), output.stderr.len()), (0, 100 << 20, 0));
+    assert_eq!((output.exit_code, output.stdout.len(), output.stderr.len()), (0, 100 << 20, 0));
     assert!(output.stdout.iter().all(|byte| *byte == 0xa5));
 
     let output = sh(&driver, guest.id, "kill -9 $$").await;
-    assert_eq!(output.code, 137);
+    assert_eq!(output.exit_code, 137);
     let output = testing::run(access(&driver), guest.id, testing::request(&["/etc/passwd"]), Vec::new()).await;
-    assert_eq!(output.code, 126);
+    assert_eq!(output.exit_code, 126);
     let output = sh(&driver, guest.id, "echo out; echo err >&2; exit 42").await;
-    assert_eq!((output.code, text(&output).as_str(), output.stderr.as_slice()), (42, "out", &b"err\n"[..]));
+    assert_eq!((output.exit_code, text(&output).as_str(), output.stderr.as_slice()), (42, "out", &b"err\n"[..]));
     let request = ExecRequest {
         cwd: Some("/tmp".into()),
         uid: 1234,

@@ -15,7 +15,7 @@ fn nic(name: &str, bridge: &str) -> Nic {
     Nic {
         device: format!("nic-{name}"),
         name: name.into(),
-        host_name: format!("vtest-{name}"),
+        host_interface_name: format!("vtest-{name}"),
         attachment: Attachment::Bridge(bridge.into()),
         mac: "00:16:3e:01:02:03".parse().unwrap(),
         mtu: None,
@@ -87,7 +87,7 @@ async fn interfaces_change_at_once() {
         guest.nics = vec![nic("eth5", "br7"), nic("eth6", "br7")];
         driver.prepare(&guest).await.unwrap();
         driver.stop(guest.id, FORCE).await.unwrap();
-        guest.start = start;
+        guest.start_number = start;
         guest.nics.clear();
         launch(&driver, &guest).await;
     }
@@ -153,7 +153,7 @@ async fn an_interface_of_the_host_moves() {
         nics.push(nic("eth7", "br7"));
         // Not a refusal that would keep the guest from being restarted.
         let error = driver.prepare(&GuestSpec { nics, ..guest.clone() }).await.unwrap_err();
-        let Error::Deferred { detail, .. } = &error else { panic!("{error:?}") };
+        let Error::DeferredToNextStart { detail, .. } = &error else { panic!("{error:?}") };
         assert!(detail.starts_with("device nic-eth5: ") && detail.ends_with("at its next start"), "{detail}");
         assert_eq!(output(&driver, guest.id, seen).await, "eth5 eth7 lo\n1400");
     }

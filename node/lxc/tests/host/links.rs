@@ -32,7 +32,7 @@ async fn a_disk_can_be_behind_links_of_the_guest() {
     reboot(&driver, guest.id).await;
     assert_eq!(text(&sh(&driver, guest.id, seen).await), "xxx");
     driver.stop(guest.id, FORCE).await.unwrap();
-    guest.start = 2;
+    guest.start_number = 2;
     launch(&driver, &guest).await;
     assert_eq!(text(&sh(&driver, guest.id, seen).await), "xxx");
     guest.disks.clear();

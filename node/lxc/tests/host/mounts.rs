@@ -87,7 +87,7 @@ async fn nothing_in_a_read_only_disk_can_be_written() {
     let written = "for place in /data /data/below /data/later; do mount -o remount,bind,rw $place; \
                    busybox touch $place/file && echo $place; done";
     for shift in [false, true] {
-        let writable = disk(&data, MountOptions { shift, ..MountOptions::default() });
+        let writable = disk(&data, MountOptions { is_id_mapped: shift, ..MountOptions::default() });
         let read_only = Disk { readonly: true, ..writable.clone() };
         let mut guest = bed.guest(RootKind::Mapped);
         guest.disks = vec![read_only.clone()];
@@ -156,7 +156,7 @@ async fn files_keep_the_numbers_of_their_owners() {
 
         let driver = bed.driver();
         let mut guest = bed.guest(kind);
-        let shifted = disk(&data, MountOptions { shift: true, ..MountOptions::default() });
+        let shifted = disk(&data, MountOptions { is_id_mapped: true, ..MountOptions::default() });
         let seen = "busybox stat -c %u:%g /data /data/file; echo > /data/new && busybox rm /data/new && echo written";
         let expected = "0:0\n1000:1001\nwritten";
         guest.disks = vec![shifted.clone()];

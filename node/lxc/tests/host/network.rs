@@ -11,7 +11,7 @@ use nix::sched::CloneFlags;
 use crate::bed::{FORCE, RootKind, TestBed, launch, sh, text};
 
 pub(crate) async fn ip(args: &str) -> Result<String, ExecError> {
-    Ok(HostRunner.run(Invocation::new("ip").args(args.split(' '))).await?.text())
+    Ok(HostRunner.run(Invocation::new("ip").args(args.split(' '))).await?.stdout_text())
 }
 
 /// Runs `test` on a thread in a network namespace of its own, with or without a `/sys` that shows it.
@@ -48,7 +48,7 @@ async fn with_nic() {
     guest.nics.push(Nic {
         device: "nic".into(),
         name: "eth5".into(),
-        host_name: "vtest7".into(),
+        host_interface_name: "vtest7".into(),
         attachment: Attachment::Bridge("br7".into()),
         mac: "00:16:3e:01:02:03".parse().unwrap(),
         mtu: Some(1420),
@@ -56,13 +56,13 @@ async fn with_nic() {
     let switched = Nic {
         device: "switched".into(),
         name: "eth6".into(),
-        host_name: "vtest8".into(),
+        host_interface_name: "vtest8".into(),
         // No switch listens there: the guest must start nevertheless.
-        attachment: Attachment::Userspace(SwitchPort {
-            database: bed.directory.path().join("db.sock"),
+        attachment: Attachment::UserspaceSwitch(SwitchPort {
+            database_socket: bed.directory.path().join("db.sock"),
             bridge: "br-int".into(),
-            port: "port".into(),
-            keys: vec!["iface-id"],
+            logical_port: "port".into(),
+            external_id_keys: vec!["iface-id"],
         }),
         mac: "00:16:3e:01:02:04".parse().unwrap(),
         mtu: None,
@@ -73,7 +73,7 @@ async fn with_nic() {
     assert!(!host.contains("master") && host.contains(",UP"), "{host}");
     let pid = testing::status(&driver, guest.id).await.pid.unwrap().to_string();
     let features = ["--target", &pid, "--net", "ethtool", "--show-offload", "eth6"];
-    let features = HostRunner.run(Invocation::new("nsenter").args(features)).await.unwrap().text();
+    let features = HostRunner.run(Invocation::new("nsenter").args(features)).await.unwrap().stdout_text();
     assert!(features.contains("tx-checksumming: off"), "{features}");
     let seen = text(&sh(&driver, guest.id, "cat /sys/class/net/eth5/address /sys/class/net/eth5/mtu").await);
     assert_eq!(seen, "00:16:3e:01:02:03\n1420");
@@ -89,7 +89,7 @@ async fn with_nic() {
     assert!(ip("link show vtest7").await.is_err(), "it is gone");
     for start in 2..5 {
         // At once, under the same name.
-        driver.start(&GuestSpec { start, ..guest.clone() }).await.unwrap();
+        driver.start(&GuestSpec { start_number: start, ..guest.clone() }).await.unwrap();
         driver.stop(guest.id, FORCE).await.unwrap();
     }
     driver.destroy(guest.id).await.unwrap();
@@ -107,7 +107,7 @@ async fn with_routes() {
     guest.nics.push(Nic {
         device: "nic".into(),
         name: "eth5".into(),
-        host_name: "vtest9".into(),
+        host_interface_name: "vtest9".into(),
         attachment: Attachment::Routed(Routed { parent: Some("up0".into()), addresses }),
         mac: "00:16:3e:01:02:03".parse().unwrap(),
         mtu: None,
@@ -142,7 +142,7 @@ async fn with_a_shared_hardware_address() {
     let nic = |attachment| Nic {
         device: "nic".into(),
         name: "eth5".into(),
-        host_name: "vtest9".into(),
+        host_interface_name: "vtest9".into(),
         attachment,
         mac: "00:16:3e:01:02:03".parse().unwrap(),
         mtu: None,
@@ -155,7 +155,7 @@ async fn with_a_shared_hardware_address() {
     sh(&driver, neighbour.id, "busybox ip address add 192.0.2.2/24 dev eth5").await;
     let link = "up0".to_owned();
     let gateway = Gateway::Member;
-    let shared = Ipvlan { link, is_routed: true, ipv4_gateway: gateway, ipv6_gateway: gateway };
+    let shared = Ipvlan { host_interface: link, is_routed: true, ipv4_gateway: gateway, ipv6_gateway: gateway };
     let mut rival = bed.guest(RootKind::Mapped);
     let own = Ipvlan { is_routed: false, ..shared.clone() };
     rival.nics.push(nic(Attachment::Ipvlan(own, Vec::new())));
@@ -163,7 +163,7 @@ async fn with_a_shared_hardware_address() {
     // As a guest leaves it whose monitor was killed.
     ip("route add 192.0.2.9 dev lo").await.unwrap();
     for start in 1..3 {
-        guest.start = start;
+        guest.start_number = start;
         launch(&driver, &guest).await;
         assert!(ip("neigh show proxy").await.unwrap().contains("192.0.2.9 dev up0"));
         let reached = "busybox ip route; busybox ping -c 1 -W 5 192.0.2.2 >/dev/null && echo reached";

@@ -17,7 +17,7 @@ pub(crate) async fn reboot(driver: &LxcDriver, id: InstanceId) {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let now = testing::status(driver, id).await;
-        assert_eq!((now.state, now.start), (State::Running, before.start));
+        assert_eq!((now.state, now.start_number), (State::Running, before.start_number));
         if now.pid.is_some() && now.pid != before.pid {
             return;
         }
@@ -83,7 +83,7 @@ async fn a_reboot_needs_no_driver() {
     }
     let driver = bed.driver();
     let now = testing::status(&driver, guest.id).await;
-    assert_eq!((now.state, now.start), (State::Running, 1));
+    assert_eq!((now.state, now.start_number), (State::Running, 1));
     // Stop and destroy also catch a guest that is about to come back.
     sh(&driver, guest.id, "reboot").await;
     driver.stop(guest.id, FORCE).await.unwrap();
@@ -119,7 +119,7 @@ async fn a_reboot_that_fails_says_why() {
     let why = ended.failure.unwrap().text;
     assert!(why.contains("/data") && why.contains("No such file"), "{why}");
     std::fs::create_dir(&data).unwrap();
-    guest.start = 2;
+    guest.start_number = 2;
     driver.start(&guest).await.unwrap();
     driver.stop(guest.id, FORCE).await.unwrap();
     assert_eq!(testing::status(&driver, guest.id).await.failure, None);

@@ -15,7 +15,7 @@ async fn an_interrupted_start_is_recovered() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    guest.start = 5;
+    guest.start_number = 5;
     launch(&driver, &guest).await;
     let after = testing::status(&driver, guest.id).await;
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
@@ -23,7 +23,7 @@ async fn an_interrupted_start_is_recovered() {
     let cut = format!(r#"{{"last":null,"starting":{{"start":5,"boot":"{}"}}}}"#, boot.trim());
     std::fs::write(run_file(&bed, &guest), &cut).unwrap();
     let found = testing::status(&bed.driver(), guest.id).await;
-    assert_eq!((found.pid, found.state, found.start), (after.pid, State::Running, 5));
+    assert_eq!((found.pid, found.state, found.start_number), (after.pid, State::Running, 5));
     // The host lost the file's content in a crash.
     std::fs::write(run_file(&bed, &guest), "").unwrap();
     let found = testing::status(&bed.driver(), guest.id).await;
@@ -32,7 +32,7 @@ async fn an_interrupted_start_is_recovered() {
     // The interrupted start left no guest: it counts as never started.
     std::fs::write(run_file(&bed, &guest), &cut).unwrap();
     let found = testing::status(&bed.driver(), guest.id).await;
-    assert_eq!((found.state, found.start), (State::Stopped, 0));
+    assert_eq!((found.state, found.start_number), (State::Stopped, 0));
     // A power failure leaves the record empty or missing. The guest must not seem to have shut itself down.
     std::fs::write(run_file(&bed, &guest), "").unwrap();
     assert!(!testing::status(&bed.driver(), guest.id).await.started_in_this_boot);
@@ -80,10 +80,10 @@ async fn a_killed_monitor_ends_its_guest_and_sends_an_event() {
     let kill = |_| async {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(monitor), nix::sys::signal::Signal::SIGKILL).unwrap();
     };
-    testing::exit_event(&driver, &mut events, guest.id, kill).await;
+    testing::check_exit_event(&driver, &mut events, guest.id, kill).await;
     // The monitor has cleaned up nothing.
-    driver.start(&GuestSpec { start: 2, ..guest.clone() }).await.unwrap();
-    assert_eq!(sh(&driver, guest.id, "true").await.code, 0);
+    driver.start(&GuestSpec { start_number: 2, ..guest.clone() }).await.unwrap();
+    assert_eq!(sh(&driver, guest.id, "true").await.exit_code, 0);
     driver.destroy(guest.id).await.unwrap();
 }
 
@@ -98,7 +98,7 @@ async fn child_agent() {
         LxcDriver::new(LxcOptions { state_dir: state.into(), cgroup_prefix: prefix, runner, supervisor }).unwrap();
     let guest = guest(text("CHILD_ID").parse().unwrap(), text("CHILD_ROOT").into(), RootKind::Mapped);
     for start in 1..=u64::MAX {
-        let guest = GuestSpec { start, ..guest.clone() };
+        let guest = GuestSpec { start_number: start, ..guest.clone() };
         driver.prepare(&guest).await.unwrap();
         driver.start(&guest).await.unwrap();
         driver.stop(guest.id, FORCE).await.unwrap();
@@ -162,7 +162,7 @@ async fn the_agent_may_be_killed_at_any_moment() {
             Some(found) if found.state == State::Running => {
                 running += 1;
                 if enters(&driver, spec.id).await {
-                    let again = GuestSpec { start: found.start, ..spec.clone() };
+                    let again = GuestSpec { start_number: found.start_number, ..spec.clone() };
                     driver.start(&again).await.unwrap();
                     assert_eq!(testing::status(&driver, spec.id).await.pid, found.pid);
                 } else {
@@ -174,7 +174,7 @@ async fn the_agent_may_be_killed_at_any_moment() {
             None => none += 1,
         }
         assert!(monitors(spec.id) <= 1, "round {round}: two of one guest");
-        let next = GuestSpec { start: 1000 + round, ..spec.clone() };
+        let next = GuestSpec { start_number: 1000 + round, ..spec.clone() };
         driver.stop(spec.id, FORCE).await.unwrap();
         launch(&driver, &next).await;
         assert_eq!(monitors(spec.id), 1, "round {round}");

@@ -29,7 +29,8 @@ async fn those_of_other_architectures_can_be_denied() {
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
     // Without AppArmor, the default rules deny these calls, too.
-    testing::container(&mut guest).low_level.syscalls = Syscalls::Deny { default: false, more: String::new() };
+    testing::container(&mut guest).low_level.syscalls =
+        Syscalls::Deny { includes_default_list: false, extra_rules: String::new() };
     let root = guest.container().unwrap().root.path.clone();
     let program: Vec<u8> = HEAD.iter().chain(&SEGMENT).chain(&CODE).flat_map(|word| word.to_le_bytes()).collect();
     std::fs::write(root.join("bin/old"), program).unwrap();
@@ -45,14 +46,14 @@ async fn those_of_other_architectures_can_be_denied() {
     }
     // Changed while the guest runs, for its next start from inside.
     for (deny_compat, expected) in [(true, denied), (false, allowed), (true, denied)] {
-        testing::container(&mut guest).low_level.deny_compat = deny_compat;
+        testing::container(&mut guest).low_level.denies_compat_syscalls = deny_compat;
         guest.generation = guest.generation.next();
         driver.prepare(&guest).await.unwrap();
         reboot(&driver, guest.id).await;
         assert_eq!(codes(&driver, guest.id).await, expected, "deny_compat={deny_compat}");
     }
     driver.stop(guest.id, FORCE).await.unwrap();
-    guest.start = 2;
+    guest.start_number = 2;
     driver.start(&guest).await.unwrap();
     assert_eq!(codes(&driver, guest.id).await, denied);
     driver.destroy(guest.id).await.unwrap();
@@ -80,7 +81,8 @@ async fn the_profile_holds_if_the_agent_has_a_filter_of_its_own() {
     for kind in [RootKind::Privileged, RootKind::Mapped] {
         let mut guest = bed.guest(kind);
         let more = "mknod errno 38\nmknodat errno 38\n".to_owned();
-        testing::container(&mut guest).low_level.syscalls = Syscalls::Deny { default: true, more };
+        testing::container(&mut guest).low_level.syscalls =
+            Syscalls::Deny { includes_default_list: true, extra_rules: more };
         let attempt = "busybox mkfifo /dev/fifo-$$ 2>&1";
         let boot = format!("::sysinit:/bin/sh -c '({attempt}; echo) > /dev/told'\n::once:/bin/sleep 100000\n");
         std::fs::write(guest.container().unwrap().root.path.join("etc/inittab"), boot).unwrap();

@@ -27,7 +27,7 @@ async fn systemd_boots_and_shuts_down() {
     let Some(bed) = TestBed::new() else { return };
     let root = bed.directory.path().join("debian");
     let make = Invocation::new("bash").args(["-euo", "pipefail", "-c", MAKE_ROOT, "bash", root.to_str().unwrap()]);
-    HostRunner.run(make.deadline(Duration::from_secs(480))).await.unwrap();
+    HostRunner.run(make.time_limit(Duration::from_secs(480))).await.unwrap();
     let driver = bed.driver();
     for (sort, nesting) in [(RootKind::Mapped, false), (RootKind::Mapped, true), (RootKind::Privileged, false)] {
         let mut guest = guest(InstanceId(uuid::Uuid::new_v4()), root.clone(), sort);
@@ -42,7 +42,7 @@ async fn systemd_boots_and_shuts_down() {
         driver.stop(guest.id, CLEAN).await.unwrap();
         println!("clean stop {:?}", before.elapsed());
         // At once: systemd may not handle signals yet.
-        guest.start = 2;
+        guest.start_number = 2;
         driver.start(&guest).await.unwrap();
         driver.stop(guest.id, CLEAN).await.unwrap();
         driver.destroy(guest.id).await.unwrap();

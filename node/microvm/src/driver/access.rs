@@ -13,7 +13,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::fs;
 use basalt_vm::agent::{self, Agent, HOST_PORT, Keys};
 use basalt_vm::console;
-use basalt_vm::process::engine_user;
+use basalt_vm::process::engine_uid;
 use basalt_vmm::protocol::{VSOCK_DIRECTORY, VSOCK_SOCKET};
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -42,13 +42,14 @@ impl MicroDriver {
         let agent = self.guest_agent_unless_paused(id).await?;
         let record = self.host.read_record(id)?;
         if let Some(agent) = agent
-            && !record.ignores_agent
-            && let Some(reported_links) = agent.report().await?
+            && !record.skips_agent_metrics
+            && let Some(reported_links) = agent.query_links_and_metrics().await?
         {
             return Ok(reported_links);
         }
-        let links = record.hardware.cards.iter().map(|card| card.tap.guest_link(&card.name, card.mac)).collect();
-        Ok(Links::Reported { links, processes: 0, measured: None })
+        let links =
+            record.hardware.network_cards.iter().map(|card| card.tap.guest_link(&card.name, card.mac)).collect();
+        Ok(Links::Reported { links, process_count: 0, guest_metrics: None })
     }
 
     /// Listens on the socket to which the monitor forwards the guest's calls.
@@ -56,7 +57,7 @@ impl MicroDriver {
         let path = self.host.vsock_path(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
         // Only the engine's user may connect: its id is both the uid and the gid of the socket's owner.
         self.guest_api_sockets
-            .open(id, self.host.directory(id).path(), &path, [engine_user(id); 2])
+            .open(id, self.host.directory(id).path(), &path, [engine_uid(id); 2])
             .map_err(step_error(id, "create the socket of the guest API"))
     }
 }
@@ -117,11 +118,11 @@ impl GuestCalls for MicroDriver {
     }
 
     async fn handshake(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        // `record.state` is the VM's state directory, on its volume.
+        // `record.state_directory` is the VM's state directory, on its volume.
         let keys = self
             .host
             .read_record(id)
-            .and_then(|record| Keys::load_for_driver(id, &record.state))
+            .and_then(|record| Keys::load_for_driver(id, &record.state_directory))
             .map_err(io::Error::other)?;
         Ok(Box::new(agent::accept(stream, &keys).await?))
     }

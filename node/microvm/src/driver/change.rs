@@ -23,11 +23,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Limits of the monitor's process, as opposed to those of the VM.
 pub(super) fn monitor_process_limits(guest: &GuestSpec) -> Limits {
-    Limits { memory: None, processes: None, no_swap: false, hugepages: Default::default(), ..guest.limits.clone() }
+    Limits {
+        memory_bytes: None,
+        processes: None,
+        no_swap: false,
+        hugepages: Default::default(),
+        ..guest.limits.clone()
+    }
 }
 
 fn change_error(id: InstanceId, detail: String) -> Error {
-    Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None }
+    Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail, source: None }
 }
 
 impl MicroDriver {
@@ -35,7 +41,7 @@ impl MicroDriver {
     pub(super) async fn change_guest(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let vm = guest.vm()?;
-        let record = VmRecord { ignores_agent: vm.ignores_agent, ..self.host.read_record(id)? };
+        let record = VmRecord { skips_agent_metrics: vm.skips_agent_metrics, ..self.host.read_record(id)? };
         self.host.write_record(id, &record)?;
         let cgroup = self.host.cgroup(id);
         let mut errors: Vec<Error> =
@@ -52,9 +58,9 @@ impl MicroDriver {
         }
         match self.check_and_build_hardware(guest).await {
             Ok(desired_hardware) => errors.extend(self.change_hardware(id, &record.hardware, &desired_hardware).await),
-            // A configuration without `micro` is no longer that of a microVM. The VM will next start in QEMU, which
+            // A configuration without `microvm` is no longer that of a microVM. The VM will next start in QEMU, which
             // supports it.
-            Err(error) if vm.micro.is_none() => errors.push(change_error(id, error.user_message())),
+            Err(error) if vm.microvm.is_none() => errors.push(change_error(id, error.user_message())),
             Err(error) => errors.push(error),
         }
         Ok(errors)
@@ -73,14 +79,14 @@ impl MicroDriver {
         let mut deferred_changes: Vec<String> =
             changed_devices.into_iter().map(|name| format!("device {name}")).collect();
         deferred_changes
-            .extend((desired_hardware.processors != current_hardware.processors).then(|| LIMITS_CPU.to_string()));
+            .extend((desired_hardware.vcpu_count != current_hardware.vcpu_count).then(|| LIMITS_CPU.to_string()));
         deferred_changes.extend(
-            (desired_hardware.memory > current_hardware.memory)
-                .then(|| format!("{LIMITS_MEMORY} above {} MiB", current_hardware.memory >> 20)),
+            (desired_hardware.memory_bytes > current_hardware.memory_bytes)
+                .then(|| format!("{LIMITS_MEMORY} above {} MiB", current_hardware.memory_bytes >> 20)),
         );
         let deferred_error = |subject| {
             let detail = format!("{subject}: a microVM applies this at its next start");
-            Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail }
+            Error::DeferredToNextStart { id, action: LIVE_UPDATE_STEP, detail }
         };
         let mut errors: Vec<Error> = deferred_changes.into_iter().map(deferred_error).collect();
         // A removal cannot be deferred: the volume would count as unused, and could be deleted while the guest uses it.
@@ -95,7 +101,8 @@ impl MicroDriver {
             let update = Request::UpdateDisk { name: disk.name.clone(), limits: disk.limits };
             errors.extend(self.host.monitor(id).execute(LIVE_UPDATE_STEP, update).await.err());
         }
-        errors.extend(self.balloon_to(id, desired_hardware.memory.min(current_hardware.memory)).await.err());
+        errors
+            .extend(self.balloon_to(id, desired_hardware.memory_bytes.min(current_hardware.memory_bytes)).await.err());
         errors
     }
 
@@ -104,20 +111,23 @@ impl MicroDriver {
         let monitor = self.host.monitor(id);
         let mut lowest_bytes = u64::MAX;
         let mut last_progress_at = Instant::now();
-        monitor.execute(LIVE_UPDATE_STEP, Request::Balloon { memory: target_bytes }).await?;
+        monitor.execute(LIVE_UPDATE_STEP, Request::Balloon { target_bytes }).await?;
         loop {
             let status = monitor.status().await?;
-            if status.memory <= target_bytes {
+            if status.memory_after_balloon_bytes <= target_bytes {
                 return Ok(());
             }
-            if status.memory.saturating_add(MIN_BALLOON_PROGRESS) <= lowest_bytes {
-                (lowest_bytes, last_progress_at) = (status.memory, Instant::now());
+            if status.memory_after_balloon_bytes.saturating_add(MIN_BALLOON_PROGRESS) <= lowest_bytes {
+                (lowest_bytes, last_progress_at) = (status.memory_after_balloon_bytes, Instant::now());
             }
             if status.stage != Stage::Running || last_progress_at.elapsed() > BALLOON_TIMEOUT {
                 let reason = "it is paused, needs the memory, or has no balloon driver";
                 return Err(change_error(
                     id,
-                    format!("limits.memory: the guest still has {} MiB: {reason}", status.memory >> 20),
+                    format!(
+                        "limits.memory: the guest still has {} MiB: {reason}",
+                        status.memory_after_balloon_bytes >> 20
+                    ),
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -128,8 +138,8 @@ impl MicroDriver {
     /// starts.
     async fn update_guest_api_access(&self, guest: &GuestSpec, record: &VmRecord) -> Result<(), Error> {
         let id = guest.id;
-        let config_share = record.state.join("config");
-        let api_access = Access::new(&Keys::load_for_driver(id, &record.state)?, guest.has_api);
+        let config_share = record.state_directory.join("config");
+        let api_access = Access::new(&Keys::load_for_driver(id, &record.state_directory)?, guest.has_guest_api);
         if read_access(&config_share).is_none_or(|current_access| current_access == api_access) {
             return Ok(());
         }

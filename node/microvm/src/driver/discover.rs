@@ -11,7 +11,7 @@ use basalt_model::InstanceId;
 use basalt_model::reason::{Cause, Problem};
 use basalt_vm::console::panic_reason;
 use basalt_vm::launch::failure_reason;
-use basalt_vm::process::{process_of, start_record};
+use basalt_vm::process::{process_from_pid_file, start_record};
 use basalt_vmm::protocol::Stage;
 
 use super::{MicroDriver, VMM_PROGRAM, identity};
@@ -26,19 +26,19 @@ impl MicroDriver {
     /// works on the guest.
     ///
     /// In the record of a start, `init` is the `basalt-vmm` process, `monitor` is the shell that started it, and
-    /// `start` is the number of the start.
+    /// `start_number` is the number of the start.
     pub(super) async fn discover(
         &self,
         id: InstanceId,
         may_resolve_start: bool,
     ) -> Result<(Option<Started>, Option<Process>), Error> {
         let last_start = match self.host.directory(id).read_run().map_err(step_error(id, "read the record"))? {
-            Some(Run { last: last_start, starting: None }) => last_start,
+            Some(Run { last_start, start_in_progress: None }) => last_start,
             run if may_resolve_start => self.resolve_start(id, run.unwrap_or_default()).await?,
-            run => run.and_then(|run| run.last),
+            run => run.and_then(|run| run.last_start),
         };
         let process = last_start.as_ref().and_then(|last_start| {
-            last_start.init.filter(|process| last_start.boot == self.boot_id && process.is_alive())
+            last_start.init.filter(|process| last_start.boot_id == self.boot_id && process.is_alive())
         });
         if let Some((last_start, process)) = last_start.as_ref().zip(process) {
             self.watcher.watch(WatchTarget { id, process: last_start.monitor.unwrap_or(process), init: Some(process) });
@@ -52,15 +52,15 @@ impl MicroDriver {
     async fn resolve_start(
         &self,
         id: InstanceId,
-        Run { last: mut last_start, starting }: Run,
+        Run { mut last_start, start_in_progress: starting }: Run,
     ) -> Result<Option<Started>, Error> {
         let directory = self.host.directory(id);
         let start_number = starting
-            .map(|starting| starting.start)
-            .or(last_start.as_ref().map(|last_start| last_start.start))
+            .map(|starting| starting.start_number)
+            .or(last_start.as_ref().map(|last_start| last_start.start_number))
             .unwrap_or(0);
-        let live_start =
-            process_of(&directory).map(|process| start_record(&directory, start_number, &self.boot_id, process));
+        let live_start = process_from_pid_file(&directory)
+            .map(|process| start_record(&directory, start_number, &self.boot_id, process));
         match (live_start, self.host.monitor(id).status().await.map(|status| status.stage)) {
             (Some(live_start), Err(_)) => return Ok(Some(live_start)),
             (Some(live_start), Ok(Stage::Running | Stage::Paused)) => last_start = Some(live_start),
@@ -74,7 +74,7 @@ impl MicroDriver {
     /// Like [`Self::discover`], for callers that do not hold the lock of the instance.
     async fn discover_unlocked(&self, id: InstanceId) -> Result<(Option<Started>, Option<Process>), Error> {
         let is_starting =
-            self.host.directory(id).read_run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
+            self.host.directory(id).read_run().is_ok_and(|run| run.is_none_or(|run| run.start_in_progress.is_some()));
         let lock = is_starting.then(|| self.locks.try_lock(id)).flatten();
         self.discover(id, lock.is_some()).await
     }
@@ -92,7 +92,7 @@ impl MicroDriver {
                 let crash = || Problem::new(Cause::Crashed, panic_reason(&self.host.directory(id)));
                 (State::Running, status.has_panicked.then(crash))
             }
-            Ok(status) => (State::Frozen, status.problem.as_deref().map(sanitize_message).map(Problem::other)),
+            Ok(status) => (State::Frozen, status.pause_reason.as_deref().map(sanitize_message).map(Problem::other)),
             Err(_) if !process.is_alive() => (State::Stopped, None),
             Err(error) => {
                 tracing::debug!(instance = %id, %error, "assuming the guest is running until its monitor responds or exits");
@@ -108,7 +108,7 @@ impl MicroDriver {
             None => (State::Stopped, None),
             Some(process) => self.query_state(id, process).await,
         };
-        let is_same_boot = last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
+        let is_same_boot = last_start.as_ref().is_some_and(|last_start| last_start.boot_id == self.boot_id);
         if let Some(last_start) = last_start.as_ref()
             && is_same_boot
             && state == State::Stopped
@@ -132,10 +132,10 @@ impl MicroDriver {
             id,
             epoch: stamp.epoch,
             state,
-            start: last_start.as_ref().map_or(0, |last_start| last_start.start),
+            start_number: last_start.as_ref().map_or(0, |last_start| last_start.start_number),
             generation: stamp.generation,
             pid: if state == State::Stopped { None } else { process.map(|process| process.pid) },
-            started_at: last_start.map(|last_start| last_start.at),
+            started_at: last_start.map(|last_start| last_start.started_at),
             started_in_this_boot: is_same_boot,
             failure: problem,
         })

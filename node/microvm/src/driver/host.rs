@@ -25,12 +25,15 @@ const RECORD_FILE: &str = "machine.json";
 pub(super) struct VmRecord {
     pub(super) hardware: Hardware,
     /// The VM's state directory, on its volume.
-    pub(super) state: PathBuf,
+    #[serde(rename = "state")]
+    pub(super) state_directory: PathBuf,
     /// Whether the guest agent's metrics are not requested.
-    pub(super) ignores_agent: bool,
+    #[serde(rename = "ignores_agent")]
+    pub(super) skips_agent_metrics: bool,
     /// Whether the VM resumes from a migration or from saved memory, but has not run here yet. Its interfaces may be
     /// down.
-    pub(super) arrives: bool,
+    #[serde(rename = "arrives")]
+    pub(super) awaits_first_resume: bool,
 }
 
 /// The paths and services of the host that the driver shares with its tasks.
@@ -88,8 +91,8 @@ impl Host {
 
     /// Client of a guest's agent, which may not be running.
     pub(super) fn guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
-        let keys = Keys::load_for_driver(id, &self.read_record(id)?.state)?;
-        Agent::new(id, Transport::Socket(self.vsock_path(id, VSOCK_SOCKET)), &keys)
+        let keys = Keys::load_for_driver(id, &self.read_record(id)?.state_directory)?;
+        Agent::new(id, Transport::VmmSocket(self.vsock_path(id, VSOCK_SOCKET)), &keys)
             .map_err(|error| error.into_driver_error(id))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   source                                                       target
-//!     the monitor reports changed disk blocks       == disk ===>   this driver writes them          see `disk`
+//!     the monitor reports changed disk blocks       == disk ===>   this driver writes them          see `root_disk_stream`
 //!     the monitor sends dirty pages repeatedly      == memory =>   an empty monitor loads them      see `send`
 //!     paused: the last changes, pages and the state ===========>   paused, ready to run
 //! ```
@@ -80,11 +80,12 @@ impl MicroDriver {
                 let file = File::options().read(true).write(is_writable).open(path);
                 Ok((name, file.map_err(step_error(id, "open its disk"))?, connection))
             };
-            let root_connection =
-                connections.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
+            let root_connection = connections
+                .root_disk_stream
+                .ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
             let disk_connections =
-                std::iter::once((ROOT_DISK_NAME.to_owned(), root_connection)).chain(connections.volumes);
-            Ok((connections.memory, disk_connections.map(open_disk).collect::<Result<_, Error>>()?))
+                std::iter::once((ROOT_DISK_NAME.to_owned(), root_connection)).chain(connections.volume_streams);
+            Ok((connections.memory_stream, disk_connections.map(open_disk).collect::<Result<_, Error>>()?))
         })
     }
 
@@ -128,16 +129,16 @@ impl Migratable for MicroDriver {
         let mismatch_message =
             || format!("device {name} was added or changed, but this is not applied to the VM: restart it first");
         disks.iter().find(is_same_disk).ok_or_else(|| Error::Unsupported(mismatch_message()))?;
-        self.host.monitor(id).execute("follow its disk", Request::Track { name }).await
+        self.host.monitor(id).execute("follow its disk", Request::TrackDiskChanges { name }).await
     }
 
     async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
         let source_vm = parse_description(description)?;
-        let is_copy = source_vm.identity != Some(guest.id);
+        let is_copy = source_vm.identity_instance_id != Some(guest.id);
         let hardware = self.check_and_build_hardware(guest).await?.adapt_to_saved(&source_vm.hardware, is_copy);
         let hardware = hardware.map_err(|reason| Error::Unsupported(format!("{reason}: restart it first")))?;
-        self.create_vm(guest, StartPlan { hardware, source: MemorySource::Migration, is_copy }, None).await?;
+        self.create_vm(guest, StartPlan { hardware, memory_source: MemorySource::Migration, is_copy }, None).await?;
         // Flush now, as most of the disk was just copied. A later flush would add to the downtime.
         self.sync_disks(guest.id).await
     }
@@ -163,7 +164,7 @@ impl Migratable for MicroDriver {
 
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error> {
         // Skip interfaces on bridges: they have no filters here yet.
-        for card in self.host.read_record(id)?.hardware.cards.iter().filter(|card| card.tap.bridge.is_none()) {
+        for card in self.host.read_record(id)?.hardware.network_cards.iter().filter(|card| card.tap.bridge.is_none()) {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
         Ok(())
@@ -194,8 +195,8 @@ impl Migratable for MicroDriver {
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
         self.require_running(id).await?;
         self.resume_guest(id).await?;
-        // `Stay` makes the monitor stop tracking changes for the migration.
-        self.host.monitor(id).execute("resume", Request::Stay).await
+        // `AbortMigration` makes the monitor stop tracking changes for the migration.
+        self.host.monitor(id).execute("resume", Request::AbortMigration).await
     }
 
     /// The monitor ends the migration when the guest resumes, and starts over at the next one.

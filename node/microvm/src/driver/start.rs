@@ -24,7 +24,7 @@ use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{fs, ignore_missing};
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, with_status_file};
-use basalt_vm::process::{process_of, start_record};
+use basalt_vm::process::{process_from_pid_file, start_record};
 use basalt_vm::share;
 use basalt_vmm::protocol::{Request, VSOCK_DIRECTORY, VSOCK_SOCKET};
 
@@ -44,7 +44,7 @@ const CONFIG_FILE: &str = "vmm.json";
 #[derive(Debug)]
 pub(super) enum MemorySource {
     /// The VM boots a kernel.
-    Kernel,
+    KernelBoot,
     SavedFile(Arc<File>),
     /// The source of a live migration sends the memory.
     Migration,
@@ -54,7 +54,7 @@ pub(super) enum MemorySource {
 #[derive(Debug)]
 pub(super) struct StartPlan {
     pub(super) hardware: Hardware,
-    pub(super) source: MemorySource,
+    pub(super) memory_source: MemorySource,
     /// Whether the memory comes from another instance, so that the guest needs a new identity.
     pub(super) is_copy: bool,
 }
@@ -66,7 +66,7 @@ impl MicroDriver {
         let id = guest.id;
         let old_stamp = self.host.read_stamp(id)?;
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
-            return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
+            return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         // `discover` returns the record of the last start, and the monitor process if it is alive.
         let failure = match old_stamp.is_some() && self.discover(id, true).await?.1.is_some() {
@@ -74,10 +74,10 @@ impl MicroDriver {
             true => Error::from_failed_changes(self.change_guest(guest).await?),
             false => self.check_and_build_hardware(guest).await.map(|_| None)?,
         };
-        let host_names = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
+        let host_names = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
         // A partly applied configuration is recorded without a generation.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
-        let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
+        let stamp = Stamp { id, epoch: guest.epoch, generation, host_interface_names: host_names };
         if old_stamp.as_ref() != Some(&stamp) {
             self.write_stamp(stamp).await?;
         }
@@ -102,15 +102,15 @@ impl MicroDriver {
         let hardware = Hardware::for_boot(guest)?;
         let vm = guest.vm()?;
         self.probe_vmm_once().await?;
-        if hardware.memory > host::total_memory_bytes() {
-            let requested_mib = hardware.memory >> 20;
+        if hardware.memory_bytes > host::total_memory_bytes() {
+            let requested_mib = hardware.memory_bytes >> 20;
             let host_mib = host::total_memory_bytes() >> 20;
             return Err(Error::Host(format!("limits.memory is {requested_mib} MiB, and this host has {host_mib} MiB")));
         }
-        if vm.agent_cd.is_some() {
+        if vm.agent_cd_device.is_some() {
             cd::check().map_err(Error::Host)?;
         }
-        let files = vm.micro.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
+        let files = vm.microvm.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
         for (key, path) in files {
             if let Some(path) = path.as_ref().filter(|path| !fs::is_file(path)) {
                 return Err(Error::Host(format!("{key}: this member has no file {}", path.display())));
@@ -130,14 +130,14 @@ impl MicroDriver {
         let id = guest.id;
         let stamp = self.host.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         if stamp.epoch != guest.epoch {
-            return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
+            return Err(Error::EpochMismatch { id, found: stamp.epoch, given: guest.epoch });
         }
         let last_start = match self.discover(id, true).await? {
-            (Some(last_start), Some(_)) if last_start.start == guest.start => return Ok(()),
+            (Some(last_start), Some(_)) if last_start.start_number == guest.start_number => return Ok(()),
             (Some(last_start), Some(_)) => {
                 return Err(step_error(id, "start")(io::Error::other(format!(
                     "it is still running (start {})",
-                    last_start.start
+                    last_start.start_number
                 ))));
             }
             (last_start, _) => last_start,
@@ -145,7 +145,11 @@ impl MicroDriver {
         let hardware = self.check_and_build_hardware(guest).await?;
         let Some(plan) = self.plan_from_saved_memory(guest, &hardware).await? else {
             return self
-                .create_vm(guest, StartPlan { hardware, source: MemorySource::Kernel, is_copy: false }, last_start)
+                .create_vm(
+                    guest,
+                    StartPlan { hardware, memory_source: MemorySource::KernelBoot, is_copy: false },
+                    last_start,
+                )
                 .await;
         };
         // The VM resumes with its saved hardware. Clear the generation, so that later changes are applied once it runs.
@@ -171,7 +175,7 @@ impl MicroDriver {
         let directory = self.host.directory(guest.id);
         self.host.remove_cgroups(id).await?;
         share::prepare(&*self.host.runner, guest, Vec::new()).await?;
-        let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
+        let starting = Starting { start_number: guest.start_number, boot_id: self.boot_id.clone() };
         directory.write_starting(previous_start.clone(), starting).map_err(step_error(id, "write the record"))?;
         let creation = async {
             self.launch_monitor(guest, &plan).await?;
@@ -185,13 +189,13 @@ impl MicroDriver {
                 return Err(error);
             }
         };
-        let saved_memory = match plan.source {
+        let saved_memory = match plan.memory_source {
             MemorySource::SavedFile(file) => Some(file),
-            MemorySource::Kernel | MemorySource::Migration => None,
+            MemorySource::KernelBoot | MemorySource::Migration => None,
         };
         self.running_guests.supervise(id, process, saved_memory);
         directory
-            .write_run(Some(start_record(&directory, guest.start, &self.boot_id, process)))
+            .write_run(Some(start_record(&directory, guest.start_number, &self.boot_id, process)))
             .map_err(step_error(id, "write the record"))?;
         self.discover(id, true).await.map(drop)
     }
@@ -203,13 +207,13 @@ impl MicroDriver {
         let directory = self.host.directory(guest.id);
         let cgroup_procs_files = self.create_cgroup(guest)?;
         let hardware = plan.hardware.clone();
-        let resumes_from_memory = !matches!(plan.source, MemorySource::Kernel);
+        let resumes_from_memory = !matches!(plan.memory_source, MemorySource::KernelBoot);
         let record = VmRecord {
             hardware,
-            state: vm.state_directory.clone(),
-            ignores_agent: vm.ignores_agent,
+            state_directory: vm.state_directory.clone(),
+            skips_agent_metrics: vm.skips_agent_metrics,
             // Stays set until a VM that resumes from saved memory or a migration has run here.
-            arrives: resumes_from_memory,
+            awaits_first_resume: resumes_from_memory,
         };
         self.host.write_record(id, &record)?;
         let config = plan.hardware.monitor_config(guest, directory.path())?;
@@ -220,7 +224,7 @@ impl MicroDriver {
             // Keep the previous log: `boot.autorestart` restarts the VM before users can ask why it stopped.
             ignore_missing(fs::rename(directory.file(LOG_FILE), directory.file("vmm.log.old")))?;
             fs::create_dir_all(directory.file(VSOCK_DIRECTORY))?;
-            if matches!(plan.source, MemorySource::SavedFile(_)) {
+            if matches!(plan.memory_source, MemorySource::SavedFile(_)) {
                 // Marks that the guest's clock still shows the time at which its memory was saved.
                 fs::create(directory.file(CLOCK_BEHIND_MARKER))?;
             }
@@ -239,7 +243,8 @@ impl MicroDriver {
             &directory.file("status"),
             arguments.map(|word| word.to_string_lossy().into_owned()).into(),
         );
-        let launch = Launch { cgroup_files: &cgroup_procs_files, log: &directory.file(LOG_FILE), socket, command };
+        let launch =
+            Launch { cgroup_procs_files: &cgroup_procs_files, log_path: &directory.file(LOG_FILE), socket, command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))
     }
 
@@ -249,19 +254,19 @@ impl MicroDriver {
         let runner = &*self.host.runner;
         // The monitor has created its taps by the time it answers.
         monitor.request::<serde::de::IgnoredAny>("start", Request::Status).await?;
-        let process = process_of(&monitor.directory).ok_or(Error::NotRunning { id })?;
-        for card in &plan.hardware.cards {
-            match plan.source {
+        let process = process_from_pid_file(&monitor.directory).ok_or(Error::NotRunning { id })?;
+        for card in &plan.hardware.network_cards {
+            match plan.memory_source {
                 // Register early, while the guest still runs on the source: the network needs a moment to learn of the
                 // port.
                 MemorySource::Migration => card.tap.register(runner).await,
-                MemorySource::Kernel | MemorySource::SavedFile(_) => {
+                MemorySource::KernelBoot | MemorySource::SavedFile(_) => {
                     card.tap.attach(runner).await.map_err(command_error(id, "attach to the network"))?
                 }
             }
         }
-        match &plan.source {
-            MemorySource::Kernel => {
+        match &plan.memory_source {
+            MemorySource::KernelBoot => {
                 monitor.execute("start", Request::Boot).await?;
                 monitor.execute("start", Request::Resume).await?;
             }
@@ -289,19 +294,19 @@ impl MicroDriver {
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_record(id)?;
         // Delete the saved memory, which will no longer match the disk.
-        let state_directory = record.state.clone();
+        let state_directory = record.state_directory.clone();
         run_blocking(move || saved::remove(&state_directory))
             .await
             .map_err(step_error(id, "delete its saved memory"))?;
-        if !record.arrives {
+        if !record.awaits_first_resume {
             return self.host.monitor(id).execute("resume", Request::Resume).await;
         }
-        for card in &record.hardware.cards {
+        for card in &record.hardware.network_cards {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
         self.host.monitor(id).execute("resume", Request::Resume).await?;
         self.running_guests.announce_on_networks(id);
-        self.host.write_record(id, &VmRecord { arrives: false, ..record })
+        self.host.write_record(id, &VmRecord { awaits_first_resume: false, ..record })
     }
 }
 

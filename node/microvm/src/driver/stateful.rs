@@ -36,8 +36,8 @@ impl MicroDriver {
         Ok(Description {
             engine: Engine::Vmm.as_str().to_owned(),
             // A copy has no identity of its own as long as the guest still has that of its source.
-            identity: if identity::is_pending(&self.host.directory(id)) { None } else { Some(id) },
-            processor: self.host.monitor(id).request("describe it", Request::Processor).await?,
+            identity_instance_id: if identity::is_pending(&self.host.directory(id)) { None } else { Some(id) },
+            processor: self.host.monitor(id).request("describe it", Request::DescribeProcessor).await?,
             hardware: self.host.read_record(id)?.hardware,
         })
     }
@@ -53,7 +53,7 @@ impl MicroDriver {
         let refusal_message =
             |reason: String| format!("it cannot restore its saved memory: {reason}. {DISCARD_MEMORY_HINT}");
         let unreadable_error = |error: std::io::Error| Error::Unsupported(refusal_message(error.to_string()));
-        let Some(Header { content: content_id, vm: description, .. }) =
+        let Some(Header { content_id, vm_description: description, .. }) =
             read_header(&directory).await.map_err(unreadable_error)?
         else {
             return Ok(None);
@@ -63,7 +63,7 @@ impl MicroDriver {
             // This is a host error, because another member may be able to resume the VM.
             return Err(Error::Host(refusal_message(format!("on this member, {reason}"))));
         }
-        let is_copy = description.identity != Some(guest.id);
+        let is_copy = description.identity_instance_id != Some(guest.id);
         let hardware = boot_hardware
             .adapt_to_saved(&description.hardware, is_copy)
             .map_err(|reason| Error::Unsupported(refusal_message(reason)))?;
@@ -74,20 +74,20 @@ impl MicroDriver {
         };
         Ok(Some(StartPlan {
             hardware,
-            source: MemorySource::SavedFile(run_blocking(open_memory).await.map_err(unreadable_error)?),
+            memory_source: MemorySource::SavedFile(run_blocking(open_memory).await.map_err(unreadable_error)?),
             is_copy,
         }))
     }
 
     async fn write_memory(&self, id: InstanceId, header: Header, max_bytes: Option<u64>) -> Result<(), Error> {
-        let state_directory_for_commit = self.host.read_record(id)?.state;
+        let state_directory_for_commit = self.host.read_record(id)?.state_directory;
         let state_directory = state_directory_for_commit.clone();
         let file = run_blocking(move || saved::create_memory_file(&state_directory))
             .await
             .map_err(step_error(id, SAVE_STEP))?;
         self.host
             .monitor(id)
-            .request_with_file::<()>(SAVE_STEP, Request::Save { limit: max_bytes }, Some(file.as_fd()))
+            .request_with_file::<()>(SAVE_STEP, Request::Save { max_bytes }, Some(file.as_fd()))
             .await?;
         run_blocking(move || saved::commit(&state_directory_for_commit, &header))
             .await
@@ -107,8 +107,10 @@ impl Stateful for MicroDriver {
         if let Some(disk) = description.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
             return refuse(format!("disk {} would no longer match it: make it read-only, or remove it", disk.name));
         }
-        // `name` is the agent's id for the saved memory and may be reused; `content` identifies this particular save.
-        let result = self.write_memory(id, Header { name, content: Uuid::new_v4(), vm: description }, max_bytes).await;
+        // `name` is the agent's id for the saved memory and may be reused; `content_id` identifies this particular save.
+        let result = self
+            .write_memory(id, Header { name, content_id: Uuid::new_v4(), vm_description: description }, max_bytes)
+            .await;
         if result.is_err()
             && let Err(error) = self.resume_guest(id).await
         {

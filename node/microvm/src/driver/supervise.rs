@@ -12,7 +12,7 @@ use std::time::Duration;
 use basalt_driver::Event;
 use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
-use basalt_runtime::{BoxError, Task, chain, fs, spawn};
+use basalt_runtime::{BoxError, Task, error_chain, fs, spawn};
 use basalt_vm::agent::{cd, mark_templates_written, read_access, set_clock};
 use basalt_vmm::protocol::{Notice, Request};
 use parking_lot::Mutex;
@@ -96,13 +96,14 @@ async fn update_resumed_guest(host: &Host, id: InstanceId, process: Process) {
     let clock_marker = host.directory(id).file(CLOCK_BEHIND_MARKER);
     if fs::exists(&clock_marker) {
         set_clock(id, || host.guest_agent(id).ok()).await;
-        // The guest agent has not reread its configuration share since the memory was saved. `record.state` is the VM's
+        // The guest agent has not reread its configuration share since the memory was saved. `record.state_directory` is the VM's
         // state directory.
-        let api_access = host.read_record(id).ok().and_then(|record| read_access(&record.state.join("config")));
+        let api_access =
+            host.read_record(id).ok().and_then(|record| read_access(&record.state_directory.join("config")));
         if let Some((agent, api_access)) = host.guest_agent(id).ok().zip(api_access)
             && let Err(error) = agent.set_access(&api_access).await
         {
-            tracing::info!(instance = %id, error = chain(&error), "the guest API keeps its saved settings until the guest agent starts");
+            tracing::info!(instance = %id, error = error_chain(&error), "the guest API keeps its saved settings until the guest agent starts");
         }
         let _ = fs::remove_file(clock_marker);
     }
@@ -112,10 +113,10 @@ async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id:
     loop {
         if let Ok(mut notices) = host.monitor(id).send(&Request::Watch, None).await {
             while let Ok(notice) = notices.next_notice().await {
-                if let Notice::Rebooted { agent_began } = notice
+                if let Notice::Rebooted { had_agent_started: agent_began } = notice
                     && let Err(error) = update_share(host, id, agent_began).await
                 {
-                    tracing::warn!(instance = %id, error = chain(&*error), "the guest may write its template files again");
+                    tracing::warn!(instance = %id, error = error_chain(&*error), "the guest may write its template files again");
                 }
                 // Wake the agent also after a reboot, which clears a reported panic. Without a receiver, no one needs
                 // the event.
@@ -130,11 +131,11 @@ async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id:
 /// again.
 async fn update_share(host: &Host, id: InstanceId, has_agent_started: bool) -> Result<(), BoxError> {
     let record = host.read_record(id)?;
-    let config_share = record.state.join("config");
+    let config_share = record.state_directory.join("config");
     run_blocking(move || mark_templates_written(&config_share, has_agent_started).map_err(io::Error::other)).await?;
     // The guest agent's CD, if the VM has one, holds a copy of the share.
-    if record.hardware.disks.iter().any(|disk| disk.path == cd::image_path(&record.state)) {
-        cd::write(&*host.runner, &record.state).await
+    if record.hardware.disks.iter().any(|disk| disk.path == cd::image_path(&record.state_directory)) {
+        cd::write(&*host.runner, &record.state_directory).await
     } else {
         Ok(())
     }

@@ -18,7 +18,7 @@ pub(super) type DomainName = Name<Vec<u8>>;
 pub(super) type WireRecord = Record<DomainName, UnknownRecordData<Vec<u8>>>;
 
 /// Parses a name that has no trailing dot. `None` if DNS cannot represent it.
-pub(super) fn name(text: &str) -> Option<DomainName> {
+pub(super) fn parse_name(text: &str) -> Option<DomainName> {
     match text {
         "" => Some(Name::root_vec()),
         text => Name::vec_from_str(text).ok(),
@@ -75,12 +75,12 @@ pub(super) fn soa(zone: &Zone, serial: u32) -> Option<WireRecord> {
 
 fn record(owner_name: &str, ttl: u32, kind: Rtype, data: Vec<u8>) -> Option<WireRecord> {
     let data = UnknownRecordData::from_octets(kind, data).ok()?;
-    Some(Record::new(name(owner_name)?, Class::IN, Ttl::from_secs(ttl), data))
+    Some(Record::new(parse_name(owner_name)?, Class::IN, Ttl::from_secs(ttl), data))
 }
 
 /// Names in record data are not compressed: not all types allow it (RFC 3597, 4).
 fn put_name(rdata: &mut Vec<u8>, text: &str) -> Option<()> {
-    rdata.extend(name(text)?.as_slice());
+    rdata.extend(parse_name(text)?.as_slice());
     Some(())
 }
 

@@ -101,7 +101,7 @@ impl ZoneSet {
 
 /// DNS compares key names case-insensitively; here they are all in lower case.
 fn key_name(text: &str) -> Option<KeyName> {
-    wire::name(&text.to_ascii_lowercase())?.try_to_name().ok()
+    wire::parse_name(&text.to_ascii_lowercase())?.try_to_name().ok()
 }
 
 /// For each zone: its serial, and the content that the serial stands for (the name servers in order, and the other

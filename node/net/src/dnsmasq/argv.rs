@@ -19,11 +19,11 @@ pub(super) struct Files {
     pub(super) pid: PathBuf,
     pub(super) leases: PathBuf,
     /// The static DHCP leases.
-    pub(super) hosts: PathBuf,
+    pub(super) static_leases: PathBuf,
     /// The DNS names of guests.
     pub(super) names: PathBuf,
     /// The DNS names of the guests of all hosts, if the network spans several.
-    pub(super) all_names: PathBuf,
+    pub(super) cluster_names: PathBuf,
     /// DHCP options.
     pub(super) options: PathBuf,
     /// The configuration of dnsmasq's DHCP tags, which are unrelated to the tag in the environment.
@@ -39,7 +39,7 @@ pub(super) fn pid_file_argument(path: &std::path::Path) -> String {
 
 /// Returns the value of [`TAG_VARIABLE`]. It covers what dnsmasq reads only at startup: the interface index, the
 /// addresses and the user's `lines`.
-pub(super) fn tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String {
+pub(super) fn environment_tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String {
     let mut tag = format!("{} {index}", spec.name);
     // Writing to a string cannot fail.
     if let Some(net) = spec.ipv4 {
@@ -79,7 +79,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
         args.push(format!("--interface-name=_gateway.{domain},{bridge}"));
         args.push(format!("--addn-hosts={}", files.names.display()));
         // `span` is set if other hosts have this network too.
-        args.extend(spec.span.as_ref().map(|_| format!("--addn-hosts={}", files.all_names.display())));
+        args.extend(spec.span.as_ref().map(|_| format!("--addn-hosts={}", files.cluster_names.display())));
     }
     let count_before_dhcp = args.len();
     args.extend(dhcp4_arguments(spec));
@@ -87,7 +87,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
     if args.len() > count_before_dhcp {
         args.extend([
             format!("--dhcp-leasefile={}", files.leases.display()),
-            format!("--dhcp-hostsfile={}", files.hosts.display()),
+            format!("--dhcp-hostsfile={}", files.static_leases.display()),
             format!("--dhcp-lease-max={}", lease_limit(spec)),
             "--dhcp-authoritative".to_owned(),
             "--dhcp-no-override".to_owned(),
@@ -101,7 +101,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
             args.push(format!("--dhcp-optsfile={}", files.options.display()));
             args.push(format!("--conf-file={}", files.tags.display()));
         }
-        if !spec.dns_client_names {
+        if !spec.allows_client_host_names {
             // Ignore the names that clients send: otherwise one could take over the name of another.
             args.push("--dhcp-ignore-names".to_owned());
         }
@@ -233,7 +233,16 @@ mod tests {
         let names = file("names");
         let lines = (!spec.raw_dnsmasq.is_empty()).then(|| file("lines"));
         let [all_names, options, tags] = ["all", "options", "tags"].map(file);
-        let files = Files { pid, leases, hosts, names, all_names, options, tags, user_lines: lines };
+        let files = Files {
+            pid,
+            leases,
+            static_leases: hosts,
+            names,
+            cluster_names: all_names,
+            options,
+            tags,
+            user_lines: lines,
+        };
         args(spec, &files, "dnsmasq").join("\n")
     }
 
@@ -321,7 +330,7 @@ mod tests {
             dns_servers: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
             dns_search: vec![DnsName::new("lab").unwrap(), DnsName::new("example.org").unwrap()],
             ipv4_dhcp_routes: vec![("10.9.0.0/16".parse().unwrap(), "10.1.2.9".parse().unwrap())],
-            dns_client_names: true,
+            allows_client_host_names: true,
             ..spec()
         };
         let lines = text(&spec);
@@ -371,9 +380,13 @@ mod tests {
 
     #[test]
     fn tags_name_the_interface_and_its_addresses() {
-        assert_eq!(tag(&spec(), 7, None), "br0 7 10.1.2.1/24");
+        assert_eq!(environment_tag(&spec(), 7, None), "br0 7 10.1.2.1/24");
         let both = BridgeSpec { ipv6: "fd00:1::1/64".parse().ok(), ..spec() };
-        assert_eq!(tag(&both, 7, None), "br0 7 10.1.2.1/24 fd00:1::1/64");
-        assert_ne!(tag(&both, 7, Some("no-resolv")), tag(&both, 7, Some("no-hosts")), "changed lines need a restart");
+        assert_eq!(environment_tag(&both, 7, None), "br0 7 10.1.2.1/24 fd00:1::1/64");
+        assert_ne!(
+            environment_tag(&both, 7, Some("no-resolv")),
+            environment_tag(&both, 7, Some("no-hosts")),
+            "changed lines need a restart"
+        );
     }
 }

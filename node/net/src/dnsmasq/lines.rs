@@ -83,7 +83,7 @@ pub(super) fn record_failing_lines(state: &StateDirectory, spec: &BridgeSpec, li
 }
 
 fn not_applied_error(spec: &BridgeSpec, reason: &str) -> Error {
-    Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not applied: {reason}") }
+    Error::PartlyApplied { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not applied: {reason}") }
 }
 
 #[cfg(test)]

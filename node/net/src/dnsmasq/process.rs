@@ -9,14 +9,14 @@ use basalt_runtime::fs;
 
 use super::argv;
 use crate::IfName;
-use crate::process::{same_namespace, words};
+use crate::process::{is_in_same_namespace, split_nul_separated};
 
 #[derive(Debug)]
 pub(super) struct Daemon {
     pub(super) pid: i32,
     args: Vec<String>,
     /// The value of the environment variable `TAG_VARIABLE`: the bridge, and the settings that dnsmasq was started for.
-    tag: Option<String>,
+    environment_tag: Option<String>,
     /// Whether the process is in the agent's network namespace.
     in_our_namespace: bool,
 }
@@ -24,7 +24,7 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Whether the process runs in the agent's network namespace with exactly these arguments and this tag.
     pub(super) fn matches_invocation(&self, args: &[String], tag: &str) -> bool {
-        self.in_our_namespace && self.args == args && self.tag.as_deref() == Some(tag)
+        self.in_our_namespace && self.args == args && self.environment_tag.as_deref() == Some(tag)
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) fn from_pid_file(pid_file: &Path) -> Option<Daemon> {
 pub(super) fn find(pid_file: &Path, bridge: &IfName) -> io::Result<Vec<Daemon>> {
     let pid_file_argument = argv::pid_file_argument(pid_file);
     let is_match = |daemon: &Daemon| {
-        let served_bridge = daemon.tag.as_deref().and_then(|tag| tag.split(' ').next());
+        let served_bridge = daemon.environment_tag.as_deref().and_then(|tag| tag.split(' ').next());
         daemon.args.contains(&pid_file_argument) || (daemon.in_our_namespace && served_bridge == Some(bridge.as_str()))
     };
     let mut daemons = Vec::new();
@@ -52,21 +52,21 @@ pub(super) fn find(pid_file: &Path, bridge: &IfName) -> io::Result<Vec<Daemon>> 
 }
 
 fn inspect(pid: i32) -> Option<Daemon> {
-    let command = words(&fs::read(format!("/proc/{pid}/cmdline")).ok()?);
+    let command = split_nul_separated(&fs::read(format!("/proc/{pid}/cmdline")).ok()?);
     let (program, args) = command.split_first()?;
     let name = Path::new(program).file_name()?.to_str()?;
     if name != argv::PROGRAM {
         return None;
     }
-    if !same_namespace(pid, "pid") {
+    if !is_in_same_namespace(pid, "pid") {
         return None;
     }
-    let environment = words(&fs::read(format!("/proc/{pid}/environ")).ok()?);
+    let environment = split_nul_separated(&fs::read(format!("/proc/{pid}/environ")).ok()?);
     let tag = environment.iter().find_map(|pair| {
         let value = pair.strip_prefix(argv::TAG_VARIABLE)?.strip_prefix('=')?;
         Some(value.to_owned())
     });
-    Some(Daemon { pid, args: args.to_vec(), tag, in_our_namespace: same_namespace(pid, "net") })
+    Some(Daemon { pid, args: args.to_vec(), environment_tag: tag, in_our_namespace: is_in_same_namespace(pid, "net") })
 }
 
 /// Whether a process still runs. An exiting process counts, because its sockets are still open although its argument

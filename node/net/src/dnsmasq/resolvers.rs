@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use basalt_runtime::{CommandRunner, Invocation, chain};
+use basalt_runtime::{CommandRunner, Invocation, error_chain};
 use ipnet::IpNet;
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
@@ -38,7 +38,7 @@ const MAX_NEW_IDLE_RESOLVERS: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct BridgeSettings {
     /// The interface index of the bridge.
-    index: u32,
+    interface_index: u32,
     /// The addresses of the bridge.
     gateways: Vec<IpNet>,
     domain: Option<DnsName>,
@@ -55,7 +55,7 @@ struct Resolver {
 #[derive(Debug)]
 pub struct Resolvers {
     runner: Arc<dyn CommandRunner>,
-    state: StateDirectory,
+    state_directory: StateDirectory,
     has_read_recorded_ports: bool,
     ports: ResolverPorts,
     running_resolvers: BTreeMap<GroupId, Resolver>,
@@ -69,7 +69,7 @@ impl Resolvers {
     pub(crate) fn new(runner: Arc<dyn CommandRunner>, state: StateDirectory) -> Self {
         Resolvers {
             runner,
-            state,
+            state_directory: state,
             has_read_recorded_ports: false,
             ports: BTreeMap::new(),
             running_resolvers: BTreeMap::new(),
@@ -82,7 +82,7 @@ impl Resolvers {
     /// safe, so failures of a process are only logged.
     pub async fn ensure(&mut self, policy: &Policy, scope: CheckScope) -> Result<ResolverPorts, Error> {
         if !self.has_read_recorded_ports {
-            self.ports = recorded_ports(&self.state).await;
+            self.ports = recorded_ports(&self.state_directory).await;
             self.has_read_recorded_ports = true;
         }
         self.has_deferred_work = false;
@@ -108,7 +108,7 @@ impl Resolvers {
             let is_current = self
                 .running_resolvers
                 .get(id)
-                .is_some_and(|resolver| resolver.settings == *settings && resolver.names == group.names);
+                .is_some_and(|resolver| resolver.settings == *settings && resolver.names == group.resolvable_names);
             // With `CheckScope::Changes`, the host is assumed to be as the last pass left it.
             if is_current && scope == CheckScope::Changes {
                 continue;
@@ -119,7 +119,8 @@ impl Resolvers {
                     continue;
                 }
             }
-            self.serve(id, Resolver { settings: settings.clone(), names: group.names.clone() }, !is_current).await;
+            self.serve(id, Resolver { settings: settings.clone(), names: group.resolvable_names.clone() }, !is_current)
+                .await;
         }
         // If no process could be started, another call would fail too.
         self.has_deferred_work = new_idle_count > MAX_NEW_IDLE_RESOLVERS && self.ports.len() > count_before;
@@ -137,7 +138,7 @@ impl Resolvers {
             let Some(port) = self.allocate_port(id) else { break };
             match start_or_adopt(
                 &*self.runner,
-                &self.state.subdirectory(&port.to_string()),
+                &self.state_directory.subdirectory(&port.to_string()),
                 id,
                 &resolver,
                 port,
@@ -150,7 +151,7 @@ impl Resolvers {
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(project = id.project, port, error = chain(&error), "cannot serve its names");
+                    tracing::warn!(project = id.project, port, error = error_chain(&error), "cannot serve its names");
                     self.remove(id).await;
                 }
             }
@@ -173,13 +174,13 @@ impl Resolvers {
     async fn remove(&mut self, id: &GroupId) {
         self.running_resolvers.remove(id);
         let Some(port) = self.ports.remove(id) else { return };
-        let state = self.state.subdirectory(&port.to_string());
+        let state = self.state_directory.subdirectory(&port.to_string());
         let removal = async {
             stop(&state, &id.bridge).await?;
             state.run_blocking(StateDirectory::remove).await
         };
         if let Err(error) = removal.await {
-            tracing::warn!(project = id.project, port, error = chain(&error), "cannot remove its name server");
+            tracing::warn!(project = id.project, port, error = error_chain(&error), "cannot remove its name server");
         }
     }
 }
@@ -187,7 +188,7 @@ impl Resolvers {
 /// Returns the groups that have a directory, with their ports.
 pub(crate) async fn recorded_ports(state: &StateDirectory) -> ResolverPorts {
     state.run_blocking(read_ports).await.unwrap_or_else(|error| {
-        tracing::warn!(error = chain(&error), "cannot list the name servers of projects");
+        tracing::warn!(error = error_chain(&error), "cannot list the name servers of projects");
         ResolverPorts::new()
     })
 }
@@ -218,8 +219,10 @@ async fn bridge_settings(policy: &Policy) -> Result<BTreeMap<IfName, BridgeSetti
         let Some(link) = netlink::link(name).await.map_err(to_error)? else { continue };
         let gateways = gateways(&link);
         if !gateways.is_empty() {
-            bridge_settings
-                .insert(name.clone(), BridgeSettings { index: link.index, gateways, domain: bridge.domain.clone() });
+            bridge_settings.insert(
+                name.clone(),
+                BridgeSettings { interface_index: link.index, gateways, domain: bridge.domain.clone() },
+            );
         }
     }
     Ok(bridge_settings)
@@ -228,7 +231,7 @@ async fn bridge_settings(policy: &Policy) -> Result<BTreeMap<IfName, BridgeSetti
 fn gateways(link: &Link) -> Vec<IpNet> {
     let global_addresses = link.addresses.iter().filter(|address| address.scope == Scope::Global);
     let mut gateways: Vec<IpNet> =
-        global_addresses.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()).collect();
+        global_addresses.filter_map(|address| IpNet::new(address.ip, address.prefix_length).ok()).collect();
     gateways.sort();
     gateways
 }
@@ -280,7 +283,7 @@ async fn start_or_adopt(
 ) -> Result<(), Error> {
     let group_text = format!("{} {}", id.bridge, id.project);
     // The environment tag must not begin with the name of the bridge, which identifies the bridge's own dnsmasq.
-    let tag = format!(".resolver {} {:?}", resolver.settings.index, resolver.settings.gateways);
+    let tag = format!(".resolver {} {:?}", resolver.settings.interface_index, resolver.settings.gateways);
     let bridge = id.bridge.clone();
     let settings = resolver.settings.clone();
     let names = hosts_file(&id.project, resolver);

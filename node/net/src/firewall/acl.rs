@@ -64,7 +64,7 @@ struct Policies<'a>(Vec<&'a Arc<AclPolicy>>);
 impl<'a> Policies<'a> {
     fn new(acls: &'a BridgeAcls) -> Self {
         let mut distinct_policies = Vec::new();
-        for policy in acls.network.iter().chain(acls.interfaces.iter().map(|nic| &nic.policy)) {
+        for policy in acls.network_policy.iter().chain(acls.interfaces.iter().map(|nic| &nic.policy)) {
             if !distinct_policies.contains(&policy) {
                 distinct_policies.push(policy);
             }
@@ -81,7 +81,7 @@ impl<'a> Policies<'a> {
 }
 
 fn has_own_policy(acls: &BridgeAcls, nic: &NicAcl) -> bool {
-    acls.network.as_ref() != Some(&nic.policy)
+    acls.network_policy.as_ref() != Some(&nic.policy)
 }
 
 fn has_mark(bit: u32) -> String {
@@ -155,7 +155,7 @@ fn egress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<Stri
         "ether saddr",
         nics_with_own_policy.map(|nic| (nic.mac.to_string(), policies.goto_verdict("egress", nic))),
     );
-    dispatch_rule.into_iter().chain(acls.network.as_ref().map(|_| "goto egress_0".to_owned())).collect()
+    dispatch_rule.into_iter().chain(acls.network_policy.as_ref().map(|_| "goto egress_0".to_owned())).collect()
 }
 
 /// The rules that jump to the ingress chain of the receiver's policy, by IP address: the packet has no Ethernet header
@@ -178,7 +178,7 @@ fn ingress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<Str
         rules.extend(verdict_map(field, addresses.into_iter()));
         rules.append(&mut routes);
     }
-    rules.extend(acls.network.as_ref().map(|_| "goto ingress_0".to_owned()));
+    rules.extend(acls.network_policy.as_ref().map(|_| "goto ingress_0".to_owned()));
     rules
 }
 
@@ -206,7 +206,7 @@ fn received_chain_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<Strin
     rules.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
     let receivers = acls.interfaces.iter().map(|nic| (nic.mac.to_string(), policies.goto_verdict("ingress", nic)));
     rules.extend(verdict_map("ether daddr", receivers));
-    rules.extend(acls.network.as_ref().map(|_| format!("{} goto ingress_0", set_mark(MAYBE_FLOODED))));
+    rules.extend(acls.network_policy.as_ref().map(|_| format!("{} goto ingress_0", set_mark(MAYBE_FLOODED))));
     rules
 }
 
@@ -268,7 +268,7 @@ fn rules(policy: &AclPolicy, direction: Direction, default_verdict: &Verdict) ->
         format!("ct state established ct direction reply ct mark and {ALLOWED_MARK} != 0 accept"),
     ];
     for rule in rules_in_order(policy, direction) {
-        for condition in match_expressions(&rule.terms) {
+        for condition in match_expressions(&rule.match_criteria) {
             lines.extend(verdict_statements(&condition, &rule.verdict));
         }
     }
@@ -284,9 +284,11 @@ fn multicast_rules(policy: &AclPolicy) -> Vec<String> {
     };
     let mut lines = Vec::new();
     for rule in rules_in_order(policy, Direction::Ingress) {
-        if !matches!(rule.terms.protocol, Protocol::Tcp(..)) {
+        if !matches!(rule.match_criteria.protocol, Protocol::Tcp(..)) {
             lines.extend(
-                match_expressions(&rule.terms).into_iter().map(|condition| condition + statement_for(&rule.verdict)),
+                match_expressions(&rule.match_criteria)
+                    .into_iter()
+                    .map(|condition| condition + statement_for(&rule.verdict)),
             );
         }
     }

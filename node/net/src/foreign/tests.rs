@@ -76,7 +76,7 @@ fn remedies_for_a_bridge_that_spans_the_cluster_include_the_relay() {
 #[test]
 fn ufw_must_accept_the_tunnel_packets_of_every_member() {
     let [local, second, third] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
-    let underlay = Underlay { link: "eth0".into(), local, peers: vec![second, third] };
+    let underlay = Underlay { interface: "eth0".into(), local_address: local, peers: vec![second, third] };
     let mut ruleset = Ruleset::default();
     ruleset.add(&rules(UFW));
     for peer in [second, third] {

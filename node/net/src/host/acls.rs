@@ -17,7 +17,7 @@ const FAMILIES: [&str; 2] = ["inet", "bridge"];
 impl Host {
     /// Applies the access lists of a bridge, which need not exist yet.
     pub async fn ensure_acls(&self, acls: &BridgeAcls) -> Result<(), Error> {
-        let _lock = self.acl_changes.lock().await;
+        let _lock = self.acl_lock.lock().await;
         let bridge = &acls.bridge;
         for (family, chains) in FAMILIES.into_iter().zip(acl::chains(acls)) {
             let state = StateDirectory::for_acls(&self.state_dir, bridge).subdirectory(family);
@@ -28,14 +28,14 @@ impl Host {
         }
         match find_link(bridge).await? {
             Some(link) if self.owns_bridge(&StateDirectory::new(&self.state_dir, bridge), &link) => {
-                self.filter_bridged(bridge).await
+                self.apply_acls_between_ports(bridge).await
             }
             Some(_) | None => Ok(()),
         }
     }
 
     pub(super) async fn remove_acls(&self, bridge: &IfName) -> Result<(), Error> {
-        let _lock = self.acl_changes.lock().await;
+        let _lock = self.acl_lock.lock().await;
         let state = StateDirectory::for_acls(&self.state_dir, bridge);
         for family in FAMILIES {
             table(family, &state.subdirectory(family), bridge).ensure(&*self.runner, &[]).await?;
@@ -44,7 +44,7 @@ impl Host {
     }
 
     /// Makes the access lists of an existing bridge, if it has any, see the traffic between its ports.
-    pub(super) async fn filter_bridged(&self, bridge: &IfName) -> Result<(), Error> {
+    pub(super) async fn apply_acls_between_ports(&self, bridge: &IfName) -> Result<(), Error> {
         let [family, _] = FAMILIES;
         if table(family, &StateDirectory::for_acls(&self.state_dir, bridge).subdirectory(family), bridge)
             .last_loaded_script()?
@@ -61,13 +61,15 @@ impl Host {
             let modprobe_result = self.runner.run(Invocation::new("modprobe").arg("br_netfilter")).await;
             let mistake =
                 "ACLs and restricted projects need the kernel module br_netfilter: install and load it".to_owned();
-            modprobe_result.map_err(|_| Error::Partial { bridge: bridge.clone(), mistake })?;
+            modprobe_result.map_err(|_| Error::PartlyApplied { bridge: bridge.clone(), mistake })?;
             sysctl::exempt_other_bridges(bridge);
         }
-        netlink::filter_bridged(bridge).await.map_err(netlink_error(bridge, "filter the traffic between its ports"))
+        netlink::enable_bridge_netfilter(bridge)
+            .await
+            .map_err(netlink_error(bridge, "filter the traffic between its ports"))
     }
 }
 
 fn table<'a>(family: &'static str, state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
-    Table { family, name: format!("basalt__acl_{bridge}"), state, error_interface: bridge }
+    Table { family, name: format!("basalt__acl_{bridge}"), state_directory: state, interface_for_errors: bridge }
 }

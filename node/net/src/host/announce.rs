@@ -13,7 +13,7 @@ use crate::{Error, HwAddr, IfName, netlink};
 impl Host {
     /// Announces the new MAC address of each IP address on a bridge. The guests that have these addresses need not be
     /// on this host, or running.
-    pub async fn announce(&self, bridge: &IfName, assignments: &[(IpAddr, HwAddr)]) -> Result<(), Error> {
+    pub async fn announce_addresses(&self, bridge: &IfName, assignments: &[(IpAddr, HwAddr)]) -> Result<(), Error> {
         let Some(link) = find_link(bridge).await? else { return Ok(()) };
         // The frames are sent from the bridge's MAC address. With the guest's address as their source, bridges would
         // learn a wrong port for the guest.
@@ -24,10 +24,14 @@ impl Host {
                 .await
                 .map_err(netlink_error(bridge, "forget a neighbour"))?;
             frames.push(match address {
-                IpAddr::V4(ip) => {
-                    ArpRequest { source, destination: HwAddr([0xff; 6]), sender_mac: guest_mac, sender: ip, target: ip }
-                        .frame()
+                IpAddr::V4(ip) => ArpRequest {
+                    source,
+                    destination: HwAddr([0xff; 6]),
+                    sender_mac: guest_mac,
+                    sender_ip: ip,
+                    target_ip: ip,
                 }
+                .frame(),
                 IpAddr::V6(ip) => packet::neighbour_advertisement(source, guest_mac, ip),
             });
         }

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use ipnet::IpNet;
 use nix::net::if_::if_nametoindex;
 
@@ -45,11 +45,11 @@ const RESOLVERS_DIRECTORY: &str = "resolvers";
 #[derive(Debug)]
 pub struct Confiner {
     host: Arc<Host>,
-    state: StateDirectory,
+    state_directory: StateDirectory,
     tables: Tables,
-    guard: Guard,
+    fail_closed_guard: Guard,
     /// Whether the files that the previous run of the agent left have been read.
-    has_adopted: bool,
+    has_read_saved_state: bool,
     groups: Groups,
     resolver_ports: ResolverPorts,
     /// The endpoints of the cluster, and the subnets that were last found for them and for this host.
@@ -61,7 +61,7 @@ pub struct Confiner {
 /// A copy of the nftables set elements of a [`Confiner`] that has yet to be saved to disk.
 #[derive(Debug)]
 pub struct UnsavedTables {
-    state: StateDirectory,
+    state_directory: StateDirectory,
     element_sets: Vec<ElementSet>,
 }
 
@@ -69,7 +69,7 @@ impl UnsavedTables {
     /// Saves the tables for [`Host::restore_tables`]. The time grows with the number of guests, so the start of a guest
     /// must not wait for it.
     pub async fn save(self) -> Result<(), Error> {
-        let UnsavedTables { state, element_sets } = self;
+        let UnsavedTables { state_directory: state, element_sets } = self;
         let write_script = move |state: &StateDirectory| {
             state.create()?;
             state.write(table::SCRIPT_FILE, &tables::replacement_script(&element_sets))
@@ -80,10 +80,10 @@ impl UnsavedTables {
 
 impl Host {
     /// Creates the manager of the name servers of confined guests; the host is not changed yet.
-    pub fn resolvers(&self) -> Resolvers {
+    pub fn new_resolvers(&self) -> Resolvers {
         Resolvers::new(
             Arc::clone(&self.runner),
-            StateDirectory::for_tenants(&self.state_dir).subdirectory(RESOLVERS_DIRECTORY),
+            StateDirectory::for_confinement(&self.state_dir).subdirectory(RESOLVERS_DIRECTORY),
         )
     }
 
@@ -91,7 +91,7 @@ impl Host {
     /// saved. Other scripts are returned unchanged.
     pub(super) async fn with_late_interfaces(&self, script: String) -> Result<String, Error> {
         late_interfaces::complete_script(
-            &StateDirectory::for_tenants(&self.state_dir).subdirectory(INTERFACES_DIRECTORY),
+            &StateDirectory::for_confinement(&self.state_dir).subdirectory(INTERFACES_DIRECTORY),
             script,
         )
         .await
@@ -107,11 +107,11 @@ impl Confiner {
     /// Creates a confiner; the host is not changed yet.
     pub fn new(host: Arc<Host>) -> Self {
         Confiner {
-            state: StateDirectory::for_tenants(&host.state_dir),
+            state_directory: StateDirectory::for_confinement(&host.state_dir),
             host,
             tables: Tables::default(),
-            guard: Guard::default(),
-            has_adopted: false,
+            fail_closed_guard: Guard::default(),
+            has_read_saved_state: false,
             groups: Groups::default(),
             resolver_ports: ResolverPorts::new(),
             host_subnet_cache: None,
@@ -126,10 +126,12 @@ impl Confiner {
     /// The rules cannot be loaded, or the kernel cannot apply them: no confined guest may start.
     pub async fn enforce(&mut self, policy: &Policy, scope: CheckScope) -> Result<(), Error> {
         let host_subnets = self.host_subnets(policy, scope).await?;
-        if !self.has_adopted {
-            self.resolver_ports = resolvers::recorded_ports(&self.state.subdirectory(RESOLVERS_DIRECTORY)).await;
-            self.groups = Groups::new(self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(records::read).await?);
-            self.has_adopted = true;
+        if !self.has_read_saved_state {
+            self.resolver_ports =
+                resolvers::recorded_ports(&self.state_directory.subdirectory(RESOLVERS_DIRECTORY)).await;
+            self.groups =
+                Groups::new(self.state_directory.subdirectory(INTERFACES_DIRECTORY).run_blocking(records::read).await?);
+            self.has_read_saved_state = true;
         }
         let groups = &mut self.groups;
         groups.update(policy, &self.resolver_ports);
@@ -144,20 +146,22 @@ impl Confiner {
         }
         let needs_guard = tables::has_interfaces(&element_sets);
         if !needs_guard {
-            self.guard.remove(&*self.host.runner).await?;
+            self.fail_closed_guard.remove(&*self.host.runner).await?;
         }
         self.tables.update(&*self.host.runner, element_sets).await?;
         let unsaved_records = groups.take_unsaved();
         if !unsaved_records.is_empty() {
             let write_records = move |state: &StateDirectory| records::write(state, &unsaved_records);
             // A full disk must not keep rules from being loaded.
-            if let Err(error) = self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(write_records).await {
-                tracing::warn!(error = chain(&error), "cannot record the confined interfaces");
+            if let Err(error) =
+                self.state_directory.subdirectory(INTERFACES_DIRECTORY).run_blocking(write_records).await
+            {
+                tracing::warn!(error = error_chain(&error), "cannot record the confined interfaces");
             }
         }
         self.filter_bridges(policy, scope).await?;
         if needs_guard {
-            self.guard.ensure(&*self.host.runner, scope).await?;
+            self.fail_closed_guard.ensure(&*self.host.runner, scope).await?;
         }
         Ok(())
     }
@@ -176,7 +180,7 @@ impl Confiner {
 
     /// Returns the tables if they have changed since the last call, so that the caller can save them.
     pub fn take_unsaved(&mut self) -> Option<UnsavedTables> {
-        Some(UnsavedTables { element_sets: self.tables.take_unsaved()?, state: self.state.clone() })
+        Some(UnsavedTables { element_sets: self.tables.take_unsaved()?, state_directory: self.state_directory.clone() })
     }
 
     /// Makes [`Confiner::take_unsaved`] return the tables again.
@@ -206,17 +210,17 @@ impl Confiner {
         {
             return Ok(subnets.clone());
         }
-        // `spans` is the state of the tunnels to other members; it resolves an endpoint to its IP address.
-        let lookups = policy.cluster_endpoints.iter().map(|endpoint| self.host.spans.resolve(endpoint));
+        // `tunnel_state` is the state of the tunnels to other members; it resolves an endpoint to its IP address.
+        let lookups = policy.cluster_endpoints.iter().map(|endpoint| self.host.tunnel_state.resolve(endpoint));
         let addresses = futures_util::future::join_all(lookups).await;
         let mut subnets: Vec<IpNet> = addresses.into_iter().flatten().map(IpNet::from).collect();
         for link in self.host.list_links().await? {
             // The alias marks the bridges that this agent manages.
-            if link.alias.as_deref() == Some(self.host.alias.as_str()) {
+            if link.alias.as_deref() == Some(self.host.bridge_alias.as_str()) {
                 continue;
             }
             let global_addresses = link.addresses.iter().filter(|address| address.scope == Scope::Global);
-            subnets.extend(global_addresses.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()));
+            subnets.extend(global_addresses.filter_map(|address| IpNet::new(address.ip, address.prefix_length).ok()));
         }
         self.host_subnet_cache = Some((policy.cluster_endpoints.clone(), subnets.clone()));
         Ok(subnets)
@@ -244,7 +248,7 @@ impl Confiner {
 async fn filter_attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfName>, Error> {
     let mut masters = Vec::new();
     for name in names {
-        if let Some(master) = find_link(&name).await?.and_then(|link| link.master) {
+        if let Some(master) = find_link(&name).await?.and_then(|link| link.master_index) {
             masters.push((name, master));
         }
     }
@@ -252,7 +256,7 @@ async fn filter_attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfN
         return Ok(BTreeSet::new());
     }
     let links = host.list_links().await?;
-    let managed_links = links.iter().filter(|link| link.alias.as_deref() == Some(host.alias.as_str()));
+    let managed_links = links.iter().filter(|link| link.alias.as_deref() == Some(host.bridge_alias.as_str()));
     let bridges: BTreeSet<u32> = managed_links.map(|link| link.index).collect();
     Ok(masters.into_iter().filter(|(_, master)| bridges.contains(master)).map(|(name, _)| name).collect())
 }

@@ -13,13 +13,13 @@ const ATTACHED_FILE: &str = "external";
 
 /// Attaches as many interfaces as possible, and returns the first error.
 pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
-    let entries: Vec<String> = spec.external.iter().map(ToString::to_string).collect();
+    let entries: Vec<String> = spec.external_ports.iter().map(ToString::to_string).collect();
     release(state, Some(bridge), &entries).await?;
     let recorded_entries = state.read(ATTACHED_FILE)?.unwrap_or_default();
     let mut ports = Vec::new();
     let mut result = Ok(());
-    for (port, entry) in spec.external.iter().zip(&entries) {
-        let is_known = port.vlan.is_none() || recorded_entries.lines().any(|line| line == entry);
+    for (port, entry) in spec.external_ports.iter().zip(&entries) {
+        let is_known = port.vlan_parent_and_id.is_none() || recorded_entries.lines().any(|line| line == entry);
         if is_known || find_link(&port.name).await?.is_none() {
             ports.push((port, entry.as_str()))
         } else {
@@ -51,8 +51,8 @@ pub(super) async fn release(
         let Some(link) = find_link(&name).await? else { continue };
         let result = match was_created && link.is_kind("vlan") {
             true => netlink::delete(link.index).await,
-            false if bridge.is_some_and(|bridge| link.master == Some(bridge.index)) => {
-                netlink::change(link.index, LinkChange { master: Some(0), ..LinkChange::default() }).await
+            false if bridge.is_some_and(|bridge| link.master_index == Some(bridge.index)) => {
+                netlink::change(link.index, LinkChange { master_index: Some(0), ..LinkChange::default() }).await
             }
             false => Ok(()),
         };
@@ -62,13 +62,13 @@ pub(super) async fn release(
 }
 
 fn port_error(spec: &BridgeSpec, port: &ExternalPort, problem: &str) -> Error {
-    Error::Partial { bridge: spec.name.clone(), mistake: format!("interface {} {problem}", port.name) }
+    Error::PartlyApplied { bridge: spec.name.clone(), mistake: format!("interface {} {problem}", port.name) }
 }
 
 async fn attach(bridge: &Link, spec: &BridgeSpec, port: &ExternalPort) -> Result<(), Error> {
     let name = &port.name;
     let to_error = |problem: &str| port_error(spec, port, problem);
-    let link = match (find_link(name).await?, &port.vlan) {
+    let link = match (find_link(name).await?, &port.vlan_parent_and_id) {
         (Some(link), _) => link,
         (None, None) => return Err(to_error("does not exist")),
         (None, Some((parent, vlan))) => {
@@ -80,17 +80,21 @@ async fn attach(bridge: &Link, spec: &BridgeSpec, port: &ExternalPort) -> Result
             find_link(name).await?.ok_or_else(|| to_error("does not exist"))?
         }
     };
-    let is_attached = link.master == Some(bridge.index);
+    let is_attached = link.master_index == Some(bridge.index);
     if is_attached && link.up {
         return Ok(());
     }
-    if !is_attached && link.master.is_some() {
+    if !is_attached && link.master_index.is_some() {
         return Err(to_error("is a port of another interface"));
     }
     // Link-local addresses are ignored.
     if !is_attached && link.addresses.iter().any(|address| address.scope != Scope::Link) {
         return Err(to_error("has an address: remove it from the host's configuration first"));
     }
-    let change = LinkChange { master: (!is_attached).then_some(bridge.index), up: !link.up, ..LinkChange::default() };
+    let change = LinkChange {
+        master_index: (!is_attached).then_some(bridge.index),
+        brings_up: !link.up,
+        ..LinkChange::default()
+    };
     netlink::change(link.index, change).await.map_err(|error| to_error(&format!("cannot be attached: {error}")))
 }

@@ -42,9 +42,14 @@ impl Host {
         let chains: Vec<String> =
             base_chain("forward", "filter hook forward priority -200", &rules).into_iter().collect();
         let error_context = IfName::new("hairpins").expect("this is a valid interface name");
-        Table { family: "bridge", name: TABLE_NAME.to_owned(), state: &state, error_interface: &error_context }
-            .ensure(&*self.runner, &chains)
-            .await
+        Table {
+            family: "bridge",
+            name: TABLE_NAME.to_owned(),
+            state_directory: &state,
+            interface_for_errors: &error_context,
+        }
+        .ensure(&*self.runner, &chains)
+        .await
     }
 
     /// Puts those of the prepared ports that exist into hairpin mode. A guest gets a new port with each start.
@@ -58,7 +63,7 @@ impl Host {
 
 async fn set_mode(port: &IfName, is_on: bool) -> Result<(), Error> {
     match find_link(port).await? {
-        Some(link) if link.master.is_some() => {
+        Some(link) if link.master_index.is_some() => {
             netlink::set_hairpin(link.index, is_on).await.map_err(netlink_error(port, "set its hairpin mode"))
         }
         Some(_) | None => Ok(()),

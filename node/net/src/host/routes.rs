@@ -29,7 +29,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     for net in spec.routes.iter().filter(|net| !existing_routes.contains(net)) {
         result = result.and(netlink::add_route(bridge.index, *net).await.map_err(|error| {
             // This fails, for example, if the host has another route to the same subnet.
-            Error::Partial { bridge: spec.name.clone(), mistake: format!("cannot route {net} to it: {error}") }
+            Error::PartlyApplied { bridge: spec.name.clone(), mistake: format!("cannot route {net} to it: {error}") }
         }));
     }
     result

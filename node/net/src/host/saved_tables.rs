@@ -14,16 +14,16 @@ impl Host {
     /// # Errors
     /// The saved files cannot be read, or nft rejects a script. The other scripts are still loaded.
     pub async fn restore_tables(&self) -> Result<(), Error> {
-        let _bridge_changes = self.bridge_changes.lock().await;
-        let _acl_changes = self.acl_changes.lock().await;
-        let _port_changes = self.port_changes.lock().await;
+        let _bridge_changes = self.bridge_lock.lock().await;
+        let _acl_changes = self.acl_lock.lock().await;
+        let _port_changes = self.port_lock.lock().await;
         // In the order of their paths, so the filters in `.acls`, `.ports` and `.tenants` are back before any bridge's NAT.
         let scripts = state::read_all(&self.state_dir, table::SCRIPT_FILE).await?;
         if scripts.is_empty() {
             return Ok(());
         }
         let listing = self.runner.run(Invocation::new("nft").args(["list", "tables"])).await;
-        let listing = listing.map_err(|source| Error::Firewall { source })?.text();
+        let listing = listing.map_err(|source| Error::Firewall { source })?.stdout_text();
         let mut outcome = Ok(());
         for script in scripts {
             let Some(table_name) = missing_table(&script, &listing) else { continue };

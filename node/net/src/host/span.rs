@@ -18,8 +18,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
-use basalt_model::network::span::{PORT, host_routes, overhead};
-use basalt_runtime::{chain, fs};
+use basalt_model::network::span::{PORT, host_routes, tunnel_overhead_bytes};
+use basalt_runtime::{error_chain, fs};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
@@ -45,7 +45,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// minimum, frames of guests that have not learned the network's MTU still reach the tunnel.
 const MIN_MTU: u32 = 1500;
 
-/// What a host remembers about its tunnels. It is the field `spans` of `Host`.
+/// What a host remembers about its tunnels. It is the field `tunnel_state` of `Host`.
 #[derive(Debug, Default)]
 pub(super) struct TunnelState {
     problems: Mutex<BTreeMap<IfName, String>>,
@@ -110,7 +110,7 @@ impl Host {
     /// Keeps guests from using their former addresses once these are assigned to other interfaces. `assignments` covers
     /// the interfaces of all hosts.
     pub async fn ensure_assignments(&self, spec: &BridgeSpec, assignments: &[Assignment]) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let state = StateDirectory::new(&self.state_dir, &spec.name);
         if reassigned::record(&state, assignments)? {
             reassigned::enforce(&*self.runner, &state, spec).await?;
@@ -123,13 +123,13 @@ impl Host {
         let Some(span) = &spec.span else { return };
         let mut problems = Vec::new();
         if let Err(error) = self.ensure_member_tunnel(state, bridge, spec, span, &mut problems).await {
-            problems.push(format!("instances here cannot reach those on other members: {}", chain(&error)));
+            problems.push(format!("instances here cannot reach those on other members: {}", error_chain(&error)));
         }
         if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
-            problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
+            problems.push(format!("restart the instances whose addresses have changed: {}", error_chain(&error)));
         }
         problems.extend(route_conflict(spec, &fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
-        let mut problems_by_bridge = self.spans.problems.lock();
+        let mut problems_by_bridge = self.tunnel_state.problems.lock();
         if problems.is_empty() {
             problems_by_bridge.remove(&spec.name);
         } else {
@@ -139,7 +139,7 @@ impl Host {
 
     /// Ends the connection of a bridge with other hosts, if it has one.
     pub(super) async fn release_span(&self, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
-        self.spans.problems.lock().remove(bridge);
+        self.tunnel_state.problems.lock().remove(bridge);
         self.remove_tunnel(state, bridge).await?;
         reassigned::remove(&*self.runner, state, bridge).await
     }
@@ -167,13 +167,13 @@ impl Host {
         // Tunnels left from an earlier network of this name, which the new rules would not cover.
         let is_stale = |link: &&Link| {
             let is_tunnel = link.is_kind("vxlan") && link.name.starts_with(INTERFACE_PREFIX);
-            is_tunnel && link.master == Some(bridge.index) && link.name != name.as_str()
+            is_tunnel && link.master_index == Some(bridge.index) && link.name != name.as_str()
         };
         for link in links.iter().filter(is_stale) {
             netlink::delete(link.index).await.map_err(netlink_error(&spec.name, "delete an earlier tunnel"))?;
         }
         let ends = self.resolve_tunnel_ends(span, &links, problems).await;
-        *self.spans.underlay.lock() = ends.as_ref().and_then(|ends| underlay(ends, &links));
+        *self.tunnel_state.underlay.lock() = ends.as_ref().and_then(|ends| underlay(ends, &links));
         let Some(ends) = ends else { return self.remove_tunnel(state, &spec.name).await };
         state.write(INTERFACE_FILE, name.as_str())?;
         if let Err(error) = rules::ensure(&*self.runner, state, spec, &name, &ends).await {
@@ -186,11 +186,11 @@ impl Host {
         sysctl::disable_ipv6(&name);
         let change = LinkChange {
             mtu: Some(spec.mtu.unwrap_or(0).max(MIN_MTU)).filter(|mtu| *mtu != link.mtu),
-            master: Some(bridge.index).filter(|index| link.master != Some(*index)),
-            up: !link.up,
+            master_index: Some(bridge.index).filter(|index| link.master_index != Some(*index)),
+            brings_up: !link.up,
             ..LinkChange::default()
         };
-        if change.mtu.is_some() || change.master.is_some() || change.up {
+        if change.mtu.is_some() || change.master_index.is_some() || change.brings_up {
             netlink::change(link.index, change).await.map_err(netlink_error(&name, "attach it to its bridge"))?;
         }
         Ok(())
@@ -198,21 +198,21 @@ impl Host {
 
     /// Returns the addresses of the tunnel's ends; `None` if there is no usable peer.
     async fn resolve_tunnel_ends(&self, span: &Span, links: &[Link], problems: &mut Vec<String>) -> Option<TunnelEnds> {
-        let lookups = span.peers.iter().map(|peer| self.spans.resolve(peer));
+        let lookups = span.peer_endpoints.iter().map(|peer| self.tunnel_state.resolve(peer));
         let peer_addresses = futures_util::future::join_all(lookups).await;
         let peer_addresses: Vec<Option<IpAddr>> =
             peer_addresses.into_iter().map(|ip| ip.filter(|ip| !ip.is_loopback())).collect();
         let mut local = None;
         if let Some(peer) = peer_addresses.iter().flatten().next().copied() {
-            let own_address = self.spans.resolve(&span.own_endpoint).await;
-            local = match own_address.filter(|ip| !ip.is_loopback() && self.spans.is_own(*ip, links)) {
+            let own_address = self.tunnel_state.resolve(&span.own_endpoint).await;
+            local = match own_address.filter(|ip| !ip.is_loopback() && self.tunnel_state.is_own(*ip, links)) {
                 Some(own_address) => Some(own_address),
                 // Debian resolves a host's own name to a loopback address.
                 None => source_towards(peer).await,
             };
         }
         let mut peers = BTreeSet::new();
-        for (member, ip) in span.peers.iter().zip(peer_addresses) {
+        for (member, ip) in span.peer_endpoints.iter().zip(peer_addresses) {
             if let Some(ip) = ip.filter(|ip| local.is_some_and(|local| local.is_ipv4() == ip.is_ipv4())) {
                 peers.insert(ip);
             } else {
@@ -245,9 +245,9 @@ fn link_with_address(links: &[Link], ip: IpAddr) -> Option<&Link> {
 fn underlay(ends: &TunnelEnds, links: &[Link]) -> Option<Underlay> {
     let link = link_with_address(links, ends.local)?;
     let local_address = link.addresses.iter().find(|address| address.ip == ends.local)?;
-    let subnet = IpNet::new(local_address.ip, local_address.prefix).ok()?;
+    let subnet = IpNet::new(local_address.ip, local_address.prefix_length).ok()?;
     let peers = ends.peers.iter().copied().filter(|peer| subnet.contains(peer)).collect();
-    Some(Underlay { link: link.name.clone(), local: ends.local, peers })
+    Some(Underlay { interface: link.name.clone(), local_address: ends.local, peers })
 }
 
 /// Returns the address from which this host would send to `peer`. Nothing is sent.
@@ -263,7 +263,7 @@ async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) ->
     let request = tunnels::mesh_request(name, id, PORT, local);
     if let Some(existing_link) = find_link(name).await? {
         if !existing_link.is_kind("vxlan") {
-            return Err(Error::Foreign { name: name.clone() });
+            return Err(Error::UnmanagedInterface { name: name.clone() });
         }
         if tunnels::is_as_requested(existing_link.index, &request).await.map_err(netlink_error(name, "look it up"))? {
             return Ok(existing_link);
@@ -272,7 +272,7 @@ async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) ->
     }
     tunnels::create(request).await.map_err(|error| match error.raw_os_error() {
         Some(nix::libc::EOPNOTSUPP) => {
-            Error::Partial { bridge: bridge.clone(), mistake: "install and load the kernel module vxlan".into() }
+            Error::PartlyApplied { bridge: bridge.clone(), mistake: "install and load the kernel module vxlan".into() }
         }
         Some(_) | None => netlink_error(name, "create it")(error),
     })?;
@@ -282,10 +282,10 @@ async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) ->
 /// Makes the interface send broadcasts to exactly these hosts, and nothing to any other.
 async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result<(), Error> {
     let entries = fdb::entries(index).await.map_err(netlink_error(name, "list its forwarding entries"))?;
-    for entry in entries.iter().filter(|entry| entry.host.is_some_and(|host| !peers.contains(&host))) {
+    for entry in entries.iter().filter(|entry| entry.remote_host.is_some_and(|host| !peers.contains(&host))) {
         fdb::remove(index, *entry).await.map_err(netlink_error(name, "remove a forwarding entry"))?;
     }
-    let flood_entries = peers.iter().map(|peer| Entry { mac: FLOOD_MAC, host: Some(*peer) });
+    let flood_entries = peers.iter().map(|peer| Entry { mac: FLOOD_MAC, remote_host: Some(*peer) });
     for entry in flood_entries.filter(|entry| !entries.contains(entry)) {
         fdb::append(index, entry).await.map_err(netlink_error(name, "add a forwarding entry"))?;
     }
@@ -295,7 +295,7 @@ async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result
 /// Returns the problem if the link to the other members cannot carry the largest packets of guests.
 fn mtu_problem(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String> {
     let link = link_with_address(links, local)?;
-    let largest_mtu = link.mtu.saturating_sub(overhead(local));
+    let largest_mtu = link.mtu.saturating_sub(tunnel_overhead_bytes(local));
     let bridge = &spec.name;
     let name = &link.name;
     (spec.mtu? > largest_mtu).then(|| {

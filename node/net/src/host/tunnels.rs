@@ -31,7 +31,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     let mut ports = Vec::new();
     let mut result = Ok(());
     // All hosts have the same specification. Skip tunnels whose local address is not on this host.
-    for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local.is_none_or(is_local_address)) {
+    for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local_address.is_none_or(is_local_address)) {
         if is_free(name) {
             ports.push((name, tunnel))
         } else {
@@ -68,9 +68,9 @@ fn is_tunnel(link: &Link) -> bool {
     ["gretap", "ip6gretap", "vxlan"].iter().any(|kind| link.is_kind(kind))
 }
 
-/// Returns an `Error::Partial`, which says that the bridge works, but not as specified.
+/// Returns an `Error::PartlyApplied`, which says that the bridge works, but not as specified.
 fn tunnel_error(spec: &BridgeSpec, name: &IfName, problem: &str) -> Error {
-    Error::Partial { bridge: spec.name.clone(), mistake: format!("tunnel {name} {problem}") }
+    Error::PartlyApplied { bridge: spec.name.clone(), mistake: format!("tunnel {name} {problem}") }
 }
 
 async fn ensure_tunnel(
@@ -98,9 +98,9 @@ async fn ensure_tunnel(
             find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?
         }
     };
-    let master = (link.master != Some(bridge.index)).then_some(bridge.index);
+    let master = (link.master_index != Some(bridge.index)).then_some(bridge.index);
     if master.is_some() || !link.up {
-        let change = LinkChange { master, up: !link.up, ..LinkChange::default() };
+        let change = LinkChange { master_index: master, brings_up: !link.up, ..LinkChange::default() };
         netlink::change(link.index, change).await.map_err(netlink_error(name, "attach it to its bridge"))?;
     }
     let Some(mtu) = spec.mtu.filter(|mtu| *mtu != link.mtu) else { return Ok(()) };
@@ -116,10 +116,10 @@ async fn underlay_interface(tunnel: &Tunnel, links: &[Link]) -> Result<Option<u3
         let index = links.iter().find(|link| link.name == name.as_str()).map(|link| link.index);
         return index.map(Some).ok_or_else(|| format!("cannot be created: there is no interface {name}"));
     }
-    if !tunnel.remote.is_multicast() {
+    if !tunnel.remote_address.is_multicast() {
         return Ok(None);
     }
-    match netlink::default_route_link(tunnel.remote.is_ipv4()).await {
+    match netlink::default_route_link(tunnel.remote_address.is_ipv4()).await {
         Ok(Some(index)) => Ok(Some(index)),
         Ok(None) => Err("cannot be created: set its interface, as there is no default route".into()),
         Err(error) => Err(format!("cannot be created: cannot list the host's routes: {error}")),

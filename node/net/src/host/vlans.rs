@@ -10,7 +10,7 @@ impl Host {
     /// Creates an interface for a VLAN of `parent` unless it exists, and brings it up. It stays until the host reboots,
     /// because guests that the agent does not know may still use it.
     pub async fn ensure_vlan(&self, name: &IfName, parent: &IfName, vlan: u16) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let not_found_error = |name: &IfName| Error::NotFound { name: name.clone() };
         if find_link(name).await?.is_none() {
             let parent = find_link(parent).await?.ok_or_else(|| not_found_error(parent))?.index;
@@ -25,7 +25,7 @@ impl Host {
     /// Attaches an existing interface to a bridge, as a new port in these VLANs, and brings it up. After an error, the
     /// interface is not on any bridge.
     pub async fn attach_with_vlans(&self, bridge: &IfName, port: &IfName, vlans: &Vlans) -> Result<(), Error> {
-        let _lock = self.bridge_changes.lock().await;
+        let _lock = self.bridge_lock.lock().await;
         let not_found_error = |name: &IfName| Error::NotFound { name: name.clone() };
         let master = find_link(bridge).await?.ok_or_else(|| not_found_error(bridge))?.index;
         let index = find_link(port).await?.ok_or_else(|| not_found_error(port))?.index;
@@ -36,15 +36,16 @@ impl Host {
         // The port stays down until it has its VLANs, because the bridge first puts it into the default VLAN.
         netlink::bring_down(index).await.map_err(netlink_error(port, "bring it down"))?;
         let attach = async {
-            netlink::change(index, LinkChange { master: Some(master), ..LinkChange::default() }).await?;
+            netlink::change(index, LinkChange { master_index: Some(master), ..LinkChange::default() }).await?;
             netlink::set_vlans(index, vlans).await
         };
         let attach_result = attach.await;
         if attach_result.is_err() {
-            let detach_result = netlink::change(index, LinkChange { master: Some(0), ..LinkChange::default() }).await;
+            let detach_result =
+                netlink::change(index, LinkChange { master_index: Some(0), ..LinkChange::default() }).await;
             detach_result.map_err(netlink_error(port, "detach it from its bridge"))?;
         }
-        netlink::change(index, LinkChange { up: true, ..LinkChange::default() })
+        netlink::change(index, LinkChange { brings_up: true, ..LinkChange::default() })
             .await
             .map_err(netlink_error(port, "bring it up"))?;
         attach_result.map_err(netlink_error(port, "attach it to its bridge"))

@@ -21,7 +21,7 @@ pub(crate) const FLOOD_MAC: HwAddr = HwAddr([0; 6]);
 pub(crate) struct Entry {
     pub(crate) mac: HwAddr,
     /// The host that gets the frames; `None` for an entry of the bridge.
-    pub(crate) host: Option<IpAddr>,
+    pub(crate) remote_host: Option<IpAddr>,
 }
 
 pub(crate) async fn entries(interface_index: u32) -> io::Result<Vec<Entry>> {
@@ -58,9 +58,9 @@ fn message(interface_index: u32, entry: Entry) -> NeighbourMessage {
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = interface_index;
     message.header.state = NeighbourState::Permanent;
-    message.header.flags = if entry.host.is_some() { NeighbourFlags::Own } else { NeighbourFlags::Controller };
+    message.header.flags = if entry.remote_host.is_some() { NeighbourFlags::Own } else { NeighbourFlags::Controller };
     message.attributes.push(NeighbourAttribute::LinkLayerAddress(entry.mac.0.to_vec()));
-    message.attributes.extend(entry.host.map(|ip| NeighbourAttribute::Destination(ip.into())));
+    message.attributes.extend(entry.remote_host.map(|ip| NeighbourAttribute::Destination(ip.into())));
     message
 }
 
@@ -75,5 +75,5 @@ fn parse_entry(message: &NeighbourMessage) -> Option<Entry> {
             _ => {}
         }
     }
-    Some(Entry { mac: HwAddr(mac?), host })
+    Some(Entry { mac: HwAddr(mac?), remote_host: host })
 }

@@ -17,7 +17,7 @@ const ENCAPSULATION_LIMIT: u8 = 4;
 /// Returns the netlink request that creates a tunnel. Packets leave by the interface with the index `link`, or as the
 /// host routes them.
 pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> LinkMessage {
-    let Tunnel { protocol, local, remote, ttl } = tunnel;
+    let Tunnel { protocol, local_address: local, remote_address: remote, ttl } = tunnel;
     let (local4, local6) = match local {
         Some(IpAddr::V4(ip)) => (Some(*ip), None),
         Some(IpAddr::V6(ip)) => (None, Some(*ip)),
@@ -122,7 +122,11 @@ mod tests {
         let tunnel = |protocol, local: &str, remote: &str, ttl| {
             let local = local.parse().ok();
             let remote = remote.parse().unwrap();
-            request(&IfName::new("lab-a").unwrap(), &Tunnel { protocol, local, remote, ttl }, None)
+            request(
+                &IfName::new("lab-a").unwrap(),
+                &Tunnel { protocol, local_address: local, remote_address: remote, ttl },
+                None,
+            )
         };
         let all = [
             tunnel(Protocol::Gre, "192.0.2.1", "192.0.2.2", 64),

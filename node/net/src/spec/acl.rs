@@ -23,7 +23,7 @@ pub struct AclPolicy {
 pub struct BridgeAcls {
     pub bridge: IfName,
     /// For everything on the bridge that has no policy of its own; `None` allows everything.
-    pub network: Option<Arc<AclPolicy>>,
+    pub network_policy: Option<Arc<AclPolicy>>,
     /// All guest interfaces on this host that a policy applies to, either their own or the network's.
     pub interfaces: Vec<NicAcl>,
 }
@@ -54,5 +54,5 @@ pub struct AclRule {
     pub direction: Direction,
     pub verdict: Verdict,
     /// The sources, destinations and protocol that the rule matches.
-    pub terms: ParsedRule,
+    pub match_criteria: ParsedRule,
 }

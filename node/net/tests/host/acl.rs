@@ -75,7 +75,7 @@ impl TestNetwork {
         }
         let neighbour = guests.pop().unwrap();
         let guest = guests.pop().unwrap();
-        let acls = BridgeAcls { bridge: name("bas0"), network: None, interfaces: Vec::new() };
+        let acls = BridgeAcls { bridge: name("bas0"), network_policy: None, interfaces: Vec::new() };
         Self { host, guest, neighbour, outside, spec, acls }
     }
 
@@ -98,7 +98,7 @@ impl TestNetwork {
         let guest = of_guest.map(Arc::new).or(shared.clone()).map(|policy| interface(1, MAC, policy));
         let neighbour = shared.clone().map(|policy| interface(2, NEIGHBOUR_MAC, policy));
         self.acls.interfaces = guest.into_iter().chain(neighbour).collect();
-        self.acls.network = shared;
+        self.acls.network_policy = shared;
         self.host.ensure_acls(&self.acls).await.unwrap();
     }
 }
@@ -151,7 +151,7 @@ fn tcp(port: u16) -> Protocol {
 fn rule(direction: Direction, action: Action, sources: &[&str], protocol: Protocol) -> AclRule {
     let subject = |text: &&str| Subject::Net(text.parse().unwrap());
     let terms = ParsedRule { sources: sources.iter().map(subject).collect(), destinations: Vec::new(), protocol };
-    AclRule { direction, verdict: Verdict { action, log_prefix: None }, terms }
+    AclRule { direction, verdict: Verdict { action, log_prefix: None }, match_criteria: terms }
 }
 
 fn acl(rules: Vec<AclRule>, ingress: Action, egress: Action) -> Option<AclPolicy> {
@@ -245,7 +245,7 @@ fn stateless_rules_sources_and_icmp_types() {
         network.set_acl(acl(vec![stateless()], Drop, Drop)).await;
         assert_eq!(into(&network, 80), Attempt::TimedOut);
         let back = AclRule {
-            terms: ParsedRule {
+            match_criteria: ParsedRule {
                 sources: Vec::new(),
                 destinations: Vec::new(),
                 protocol: Protocol::Tcp(vec![(80, 80)], Vec::new()),
@@ -367,7 +367,7 @@ fn the_new_owner_of_an_address_is_reached_at_once() {
         assert!((0..5).any(|_| are_reached()));
         let mac = HwAddr([2, 0, 0, 0, 0, 7]);
         network.guest.run(&format!("ip link set eth0 address {mac}"));
-        network.host.announce(&name("bas0"), &addresses.map(|ip| (ip.parse().unwrap(), mac))).await.unwrap();
+        network.host.announce_addresses(&name("bas0"), &addresses.map(|ip| (ip.parse().unwrap(), mac))).await.unwrap();
         let known = network.neighbour.run("ip neighbour");
         assert!(known.contains(&mac.to_string()) && !known.contains(&format!("11 dev eth0 lladdr {MAC}")), "{known}");
         assert!(!out("ip neighbour").contains(&format!("11 dev bas0 lladdr {MAC}")));
@@ -383,8 +383,12 @@ fn a_bridge_on_a_lan_does_not_answer_for_the_host() {
         let lan = Guest::new("second", HwAddr([2, 0, 0, 0, 0, 8]));
         lan.run("ip link set eth0 up");
         lan.run("ip addr add 192.0.2.3/24 dev eth0");
-        let external = vec![basalt_net::ExternalPort { name: name("second"), vlan: None }];
-        network.host.ensure_bridge(&BridgeSpec { external, ..BridgeSpec::new(name("lan")) }).await.unwrap();
+        let external = vec![basalt_net::ExternalPort { name: name("second"), vlan_parent_and_id: None }];
+        network
+            .host
+            .ensure_bridge(&BridgeSpec { external_ports: external, ..BridgeSpec::new(name("lan")) })
+            .await
+            .unwrap();
         let learns_address = || !pings(&lan, "192.0.2.1") && lan.run("ip -4 neighbour").contains("lladdr");
         assert!(!learns_address());
         std::fs::write("/proc/sys/net/ipv4/conf/lan/arp_ignore", "0").unwrap();
@@ -407,9 +411,9 @@ fn forwards_reach_guests() {
         serve(&network.neighbour, NEIGHBOUR, 99);
         serve(&network.guest, "fd83:7::11", 80);
         let forward = |listen: &str, ports, target: &str, port| Forward {
-            listen: listen.parse().unwrap(),
+            listen_address: listen.parse().unwrap(),
             ports,
-            target: target.parse().unwrap(),
+            target_address: target.parse().unwrap(),
             target_port: port,
         };
         let tcp = |first, last| Some((Transport::Tcp, first, last));
@@ -482,18 +486,18 @@ fn translations_reach_guests() {
         let network = TestNetwork::new(&bed).await;
         serve(&network.guest, GUEST, 80);
         let forward = Forward {
-            listen: "192.0.2.1".parse().unwrap(),
+            listen_address: "192.0.2.1".parse().unwrap(),
             ports: Some((Transport::Tcp, 8000, 8001)),
-            target: GUEST.parse().unwrap(),
+            target_address: GUEST.parse().unwrap(),
             target_port: Some(80),
         };
-        let all = [Translation { forward, neighbours: "10.83.7.0/24".parse().unwrap() }];
-        network.host.ensure_translations(&all).await.unwrap();
+        let all = [Translation { forward, guest_subnet: "10.83.7.0/24".parse().unwrap() }];
+        network.host.ensure_proxy_nat(&all).await.unwrap();
         for port in [8000, 8001] {
             assert_eq!(client_address_at(&network.outside, "192.0.2.1", port), OUTSIDE, "the guest sees the client");
         }
         assert_eq!(client_address_at(&network.neighbour, "192.0.2.1", 8000), "10.83.7.1", "through the host and back");
-        network.host.ensure_translations(&[]).await.unwrap();
+        network.host.ensure_proxy_nat(&[]).await.unwrap();
         assert!(!out("nft list tables").contains("proxies"));
         assert_eq!(attempt(&network.outside, "192.0.2.1", 8000), Attempt::Refused);
     });

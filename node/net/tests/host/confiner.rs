@@ -26,9 +26,9 @@ fn policy(projects: u8) -> Policy {
         let addresses = [IpAddr::from([10, 83, 7, 100 + number]), ipv6.into()];
         let sources = Sources { mac: Some(mac), addresses: addresses.into(), routes: Vec::new() };
         let group = Group {
-            ports: vec![Port { name: name(&format!("bst{number}")), sources: Some(sources) }],
-            peers: [mac].into(),
-            addresses: addresses.into(),
+            ports: vec![Port { name: name(&format!("bst{number}")), allowed_sources: Some(sources) }],
+            reachable_macs: [mac].into(),
+            reachable_addresses: addresses.into(),
             dns_clients: [mac].into(),
             is_active: true,
             ..Group::default()
@@ -206,7 +206,7 @@ fn changes_of_routes_do_not_wake_the_name_servers() {
         host.ensure_bridge(&spec()).await.unwrap();
         let before = subscribed_sockets();
         assert!(before > 0, "the dnsmasq of the bridge subscribes");
-        assert_eq!(host.resolvers().ensure(&policy(2), CheckScope::Changes).await.unwrap().len(), 2);
+        assert_eq!(host.new_resolvers().ensure(&policy(2), CheckScope::Changes).await.unwrap().len(), 2);
         assert_eq!(subscribed_sockets(), before);
     });
 }
@@ -221,7 +221,7 @@ fn running_guests_get_their_name_servers_before_most_stopped_ones() {
         for group in wanted.groups.values_mut().take(6) {
             Arc::make_mut(group).is_active = false;
         }
-        let mut resolvers = host.resolvers();
+        let mut resolvers = host.new_resolvers();
         let ports = resolvers.ensure(&wanted, CheckScope::Changes).await.unwrap();
         assert!(ports.contains_key(&id(7)) && ports.len() < 7 && resolvers.has_deferred_work(), "{ports:?}");
         assert_eq!(resolvers.ensure(&wanted, CheckScope::Changes).await.unwrap().len(), 7);
@@ -238,7 +238,7 @@ fn groups_keep_their_marks_while_others_come_and_go() {
         confiner.enforce(&policy(3), CheckScope::Changes).await.unwrap();
         let mut later = policy(5);
         later.groups.remove(&id(2));
-        Arc::make_mut(later.groups.get_mut(&id(3)).unwrap()).addresses.clear();
+        Arc::make_mut(later.groups.get_mut(&id(3)).unwrap()).reachable_addresses.clear();
         confiner.enforce(&later, CheckScope::Changes).await.unwrap();
         let listed = ruleset();
         for (port, number) in [(1, 1), (3, 3), (4, 2), (5, 4)] {

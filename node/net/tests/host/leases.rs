@@ -89,7 +89,7 @@ fn names_go_at_once_when_there_are_none_any_more() {
         let host = bed.host();
         let guest = Guest::new("vhost0", MAC);
         let nameless = with(vec![StaticLease { hostname: None, ..lease(MAC, None, "web") }]);
-        let chosen = BridgeSpec { dns_client_names: true, ..nameless.clone() };
+        let chosen = BridgeSpec { allows_client_host_names: true, ..nameless.clone() };
         for (spec, called) in [(with(vec![lease(MAC, None, "web")]), "web.lab"), (chosen, "chosen.lab")] {
             host.ensure_bridge(&spec).await.unwrap();
             host.ensure_port(&name("bas0"), &name("vhost0"), None).await.unwrap();
@@ -251,8 +251,12 @@ fn dnsmasq_keeps_running_if_the_files_for_its_restart_cannot_be_written() {
         let host = bed.host();
         host.ensure_bridge(&spec()).await.unwrap();
         let old = bed.daemon("bas0").unwrap();
-        let span =
-            Span { vxlan_id: 1, own_endpoint: "127.0.0.1:8443".into(), guest_prefix: "vhost", ..Span::default() };
+        let span = Span {
+            vxlan_id: 1,
+            own_endpoint: "127.0.0.1:8443".into(),
+            guest_interface_prefix: "vhost",
+            ..Span::default()
+        };
         let spanning = BridgeSpec { mac: Some(OTHER), span: Some(span), ..spec() };
         // Fails the write of the largest file, as a disk does that is nearly full.
         let obstacle = bed.dir().join("bas0/tags.new");

@@ -10,7 +10,7 @@ use super::{name, spec};
 use crate::bed::{Guest, TestBed, in_namespace, out, try_out};
 
 fn port(of: &str) -> ExternalPort {
-    ExternalPort { name: name(of), vlan: None }
+    ExternalPort { name: name(of), vlan_parent_and_id: None }
 }
 
 async fn ports(host: &Host) -> Vec<String> {
@@ -23,7 +23,7 @@ async fn ports(host: &Host) -> Vec<String> {
 /// Why something is not applied, although guests can use the bridge.
 fn partial(done: Result<(), Error>) -> String {
     match done {
-        Err(error @ Error::Partial { .. }) => error.to_string(),
+        Err(error @ Error::PartlyApplied { .. }) => error.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -36,7 +36,7 @@ fn interfaces_without_addresses_become_ports() {
         out("ip link add eth7 type veth peer name peer7");
         out("ip link add eth8 type veth peer name peer8");
         out("ip addr add 192.0.2.8/24 dev eth8");
-        let with = |external: Vec<ExternalPort>| BridgeSpec { external, ..spec() };
+        let with = |external: Vec<ExternalPort>| BridgeSpec { external_ports: external, ..spec() };
         let why = partial(host.ensure_bridge(&with(vec![port("eth8"), port("eth7")])).await);
         assert!(why.contains("interface eth8 has an address"), "{why}");
         assert_eq!(ports(&host).await, ["eth7"]);
@@ -63,15 +63,15 @@ fn interfaces_for_vlans_come_and_go_with_the_bridge() {
         }
         let bed = TestBed::new();
         let host = bed.host();
-        let vlan = ExternalPort { name: name("lab5"), vlan: Some((name("eth7"), 5)) };
-        host.ensure_bridge(&BridgeSpec { external: vec![vlan], ..spec() }).await.unwrap();
+        let vlan = ExternalPort { name: name("lab5"), vlan_parent_and_id: Some((name("eth7"), 5)) };
+        host.ensure_bridge(&BridgeSpec { external_ports: vec![vlan], ..spec() }).await.unwrap();
         assert_eq!(ports(&host).await, ["lab5"]);
         assert!(out("ip -d link show lab5").contains("vlan protocol 802.1Q id 5"));
         host.remove_bridge(&name("bas0")).await.unwrap();
         assert!(try_out("ip link show lab5").is_err());
         // An interface that exists already would be deleted with the bridge.
-        let theirs = ExternalPort { name: name("probe"), vlan: Some((name("eth7"), 9)) };
-        let why = partial(host.ensure_bridge(&BridgeSpec { external: vec![theirs], ..spec() }).await);
+        let theirs = ExternalPort { name: name("probe"), vlan_parent_and_id: Some((name("eth7"), 9)) };
+        let why = partial(host.ensure_bridge(&BridgeSpec { external_ports: vec![theirs], ..spec() }).await);
         assert!(why.contains("interface probe exists already"), "{why}");
         host.remove_bridge(&name("bas0")).await.unwrap();
         out("ip link show probe");
@@ -129,7 +129,8 @@ fn index(of: &str) -> String {
 }
 
 fn with_tunnel(protocol: Protocol, local: &str, remote: &str) -> BridgeSpec {
-    let tunnel = Tunnel { protocol, local: local.parse().ok(), remote: remote.parse().unwrap(), ttl: 64 };
+    let tunnel =
+        Tunnel { protocol, local_address: local.parse().ok(), remote_address: remote.parse().unwrap(), ttl: 64 };
     BridgeSpec { mtu: Some(1400), tunnels: [(name("bas0-a"), tunnel)].into(), ..spec() }
 }
 

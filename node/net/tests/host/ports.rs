@@ -34,7 +34,7 @@ async fn pair(bed: &TestBed) -> (Host, Guest, Guest) {
 }
 
 fn port(of: &str) -> PortRules {
-    PortRules { name: name(of), rates: Rates::default(), source: None, isolated: false, unbridged: None }
+    PortRules { name: name(of), rates: Rates::default(), source_filter: None, isolated: false, unbridged_kind: None }
 }
 
 /// Throughput from one guest to the other in bits per second, over three seconds or 64 MiB; the burst is at most a third of it.
@@ -145,7 +145,7 @@ fn guests_cannot_spoof_addresses() {
             serves_dhcp: true,
         };
         let filter = async |source| {
-            host.ensure_port_rules(&[PortRules { source: Some(source), ..port("v1") }]).await.unwrap();
+            host.ensure_port_rules(&[PortRules { source_filter: Some(source), ..port("v1") }]).await.unwrap();
         };
         filter(source(Some(ONE), false, false)).await;
         assert!(pings("10.83.7.99", two4), "only the hardware address is checked");
@@ -207,7 +207,7 @@ out.sendto(bytes([136, 0, 0, 0, 32, 0, 0, 0]) + s.inet_pton(s.AF_INET6, 'fd83:7:
         out("busybox ping -c 1 -W 10 fd83:7::12");
         for source in [Some(filter), None] {
             let passes = source.is_none();
-            host.ensure_port_rules(&[PortRules { source, ..port("v1") }]).await.unwrap();
+            host.ensure_port_rules(&[PortRules { source_filter: source, ..port("v1") }]).await.unwrap();
             server.send_to(&[u8::from(passes)], "10.83.7.12:68").unwrap();
             one.run(&format!("python3 {}", script.path().display()));
             // These follow the packets above.
@@ -263,7 +263,7 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
         for (unbridged, forges, routes) in
             [(Some(Unbridged::Routed), false, false), (Some(Unbridged::PointToPoint), true, false), (None, true, true)]
         {
-            host.ensure_port_rules(&[PortRules { unbridged, ..port("v1") }]).await.unwrap();
+            host.ensure_port_rules(&[PortRules { unbridged_kind: unbridged, ..port("v1") }]).await.unwrap();
             // This resolves the neighbour, so that later packets arrive in order.
             assert_eq!(send(&own, 1), receive());
             guest.run(&format!("python3 {}", script.path().display()));
@@ -276,7 +276,7 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
         let closed = [Rates { egress: Some(0), ..Rates::default() }, Rates { ingress: Some(0), ..Rates::default() }];
         for unbridged in [Unbridged::Routed, Unbridged::PointToPoint].map(Some) {
             for rates in closed {
-                host.ensure_port_rules(&[PortRules { unbridged, rates, ..port("v1") }]).await.unwrap();
+                host.ensure_port_rules(&[PortRules { unbridged_kind: unbridged, rates, ..port("v1") }]).await.unwrap();
                 assert_eq!(receiver.send_to(&[0], own.local_addr().unwrap()).is_ok(), rates.ingress.is_none());
                 send(&own, if rates.egress.is_some() { 2 } else { 1 });
             }

@@ -32,11 +32,11 @@ impl Host {
         let record = self.read_vm_record(id)?;
         let directory = self.directory(id);
         let transport = if vsock::uses_helper(directory.path()) {
-            Transport::Program(vsock::guest_socket(directory.path()))
+            Transport::HelperSocket(vsock::guest_socket(directory.path()))
         } else {
             Transport::Kernel(record.vsock_id)
         };
-        let keys = Keys::load_for_driver(id, &record.state)?;
+        let keys = Keys::load_for_driver(id, &record.state_directory)?;
         Agent::new(id, transport, &keys).map_err(|error| error.into_driver_error(id))
     }
 
@@ -80,8 +80,8 @@ impl QemuDriver {
     /// Returns the interfaces that the guest agent reports, or those that the host sees if the agent does not respond.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         self.require_running(id).await?;
-        let links_from_host = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
-        if self.host.read_vm_record(id)?.ignores_agent {
+        let links_from_host = || Links::Reported { links: self.host_links(id), process_count: 0, guest_metrics: None };
+        if self.host.read_vm_record(id)?.skips_agent_metrics {
             return Ok(links_from_host());
         }
         let agent_lookup = async {
@@ -89,7 +89,7 @@ impl QemuDriver {
             self.require_guest_agent(id).await.map(|agent| (agent, pause_guard))
         };
         match tokio::time::timeout(STATE_TIMEOUT, agent_lookup).await {
-            Ok(Ok((agent, _pause_guard))) => Ok(agent.report().await?.unwrap_or_else(links_from_host)),
+            Ok(Ok((agent, _pause_guard))) => Ok(agent.query_links_and_metrics().await?.unwrap_or_else(links_from_host)),
             Ok(Err(Error::NoAgent { .. })) | Err(_) => Ok(links_from_host()),
             Ok(Err(error)) => Err(error),
         }

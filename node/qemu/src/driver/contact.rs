@@ -18,13 +18,13 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use basalt_model::InstanceId;
-use basalt_runtime::{Backoff, BoxError, chain};
+use basalt_runtime::{Backoff, BoxError, error_chain};
 use basalt_vm::agent::{PortState, probe_port};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{CONNECT_TIMEOUT, Host, agent_status};
-use crate::hardware::{VSOCK_PORT, engine_user};
+use crate::hardware::{VSOCK_PORT, engine_uid};
 use crate::qmp::{ChardevAdd, ChardevRemove, DeviceAdd, DeviceDel, Qmp, QmpError, QueryStatus, RunState};
 use crate::vsock::{self, Vsock, VsockHelper};
 
@@ -199,12 +199,12 @@ async fn replace_vsock_device(host: &Host, id: InstanceId) {
     let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
     let mut attempts_without_socket = 0;
     while let Err(error) = try_to_replace(host, id).await {
-        tracing::trace!(instance = %id, error = chain(&error), "the guest has not released its vsock device yet");
+        tracing::trace!(instance = %id, error = error_chain(&error), "the guest has not released its vsock device yet");
         attempts_without_socket = if error.is_socket_unserved() { attempts_without_socket + 1 } else { 0 };
         if attempts_without_socket == ATTEMPTS_BEFORE_RESTART {
             attempts_without_socket = 0;
             if let Err(error) = restart_vsock_helper(host, id).await {
-                tracing::warn!(instance = %id, error = chain(&*error), "cannot restart the guest's vsock helper");
+                tracing::warn!(instance = %id, error = error_chain(&*error), "cannot restart the guest's vsock helper");
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
@@ -237,10 +237,16 @@ async fn restart_vsock_helper(host: &Host, id: InstanceId) -> Result<(), BoxErro
     let cgroup_procs_files = host.cgroup(id).create()?;
     let guest_cid = host.read_vm_record(id)?.vsock_id;
     let directory = directory.path();
-    let user = engine_user(id);
-    Ok(VsockHelper { program: &program, directory, cgroup_procs_files: &cgroup_procs_files, user, guest_cid }
-        .start(&*host.runner)
-        .await?)
+    let user = engine_uid(id);
+    Ok(VsockHelper {
+        program: &program,
+        runtime_directory: directory,
+        cgroup_procs_files: &cgroup_procs_files,
+        qemu_uid: user,
+        guest_cid,
+    }
+    .start(&*host.runner)
+    .await?)
 }
 
 #[cfg(test)]

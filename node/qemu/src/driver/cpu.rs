@@ -80,7 +80,11 @@ impl QemuDriver {
         let mut baseline_features = None;
         if baseline.model.is_some() || !baseline.flags.is_empty() {
             // QEMU's named models have no nested virtualization.
-            let nesting = if vm.nested { host_cpu.nesting_feature().map(|name| (name.to_owned(), true)) } else { None };
+            let nesting = if vm.needs_nested_virtualization {
+                host_cpu.nesting_feature().map(|name| (name.to_owned(), true))
+            } else {
+                None
+            };
             let flags: Features = nesting.into_iter().chain(baseline.flags.clone()).collect();
             let model = baseline.model.as_deref().unwrap_or(HOST_MODEL);
             baseline_features = Some(self.expander(&qemu).query_features(model, &flags).await.map_err(baseline_error)?);

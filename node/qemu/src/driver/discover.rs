@@ -1,6 +1,6 @@
 //! Finds the process of an instance: from its record, checked against the processes of the host.
 //!
-//! The record (`Run`) holds the `last` successful start, and a start in progress (`starting`). In a start's record,
+//! The record (`Run`) holds the `last_start` successful start, and a start in progress (`start_in_progress`). In a start's record,
 //! `init` is the QEMU process, and `monitor` is the shell that started QEMU and writes its exit status.
 
 use std::time::Duration;
@@ -11,10 +11,10 @@ use basalt_driver::host::record::{Run, Stamp, Started};
 use basalt_driver::host::step_error;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_model::InstanceId;
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_vm::console::with_console_tail;
 use basalt_vm::launch::failure_reason;
-use basalt_vm::process::{process_of, start_record};
+use basalt_vm::process::{process_from_pid_file, start_record};
 
 use super::QemuDriver;
 use super::events::EventsSince;
@@ -37,11 +37,11 @@ impl QemuDriver {
     pub(super) async fn discover(&self, stamp: &Stamp, may_resolve_start: bool) -> Result<Discovered, Error> {
         let id = stamp.id;
         let mut run = self.directory(id).read_run().map_err(step_error(id, "read the record"))?;
-        if may_resolve_start && run.as_ref().is_none_or(|run| run.starting.is_some()) {
+        if may_resolve_start && run.as_ref().is_none_or(|run| run.start_in_progress.is_some()) {
             run = Some(self.resolve_start(id, run).await?);
         }
-        let Some(last_start) = run.and_then(|run| run.last) else { return Ok(Discovered::default()) };
-        let process = last_start.init.filter(|process| last_start.boot == self.boot_id && process.is_alive());
+        let Some(last_start) = run.and_then(|run| run.last_start) else { return Ok(Discovered::default()) };
+        let process = last_start.init.filter(|process| last_start.boot_id == self.boot_id && process.is_alive());
         if let Some(process) = process {
             self.watch(id, &last_start, process, EventsSince::Now);
         }
@@ -58,11 +58,11 @@ impl QemuDriver {
     /// removed. A QEMU that does not respond counts as running, so that it can be killed.
     async fn resolve_start(&self, id: InstanceId, run: Option<Run>) -> Result<Run, Error> {
         let directory = self.directory(id);
-        let Run { last, starting } = run.unwrap_or_default();
-        let start_number = starting.as_ref().map(|starting| starting.start);
-        let start_number = start_number.or(last.as_ref().map(|last| last.start)).unwrap_or(0);
-        let mut resolved_run = Run { last, starting: None };
-        if let Some(process) = process_of(&directory) {
+        let Run { last_start: last, start_in_progress: starting } = run.unwrap_or_default();
+        let start_number = starting.as_ref().map(|starting| starting.start_number);
+        let start_number = start_number.or(last.as_ref().map(|last| last.start_number)).unwrap_or(0);
+        let mut resolved_run = Run { last_start: last, start_in_progress: None };
+        if let Some(process) = process_from_pid_file(&directory) {
             // QEMU may still be creating the VM: then the guest has not run.
             let query =
                 async { Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
@@ -73,20 +73,20 @@ impl QemuDriver {
                 }
                 Ok(_) => {
                     tracing::info!(instance = %id, start = start_number, pid = process.pid, "adopted a guest after an interrupted start");
-                    resolved_run.last = Some(start_record(&directory, start_number, &self.boot_id, process));
+                    resolved_run.last_start = Some(start_record(&directory, start_number, &self.boot_id, process));
                 }
                 Err(error) => {
-                    tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU whether its guest started");
+                    tracing::warn!(instance = %id, error = error_chain(&error), "cannot ask QEMU whether its guest started");
                     return Ok(Run {
-                        last: Some(start_record(&directory, start_number, &self.boot_id, process)),
-                        starting,
+                        last_start: Some(start_record(&directory, start_number, &self.boot_id, process)),
+                        start_in_progress: starting,
                     });
                 }
             }
         } else {
             self.clean_up(id).await?;
         }
-        directory.write_run(resolved_run.last.clone()).map_err(step_error(id, "write the record"))?;
+        directory.write_run(resolved_run.last_start.clone()).map_err(step_error(id, "write the record"))?;
         Ok(resolved_run)
     }
 
@@ -96,7 +96,7 @@ impl QemuDriver {
         id: InstanceId,
         last_start: &Started,
     ) -> Result<Option<String>, Error> {
-        if last_start.boot != self.boot_id {
+        if last_start.boot_id != self.boot_id {
             return Ok(None);
         }
         if let Some(shell) = last_start.monitor {

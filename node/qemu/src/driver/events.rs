@@ -19,7 +19,7 @@ use std::time::Duration;
 use basalt_driver::Event;
 use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, chain, spawn, spawn_blocking};
+use basalt_runtime::{Task, error_chain, spawn, spawn_blocking};
 use basalt_vm::agent::{cd, mark_templates_written, set_clock};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -91,7 +91,7 @@ async fn listen_until_exit(
 ) {
     while process.is_alive() {
         if let Err(error) = handle_events(host, wakeups, id, &mut since).await {
-            tracing::debug!(instance = %id, error = chain(&error), "lost the QEMU event connection");
+            tracing::debug!(instance = %id, error = error_chain(&error), "lost the QEMU event connection");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -155,7 +155,7 @@ async fn remove_ejected_cds(host: &Host, id: InstanceId) {
     // Keep the agent's CD: guests eject it at each boot, and need it again at the next one.
     let agent_cd_id = host.read_vm_record(id).ok().and_then(|record| record.agent_cd().map(PluggedDevice::id));
     if let Err(error) = remove_ejected_media(&host.directory(id).file("qmp.sock"), agent_cd_id).await {
-        tracing::warn!(instance = %id, error = chain(&error), "an ejected CD may reappear when the guest reboots");
+        tracing::warn!(instance = %id, error = error_chain(&error), "an ejected CD may reappear when the guest reboots");
     }
 }
 
@@ -176,16 +176,16 @@ async fn remove_ejected_media(socket: &Path, agent_cd_id: Option<String>) -> Res
 /// so that the guest does not write its template files again.
 async fn update_share(host: &Host, id: InstanceId) {
     let Ok(record) = host.read_vm_record(id) else { return };
-    let share = record.state.join("config");
+    let share = record.state_directory.join("config");
     let has_agent_started = agent_status::reset_at_reboot(&host.directory(id)).await;
     let mark_result = spawn_blocking("qemu share", move || mark_templates_written(&share, has_agent_started)).await;
     if let Ok(Err(error)) = mark_result {
-        tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files again");
+        tracing::warn!(instance = %id, error = error_chain(&error), "the guest may write its template files again");
     }
     if record.agent_cd().is_some()
-        && let Err(error) = cd::write(&*host.runner, &record.state).await
+        && let Err(error) = cd::write(&*host.runner, &record.state_directory).await
     {
-        tracing::warn!(instance = %id, error = chain(&*error), "cannot regenerate the guest's agent CD");
+        tracing::warn!(instance = %id, error = error_chain(&*error), "cannot regenerate the guest's agent CD");
     }
 }
 

@@ -63,7 +63,7 @@ impl QemuDriver {
             && !plugged_devices.any(|plugged_device| plugged_device.device.is_same(device));
         if is_new && matches!(self.require_guest_agent(id).await, Err(Error::Frozen { .. })) {
             let detail = format!("device {}: a paused VM cannot mount it: resume the VM first", device.name());
-            return Err(Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None });
+            return Err(Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail, source: None });
         }
         Ok(())
     }
@@ -83,8 +83,8 @@ impl QemuDriver {
         if current_directories.is_empty() && desired_directories.is_empty() {
             return desired_directories;
         }
-        // `record.state` is the VM's state directory.
-        if let Err(error) = write_mounts(&record.state.join("config"), &guest_mounts(guest)) {
+        // `record.state_directory` is the VM's state directory.
+        if let Err(error) = write_mounts(&record.state_directory.join("config"), &guest_mounts(guest)) {
             tracing::warn!(instance = %guest.id, %error, "the guest may not mount its directories when it reboots");
         }
         let is_removed = |directory: &&FileSystem| {
@@ -109,7 +109,7 @@ impl QemuDriver {
             };
             let FileSystem { name, path, .. } = directory;
             let detail = format!("device {name}: path: the guest could not mount it at {path} ({reason})");
-            errors.push(Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None });
+            errors.push(Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail, source: None });
         }
         errors
     }

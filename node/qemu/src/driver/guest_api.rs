@@ -30,7 +30,7 @@ impl QemuDriver {
     /// Listens on the socket to which the vsock helper forwards the guest's connections.
     pub(super) fn open_guest_api_socket(&self, id: InstanceId) -> Result<(), Error> {
         let directory = self.directory(id);
-        let user = hardware::engine_user(id);
+        let user = hardware::engine_uid(id);
         let open_result = self.guest_api_sockets.open(
             id,
             directory.path(),
@@ -45,9 +45,9 @@ impl QemuDriver {
     /// written to the guest's configuration share, from which an agent that does not respond reads it at its start.
     pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
         let update = async {
-            let state_directory = self.host.read_vm_record(guest.id)?.state;
+            let state_directory = self.host.read_vm_record(guest.id)?.state_directory;
             let config_share = state_directory.join("config");
-            let api_access = Access::new(&Keys::load_for_driver(guest.id, &state_directory)?, guest.has_api);
+            let api_access = Access::new(&Keys::load_for_driver(guest.id, &state_directory)?, guest.has_guest_api);
             if read_access(&config_share).is_none_or(|current_access| current_access == api_access) {
                 return Ok(());
             }
@@ -67,7 +67,7 @@ impl Host {
     /// Sends the current guest API setting to the agent of a guest that resumes from saved memory, because that guest
     /// agent does not reread its configuration share.
     pub(super) async fn resend_guest_api_access(&self, id: InstanceId) {
-        let config_share = self.read_vm_record(id).map(|record| record.state.join("config"));
+        let config_share = self.read_vm_record(id).map(|record| record.state_directory.join("config"));
         let Some(api_access) = config_share.ok().and_then(|config_share| read_access(&config_share)) else { return };
         if let Err(error) = self.send_guest_api_access(id, &api_access).await {
             tracing::info!(instance = %id, %error, "the guest API keeps its saved settings until the guest agent starts");
@@ -100,7 +100,7 @@ impl GuestCalls for QemuDriver {
     }
 
     async fn handshake(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        let keys = self.host.read_vm_record(id).and_then(|record| Keys::load_for_driver(id, &record.state));
+        let keys = self.host.read_vm_record(id).and_then(|record| Keys::load_for_driver(id, &record.state_directory));
         Ok(Box::new(agent::accept(stream, &keys.map_err(io::Error::other)?).await?))
     }
 

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use basalt_layers::{Cache, Chain, Engine, Layer, LayerSwitch, is_layer_node};
 use basalt_model::{InstanceId, VolumeId};
 use basalt_runtime::{BoxError, block_in_place};
-use basalt_vm::process::process_of;
+use basalt_vm::process::process_from_pid_file;
 use nix::fcntl::OFlag;
 
 use super::QemuDriver;
@@ -31,7 +31,7 @@ impl Engine for QemuDriver {
     async fn switch_to_listed_layers(&self, volume: VolumeId) -> Result<LayerSwitch, BoxError> {
         let id = InstanceId(volume.0);
         let _lock = self.layer_locks.lock(id).await;
-        let Some(process) = process_of(&self.directory(id)) else { return Ok(LayerSwitch::Current) };
+        let Some(process) = process_from_pid_file(&self.directory(id)) else { return Ok(LayerSwitch::Current) };
         let switch_result = async {
             let devices = self.host.read_vm_record(id)?.devices;
             let Some(root) = devices.as_ref().and_then(Devices::root_drive) else { return Ok(LayerSwitch::Current) };
@@ -69,10 +69,10 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
     let layers = chain.layers();
     let cache = drive.cache();
     let open_nodes = remove_unused_layer_nodes(qmp).await?;
-    // `top_name` is the name of a layer's node while the layer is writable.
-    let writable_index = layers.iter().rposition(|layer| open_nodes.contains(&layer.top_name()));
+    // `top_node_name` is the name of a layer's node while the layer is writable.
+    let writable_index = layers.iter().rposition(|layer| open_nodes.contains(&layer.top_node_name()));
     let writable_index = writable_index.ok_or("the VM writes to none of the layers of its root disk: restart it")?;
-    let writes_to_top = writable_index == chain.lower.len();
+    let writes_to_top = writable_index == chain.lower_layers.len();
     match qmp.run(&QueryStatus {}).await?.status {
         // The guest's memory was saved, so it cannot switch layers until it resumes.
         RunState::Postmigrate if writes_to_top => return Ok(LayerSwitch::Suspended),
@@ -86,25 +86,26 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
         | RunState::GuestPanicked
         | RunState::Halted => {}
     }
-    let frozen_node_names = (1..layers.len()).filter_map(|count| chain.frozen_name(count));
-    if open_nodes == frozen_node_names.chain([chain.top.top_name(), chain.top.file_node_name()]).collect() {
+    let frozen_node_names = (1..layers.len()).filter_map(|count| chain.frozen_node_name(count));
+    if open_nodes == frozen_node_names.chain([chain.top.top_node_name(), chain.top.file_node_name()]).collect() {
         return Ok(LayerSwitch::Current);
     }
     chain.refuse_external_data()?;
     for (lower_layer, layer) in layers[writable_index..].iter().zip(&layers[writable_index + 1..]) {
         qmp.add_disk(&open_layer(chain, layer, true, cache)?, |filename| layer.file_node(filename, cache)).await?;
         qmp.run(&BlockdevAdd { node: layer.top_node(None, cache) }).await?;
-        qmp.run(&BlockdevSnapshot { node: lower_layer.top_name(), overlay: layer.top_name() }).await?;
+        qmp.run(&BlockdevSnapshot { node: lower_layer.top_node_name(), overlay: layer.top_node_name() }).await?;
     }
     // Reopen all lower layers read-only, including the one just frozen: copies may share it, so QEMU must not keep a
     // writable descriptor.
-    for (index, layer) in chain.lower.iter().enumerate() {
-        if chain.frozen_name(index + 1).is_some_and(|name| !open_nodes.contains(&name)) {
+    for (index, layer) in chain.lower_layers.iter().enumerate() {
+        if chain.frozen_node_name(index + 1).is_some_and(|name| !open_nodes.contains(&name)) {
             let file = open_layer(chain, layer, false, cache)?;
             qmp.add_disk(&file, |filename| chain.frozen_node(index, filename, cache)).await?;
         }
     }
-    qmp.run(&BlockdevReopen { options: [chain.top.top_node(chain.frozen_name(chain.lower.len()), cache)] }).await?;
+    qmp.run(&BlockdevReopen { options: [chain.top.top_node(chain.frozen_node_name(chain.lower_layers.len()), cache)] })
+        .await?;
     remove_unused_layer_nodes(qmp).await?;
     Ok(LayerSwitch::Current)
 }
@@ -112,7 +113,7 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
 /// Opens a layer with the flags that QEMU would use, because QEMU rejects a descriptor with other flags.
 fn open_layer(chain: &Chain, layer: &Layer, writable: bool, cache: Cache) -> std::io::Result<File> {
     block_in_place(|| {
-        let flags = if cache.direct { OFlag::O_DIRECT } else { OFlag::empty() };
+        let flags = if cache.is_direct { OFlag::O_DIRECT } else { OFlag::empty() };
         File::options().read(true).write(writable).custom_flags(flags.bits()).open(chain.path(layer))
     })
 }

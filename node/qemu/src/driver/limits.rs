@@ -18,7 +18,7 @@ impl QemuDriver {
     /// Applies the limits of CPU time to a running guest. Returns an error for each setting that fails.
     pub(super) fn apply_cpu_time_limits(&self, guest: &GuestSpec) -> Vec<Error> {
         let cgroup = self.cgroup(guest.id);
-        let numa_nodes = self.host.read_vm_record(guest.id).map(|record| record.nodes).unwrap_or_default();
+        let numa_nodes = self.host.read_vm_record(guest.id).map(|record| record.numa_nodes).unwrap_or_default();
         let limits = match qemu_process_limits(guest, &numa_nodes) {
             Ok(limits) => limits,
             Err(error) => return vec![error],

@@ -37,7 +37,7 @@ use basalt_driver::host::step_error;
 use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Migratable, MigrationStreams, Sending};
 use basalt_model::InstanceId;
 use basalt_model::cpu::CpuModel;
-use basalt_model::vm_rules::{VSOCK_NEEDS_RUNNING_GUEST, paused_refusal};
+use basalt_model::vm_rules::{VSOCK_NEEDS_RUNNING_GUEST, paused_move_refusal};
 use basalt_runtime::{Task, spawn};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ const DISK_SOCKET: &str = "disk.sock";
 /// Name of the root disk device.
 const ROOT: &str = "root";
 
-/// Values of `Description::vsock`: the provider of the VM's vsock.
+/// Values of `Description::vsock_provider`: the provider of the VM's vsock.
 const KERNEL_VSOCK: &str = "kernel";
 const HELPER_VSOCK: &str = "program";
 
@@ -88,15 +88,18 @@ type DiskConnection = (String, Box<dyn ByteStream>);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Description {
     /// QEMU's versioned machine type.
-    board: String,
+    #[serde(rename = "board")]
+    machine_type: String,
     /// QEMU's major and minor version.
-    qemu: (u32, u32),
+    #[serde(rename = "qemu")]
+    qemu_version: (u32, u32),
     /// The processor that the VM sees. `None` if the VM is emulated.
     processor: Option<Processor>,
     /// The provider of the VM's vsock: `KERNEL_VSOCK`, `HELPER_VSOCK` or `none`.
-    vsock: String,
+    #[serde(rename = "vsock")]
+    vsock_provider: String,
     #[serde(rename = "machine")]
-    vm: VmRecord,
+    vm_record: VmRecord,
 }
 
 fn vsock_provider_name(vsock: &Vsock) -> &'static str {
@@ -123,12 +126,12 @@ fn non_root_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
 /// Returns the connections for the memory, and those for the disks with the names of their devices, the root disk first.
 fn split_connections(connections: MigrationStreams) -> (MemoryConnections, Vec<DiskConnection>) {
     let memory_connections = MemoryConnections {
-        main: connections.memory,
-        channels: connections.channels,
+        main: connections.memory_stream,
+        channels: connections.memory_channels,
         is_compressed: connections.compress,
     };
-    let root_connection = connections.disk.map(|connection| (ROOT.to_owned(), connection));
-    (memory_connections, root_connection.into_iter().chain(connections.volumes).collect())
+    let root_connection = connections.root_disk_stream.map(|connection| (ROOT.to_owned(), connection));
+    (memory_connections, root_connection.into_iter().chain(connections.volume_streams).collect())
 }
 
 /// Copies bytes in both directions until both ends are closed.
@@ -172,7 +175,8 @@ impl QemuDriver {
             self.abort_migration(id, StateAfterAbort::Running).await?;
         }
         // Only an incoming VM, which has not run on this host yet, needs its network brought up and announced.
-        let incoming_record = self.host.read_vm_record(id).ok().filter(|incoming_record| incoming_record.arrives);
+        let incoming_record =
+            self.host.read_vm_record(id).ok().filter(|incoming_record| incoming_record.awaits_first_resume);
         if let Some(devices) = incoming_record.as_ref().and_then(|incoming_record| incoming_record.devices.as_ref()) {
             self.bring_up_interfaces(id, devices.interfaces()).await?;
         }
@@ -188,7 +192,7 @@ impl QemuDriver {
         resume_commands.await.map_err(qmp_error(id, "resume"))?;
         if let Some(incoming_record) = incoming_record {
             self.resumed_guests.expect_agent(id, process);
-            let incoming_record = VmRecord { arrives: false, ..incoming_record };
+            let incoming_record = VmRecord { awaits_first_resume: false, ..incoming_record };
             incoming_record.write(&self.directory(id)).map_err(step_error(id, "write the record"))?;
         }
         Ok(())
@@ -223,12 +227,12 @@ impl QemuDriver {
         let Version(major, minor, _) = self.version().await.map_err(Error::Host)?;
         let processor = self.cached_host_cpu().await?.map(|host_cpu| host_cpu.processor.clone());
         let vsock = vsock_provider_name(&Vsock::of_host()).to_owned();
-        Ok(Description { board: machine_type, qemu: (major, minor), processor, vsock, vm: vm_record })
+        Ok(Description { machine_type, qemu_version: (major, minor), processor, vsock_provider: vsock, vm_record })
     }
 
     /// Explains why this host cannot resume a VM.
     async fn find_resume_obstacle(&self, source_description: &Description) -> Result<Option<String>, Error> {
-        let local_description = self.describe_on_this_host(source_description.vm.clone(), String::new()).await?;
+        let local_description = self.describe_on_this_host(source_description.vm_record.clone(), String::new()).await?;
         Ok(resume_obstacle(source_description, &local_description, self.cached_host_cpu().await?.as_deref()))
     }
 
@@ -252,17 +256,17 @@ impl QemuDriver {
             Ok((machine_type, blockers, growth, count_processors(&mut qmp).await?))
         };
         let (machine_type, blockers, growth, processor_count) = query.await.map_err(qmp_error(id, "describe"))?;
-        if let Some(reason) = growth.migration_obstacle(vm_record.memory) {
+        if let Some(reason) = growth.migration_obstacle(vm_record.boot_memory_bytes) {
             return Err(refusal_error(reason));
         }
-        let vm_record = VmRecord { processors: processor_count, ..vm_record };
+        let vm_record = VmRecord { vcpu_count: processor_count, ..vm_record };
         // Ignore the vsock helper's device as a blocker, because it is unplugged for the migration.
         let uses_vsock_helper = vsock::uses_helper(self.directory(id).path());
         if let Some(reason) = blockers.into_iter().find(|reason| !(uses_vsock_helper && reason.contains("vhost-user")))
         {
             return Err(refusal_error(obstacles::explain_blocker(reason)));
         }
-        let recorded_processor = HardwareRecord::read_any_version(&vm_record.state)
+        let recorded_processor = HardwareRecord::read_any_version(&vm_record.state_directory)
             .map_err(step_error(id, READ_HARDWARE_STEP))?
             .and_then(|hardware_record| hardware_record.processor);
         let local_description =
@@ -272,8 +276,8 @@ impl QemuDriver {
             (_, host_processor) => host_processor,
         };
         // Report the vsock that the VM uses: the host may have loaded `vhost_vsock` since the VM started.
-        let vsock = if uses_vsock_helper { HELPER_VSOCK.to_owned() } else { local_description.vsock };
-        Ok(Description { processor, vsock, ..local_description })
+        let vsock = if uses_vsock_helper { HELPER_VSOCK.to_owned() } else { local_description.vsock_provider };
+        Ok(Description { processor, vsock_provider: vsock, ..local_description })
     }
 }
 
@@ -291,7 +295,7 @@ impl Migratable for QemuDriver {
         else {
             return false;
         };
-        source_description.qemu.0.min(local_major) >= multifd::MIN_QEMU_MAJOR
+        source_description.qemu_version.0.min(local_major) >= multifd::MIN_QEMU_MAJOR
     }
 
     async fn describe(&self, id: InstanceId) -> Result<String, Error> {
@@ -301,7 +305,7 @@ impl Migratable for QemuDriver {
 
     async fn check_paused(&self, id: InstanceId) -> Result<(), Error> {
         if vsock::uses_helper(self.directory(id).path()) {
-            return Err(Error::Unsupported(paused_refusal(VSOCK_NEEDS_RUNNING_GUEST)));
+            return Err(Error::Unsupported(paused_move_refusal(VSOCK_NEEDS_RUNNING_GUEST)));
         }
         Ok(())
     }
@@ -325,7 +329,7 @@ impl Migratable for QemuDriver {
         let hardware_record = HardwareRecord::read(state_directory, version);
         let hardware_record =
             hardware_record.map_err(|error| Error::Host(format!("cannot {READ_HARDWARE_STEP}: {error}")))?;
-        Ok(hardware_record.map(|hardware_record| hardware_record.board))
+        Ok(hardware_record.map(|hardware_record| hardware_record.machine_type))
     }
 
     async fn host_cpu(&self) -> Option<CpuModel> {
@@ -341,7 +345,7 @@ impl Migratable for QemuDriver {
     async fn check_hardware(&self, hardware: &str) -> Result<(), Error> {
         let hardware_record: HardwareRecord = parse_description(hardware)?;
         let program = probe::find_qemu().ok_or_else(|| Error::Host(probe::no_qemu_message()))?;
-        self.check_machine_type(&program, &hardware_record.board).await
+        self.check_machine_type(&program, &hardware_record.machine_type).await
     }
 
     async fn track_writes(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
@@ -395,8 +399,8 @@ impl Migratable for QemuDriver {
     }
 
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
-        // `arrives` means that the VM has not run on this host yet.
-        if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
+        // `awaits_first_resume` means that the VM has not run on this host yet.
+        if self.host.read_vm_record(id).is_ok_and(|record| record.awaits_first_resume) {
             // The VM was about to resume from saved memory when `basaltd` was killed.
             return self.resume_guest(id).await;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_driver::host::list_instance_ids;
 use basalt_driver::{Error, GuestSpec};
-use basalt_vm::process::process_of;
+use basalt_vm::process::process_from_pid_file;
 
 use super::QemuDriver;
 use crate::hardware;
@@ -18,10 +18,10 @@ impl QemuDriver {
         let mut bytes_by_node = BTreeMap::new();
         let running_ids = list_instance_ids(&self.host.engine_directory)?
             .into_iter()
-            .filter(|id| process_of(&self.directory(*id)).is_some());
+            .filter(|id| process_from_pid_file(&self.directory(*id)).is_some());
         for record in running_ids.filter_map(|id| self.host.read_vm_record(id).ok()) {
-            for node in &record.nodes {
-                *bytes_by_node.entry(*node).or_default() += record.memory / record.nodes.len() as u64;
+            for node in &record.numa_nodes {
+                *bytes_by_node.entry(*node).or_default() += record.boot_memory_bytes / record.numa_nodes.len() as u64;
             }
         }
         Topology::of_host()

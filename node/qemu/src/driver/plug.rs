@@ -21,8 +21,8 @@ use basalt_driver::host::{interface_exists, step_error};
 use basalt_driver::{Error, GuestSpec, Vm};
 use basalt_model::InstanceId;
 use basalt_model::device::{NicBus, Passthrough, UsbFilter};
-use basalt_runtime::{BoxError, CommandRunner, block_in_place, chain, fs};
-use basalt_vm::process::process_of;
+use basalt_runtime::{BoxError, CommandRunner, block_in_place, error_chain, fs};
+use basalt_vm::process::process_from_pid_file;
 use basalt_vm::share;
 use serde_json::json;
 
@@ -55,7 +55,7 @@ impl QemuDriver {
     /// error for each device that could not be changed.
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
-        let record = VmRecord { usb: usb_filters(guest.vm()?), ..self.host.read_vm_record(id)? };
+        let record = VmRecord { usb_filters: usb_filters(guest.vm()?), ..self.host.read_vm_record(id)? };
         // The CD with the guest agent is written only while the running VM does not have it.
         if record.agent_cd().is_none() {
             share::write_cd(&*self.host.runner, guest).await?;
@@ -64,7 +64,7 @@ impl QemuDriver {
         let mut unavailable_names = BTreeSet::new();
         let mut errors = Vec::new();
         // The version of the VM's hardware layout.
-        let revision = record.devices.as_ref().map_or(0, |devices| devices.revision);
+        let revision = record.devices.as_ref().map_or(0, |devices| devices.hardware_revision);
         for (name, device) in Device::list_for_guest(guest, revision) {
             let device_check = async {
                 let device = device?;
@@ -78,12 +78,12 @@ impl QemuDriver {
                 }
             }
         }
-        let change_error = |detail| Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None };
+        let change_error = |detail| Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail, source: None };
         self.switch_layers_if_grown(id, &record, &desired_devices)
             .await
-            .map_err(|cause| change_error(chain(&*cause)))?;
-        let deferred_error = |detail| Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail };
-        let tpm = guest.vm()?.tpm.as_ref();
+            .map_err(|cause| change_error(error_chain(&*cause)))?;
+        let deferred_error = |detail| Error::DeferredToNextStart { id, action: LIVE_UPDATE_STEP, detail };
+        let tpm = guest.vm()?.tpm_device.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(deferred_error));
         let directories = self.unmount_removed_directories(guest, &record, &desired_devices, &unavailable_names).await;
         let cgroup_procs_files = if directories.is_empty() {
@@ -93,7 +93,7 @@ impl QemuDriver {
         };
         let runner = &*self.host.runner;
         let directory = self.directory(id);
-        let claiming_vm = hardware::passthrough_owner(guest, &desired_devices);
+        let claiming_vm = hardware::claiming_vm_for(guest, &desired_devices);
         let change_result = match record.devices.clone() {
             Some(devices) => {
                 let qmp = self.connect_qmp(id).await.map_err(qmp_error(id, LIVE_UPDATE_STEP))?;
@@ -102,7 +102,7 @@ impl QemuDriver {
                     runner,
                     directory,
                     cgroup_procs_files,
-                    owner: claiming_vm,
+                    claiming_vm,
                     qmp,
                     release_deadline,
                     record,
@@ -115,11 +115,11 @@ impl QemuDriver {
         };
         // Record the devices even after an error, because some of them may have changed.
         errors.extend(self.record_devices(id).await.err());
-        let failures = change_result.map_err(|cause| change_error(chain(&*cause)))?;
+        let failures = change_result.map_err(|cause| change_error(error_chain(&*cause)))?;
         let plugged_directories = directories.into_iter().filter(|directory| !failures.contains_key(&directory.name));
         errors.extend(self.mount_directories(id, &plugged_directories.collect::<Vec<_>>()).await);
         for (name, cause) in failures {
-            let detail = format!("device {name}: {}", chain(&*cause));
+            let detail = format!("device {name}: {}", error_chain(&*cause));
             errors.push(if cause.is::<DeferredToNextStart>() { deferred_error(detail) } else { change_error(detail) });
         }
         Ok(errors)
@@ -128,7 +128,9 @@ impl QemuDriver {
     /// Whether a listed device is missing in QEMU, or a USB filter now matches another host device. `false` if QEMU
     /// does not respond.
     pub(super) async fn has_device_drift(&self, id: InstanceId) -> bool {
-        let Ok(VmRecord { devices: Some(devices), usb, .. }) = self.host.read_vm_record(id) else { return false };
+        let Ok(VmRecord { devices: Some(devices), usb_filters: usb, .. }) = self.host.read_vm_record(id) else {
+            return false;
+        };
         let has_changed = |(name, filter): (String, UsbFilter)| {
             let plugged_device =
                 devices.plugged.iter().map(|plugged| &plugged.device).find(|device| device.name() == name);
@@ -166,12 +168,12 @@ struct DeviceChanger<'a> {
     /// The `cgroup.procs` files through which the helper programs of new devices join the VM's control groups.
     cgroup_procs_files: Vec<PathBuf>,
     /// The VM for which host devices are taken, and the user that its QEMU runs as.
-    owner: ClaimingVm,
+    claiming_vm: ClaimingVm,
     qmp: Qmp,
     /// Deadline for the guest to release devices.
     release_deadline: Instant,
     record: VmRecord,
-    /// The VM's current devices. Its list `refused` has the replacements that QEMU refused to hot-plug.
+    /// The VM's current devices. Its list `refused_replacements` has the replacements that QEMU refused to hot-plug.
     devices: Devices,
 }
 
@@ -185,7 +187,7 @@ impl DeviceChanger<'_> {
     ) -> Result<Failures, BoxError> {
         let mut failures = self.remove_leftovers().await?;
         self.devices
-            .refused
+            .refused_replacements
             .retain(|(refused_device, _)| desired_devices.iter().any(|device| device.is_same(refused_device)));
         self.write()?;
         let is_stuck =
@@ -244,7 +246,7 @@ impl DeviceChanger<'_> {
             return self.plug(device).await;
         }
         if let Some((_, reason)) =
-            self.devices.refused.iter().find(|(refused_device, _)| refused_device.is_same(device))
+            self.devices.refused_replacements.iter().find(|(refused_device, _)| refused_device.is_same(device))
         {
             return Err(reason.clone().into());
         }
@@ -257,8 +259,9 @@ impl DeviceChanger<'_> {
             unplugged_devices.push(plugged);
         }
         let Err(reason) = self.plug(device).await else { return Ok(()) };
-        let reason = format!("{}; until its next start, the VM keeps the previous configuration", chain(&*reason));
-        self.devices.refused.push((device.clone(), reason.clone()));
+        let reason =
+            format!("{}; until its next start, the VM keeps the previous configuration", error_chain(&*reason));
+        self.devices.refused_replacements.push((device.clone(), reason.clone()));
         self.restore_devices(&unplugged_devices).await;
         Err(reason.into())
     }
@@ -267,7 +270,7 @@ impl DeviceChanger<'_> {
         for plugged in unplugged_devices {
             if let Err(error) = self.plug(&plugged.device).await {
                 let device = plugged.device.name();
-                let error = chain(&*error);
+                let error = error_chain(&*error);
                 tracing::error!(device, error, "cannot restore a device of the running VM");
             }
         }
@@ -290,7 +293,7 @@ impl DeviceChanger<'_> {
     /// Plugs in a device. After a failure, removes the parts that were already created.
     async fn plug(&mut self, device: &Device) -> Result<(), BoxError> {
         let new_device =
-            PluggedDevice { place: self.devices.first_free_position(device), device: disks::as_hot_plugged(device) };
+            PluggedDevice { position: self.devices.first_free_position(device), device: disks::as_hot_plugged(device) };
         let defer = |reason: &str| Err(DeferredToNextStart(format!("{reason} at its next start")).into());
         if !self.devices.has_position(&new_device) {
             return defer("all ports of the VM are in use: the device is added");
@@ -310,7 +313,7 @@ impl DeviceChanger<'_> {
             && let Err(error) = self.unplug(&new_device).await
         {
             // The next change retries the cleanup first.
-            tracing::warn!(device = device.name(), error = chain(&*error), "cannot clean up after a device");
+            tracing::warn!(device = device.name(), error = error_chain(&*error), "cannot clean up after a device");
         }
         create_result?;
         // Apply the disk's limits immediately, because other devices may take long. A failure is retried, and reported,
@@ -321,9 +324,9 @@ impl DeviceChanger<'_> {
     async fn create_device(&mut self, new_device: &PluggedDevice) -> Result<(), BoxError> {
         match &new_device.device {
             Device::Interface(interface) => {
-                interface.tap().create(self.runner, self.owner.user).await?;
+                interface.tap().create(self.runner, self.claiming_vm.qemu_uid).await?;
                 let mut netdev = json!({
-                    "type": "tap", "id": new_device.backend_id(), "ifname": interface.host_name,
+                    "type": "tap", "id": new_device.backend_id(), "ifname": interface.host_interface_name,
                     "script": "no", "downscript": "no",
                 });
                 if fs::exists(VHOST_NET_PATH) && interface.bus == NicBus::Virtio {
@@ -341,23 +344,29 @@ impl DeviceChanger<'_> {
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
                 let directory = self.directory.path();
-                let port = new_device.place;
+                let port = new_device.position;
                 let readonly = *readonly;
-                let user = self.owner.user;
-                let server =
-                    Server { directory, cgroup_procs_files: &self.cgroup_procs_files, user, port, source, readonly };
+                let user = self.claiming_vm.qemu_uid;
+                let server = Server {
+                    runtime_directory: directory,
+                    cgroup_procs_files: &self.cgroup_procs_files,
+                    qemu_uid: user,
+                    pcie_port: port,
+                    source,
+                    readonly,
+                };
                 server.start(self.runner).await?;
                 let address = json!({ "type": "unix", "data": { "path": virtiofs::socket_path(directory, port) } });
                 let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
                 self.qmp.run(&ChardevAdd { id: new_device.backend_id(), backend }).await?;
             }
             Device::Pci(pci) => {
-                passthrough::take_from_host(self.runner, &self.owner, HostDevice::Pci(pci.clone())).await?;
-                let qemu = process_of(&self.directory).ok_or("QEMU's process is gone")?;
+                passthrough::take_from_host(self.runner, &self.claiming_vm, HostDevice::Pci(pci.clone())).await?;
+                let qemu = process_from_pid_file(&self.directory).ok_or("QEMU's process is gone")?;
                 passthrough::allow_memory_locking(self.runner, qemu.pid).await?;
             }
             Device::Usb(usb) => {
-                passthrough::take_from_host(self.runner, &self.owner, HostDevice::Usb(usb.clone())).await?;
+                passthrough::take_from_host(self.runner, &self.claiming_vm, HostDevice::Usb(usb.clone())).await?;
                 let file = block_in_place(|| File::options().read(true).write(true).open(usb.device_file()))?;
                 let mut device = new_device.frontend_arguments();
                 let build_command = |name: String| {
@@ -390,13 +399,13 @@ impl DeviceChanger<'_> {
             Device::FileSystem(_) => {
                 // virtiofsd exits when its connection closes.
                 self.qmp.run_removal(&ChardevRemove { id: plugged.backend_id() }).await?;
-                virtiofs::stop_unconnected_server(self.directory.path(), plugged.place);
+                virtiofs::stop_unconnected_server(self.directory.path(), plugged.position);
             }
             Device::Pci(_) | Device::Usb(_) => {
                 let other_devices = self.devices.plugged.iter().filter(|other| *other != plugged);
                 let other_devices: Vec<HostDevice> =
                     other_devices.filter_map(|other| other.device.as_host_device()).collect();
-                passthrough::return_to_host(self.owner.id, &other_devices).await?;
+                passthrough::return_to_host(self.claiming_vm.id, &other_devices).await?;
             }
         }
         self.devices.plugged.retain(|other| other != plugged);

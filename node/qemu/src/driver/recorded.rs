@@ -1,5 +1,5 @@
 //! Chooses the virtual hardware of a VM, and records it, so that the VM keeps the hardware of its first start. In the
-//! [`HardwareRecord`], `board` is QEMU's machine type, and `places` has the position of each device on its controller.
+//! [`HardwareRecord`], `machine_type` is QEMU's machine type, and `device_positions` has the position of each device on its controller.
 //!
 //! ```text
 //!   start:      read record -> command line -> paused VM -> write record -> run
@@ -14,7 +14,7 @@ use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_model::cpu::CpuModel;
 use basalt_model::keys::instance::HARDWARE_VERSION;
-use basalt_runtime::{ExecError, chain, fs, spawn_blocking};
+use basalt_runtime::{ExecError, error_chain, fs, spawn_blocking};
 
 use super::{QemuDriver, merge, qmp_error};
 use crate::accelerator::Accelerator;
@@ -39,7 +39,7 @@ pub(super) struct Hardware {
     /// Whether the VM has run before, and waits for its memory.
     pub(super) resumes_from_memory: bool,
     /// The directory of the saved memory. If this is `None`, the memory of an arriving VM comes from another host.
-    pub(super) memory_directory: Option<PathBuf>,
+    pub(super) saved_memory_directory: Option<PathBuf>,
 }
 
 impl QemuDriver {
@@ -52,9 +52,11 @@ impl QemuDriver {
             HardwareRecord { processor_slots: Some(default_processor_slots()), ..new_record }
         });
         let configured_devices =
-            Device::list_for_guest(guest, previous_record.places.revision).map(|(_, device)| device);
-        let devices =
-            Devices::arrange_for_boot(configured_devices.collect::<Result<Vec<_>, _>>()?, &previous_record.places);
+            Device::list_for_guest(guest, previous_record.device_positions.hardware_revision).map(|(_, device)| device);
+        let devices = Devices::arrange_for_boot(
+            configured_devices.collect::<Result<Vec<_>, _>>()?,
+            &previous_record.device_positions,
+        );
         devices.check_positions()?;
         let (processor, cpu) = self.cpu_at_boot(guest, previous_record.processor.clone()).await?;
         let max_address_bits = processor
@@ -62,35 +64,41 @@ impl QemuDriver {
             .zip(self.cached_host_cpu().await?)
             .map(|(vm_processor, host_cpu)| vm_processor.limited_to_host(&host_cpu.processor).address_bits());
         let address_bits = cpu.as_ref().map(|cpu| cpu.address_bits).or(max_address_bits);
-        let processor_slots = previous_record.processor_slots.map(|slots| next_processor_slots(slots, vm.processors));
+        let processor_slots = previous_record.processor_slots.map(|slots| next_processor_slots(slots, vm.vcpu_count));
         // The headroom is the limit within which the running VM can grow.
         let headroom = processor_slots.map(|processors| match vm.huge_pages {
             // No memory headroom: QEMU would reserve huge pages for the maximum size.
-            true => Headroom { processors, memory: 0 },
+            true => Headroom { max_vcpu_count: processors, max_hotplug_bytes: 0 },
             false => Headroom::at_start(processors, hardware::boot_memory_bytes(guest), address_bits),
         });
-        let tpm = vm.tpm.clone();
+        let tpm = vm.tpm_device.clone();
         let watchdog = vm.watchdog;
         let merges_memory = vm.merges_memory;
-        let queues = Some(vm.processors);
-        let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.revision >= 2;
+        let queues = Some(vm.vcpu_count);
+        let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.hardware_revision >= 2;
         let overcommit = fs::read_to_string(merge::OVERCOMMIT_PATH).unwrap_or_default();
         let private_memory = merge::can_be_private(vm, &devices, &Vsock::of_host(), &overcommit);
         let devices = Devices {
-            tpm,
+            tpm_device: tpm,
             watchdog,
             iommu: vm.iommu,
             headroom,
             merges_memory,
             private_memory,
-            queues,
+            disk_queue_count: queues,
             standard_vga,
             ..devices
         };
         let chosen_firmware = hardware::choose_firmware(vm, previous_record.firmware.as_deref())?;
         let firmware = firmware::value_to_record(vm.firmware, chosen_firmware, previous_record.firmware.clone());
         let hardware_record = HardwareRecord { processor, processor_slots, firmware, ..previous_record };
-        Ok(Hardware { recorded: hardware_record, devices, cpu, resumes_from_memory: false, memory_directory: None })
+        Ok(Hardware {
+            recorded: hardware_record,
+            devices,
+            cpu,
+            resumes_from_memory: false,
+            saved_memory_directory: None,
+        })
     }
 
     /// Checks that this host has the machine type with which a VM was first started.
@@ -121,12 +129,13 @@ impl QemuDriver {
         hardware: &Hardware,
         qmp: &mut Qmp,
     ) -> Result<(), Error> {
-        let mut hardware_record = HardwareRecord { places: hardware.devices.positions(), ..hardware.recorded.clone() };
-        if hardware_record.board == NEWEST_MACHINE_TYPE {
+        let mut hardware_record =
+            HardwareRecord { device_positions: hardware.devices.positions(), ..hardware.recorded.clone() };
+        if hardware_record.machine_type == NEWEST_MACHINE_TYPE {
             let machine_type = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
-            hardware_record.board =
+            hardware_record.machine_type =
                 machine_type.map_err(qmp_error(guest.id, WRITE_HARDWARE_STEP))?.trim_end_matches("-machine").to_owned();
-            self.machine_types.lock().insert(hardware_record.board.clone());
+            self.machine_types.lock().insert(hardware_record.machine_type.clone());
         }
         write(guest.id, &guest.vm()?.state_directory, hardware_record).await
     }
@@ -134,12 +143,17 @@ impl QemuDriver {
     /// Records the current positions (ports and slots) of a running VM's devices.
     pub(super) async fn record_devices(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_vm_record(id)?;
-        // `record.state` is the VM's state directory.
+        // `record.state_directory` is the VM's state directory.
         let hardware_record =
-            HardwareRecord::read_any_version(&record.state).map_err(step_error(id, READ_HARDWARE_STEP))?;
+            HardwareRecord::read_any_version(&record.state_directory).map_err(step_error(id, READ_HARDWARE_STEP))?;
         match (record.devices, hardware_record) {
             (Some(devices), Some(hardware_record)) => {
-                write(id, &record.state, HardwareRecord { places: devices.positions(), ..hardware_record }).await
+                write(
+                    id,
+                    &record.state_directory,
+                    HardwareRecord { device_positions: devices.positions(), ..hardware_record },
+                )
+                .await
             }
             // An earlier release started the VM. It gets a record at its next start.
             (_, None) | (None, _) => Ok(()),
@@ -148,7 +162,7 @@ impl QemuDriver {
 }
 
 fn capability_query_error(error: ExecError) -> Error {
-    Error::Host(format!("QEMU does not say what it supports: {}", chain(&error)))
+    Error::Host(format!("QEMU does not say what it supports: {}", error_chain(&error)))
 }
 
 async fn write(id: InstanceId, state_directory: &Path, hardware_record: HardwareRecord) -> Result<(), Error> {

@@ -19,10 +19,10 @@ use basalt_driver::host::{self, step_error};
 use basalt_driver::{Error, GuestSpec};
 use basalt_layers::Chain;
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{chain, fs, ignore_missing, spawn_blocking};
+use basalt_runtime::{error_chain, fs, ignore_missing, spawn_blocking};
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
-use basalt_vm::process::{process_of, start_record};
+use basalt_vm::process::{process_from_pid_file, start_record};
 use basalt_vm::share;
 
 use super::events::EventsSince;
@@ -69,7 +69,7 @@ impl QemuDriver {
         let id = guest.id;
         let old_stamp = self.read_stamp(id)?;
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
-            return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
+            return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         let is_running = match &old_stamp {
             // `true` lets the discovery resolve an interrupted start.
@@ -85,10 +85,10 @@ impl QemuDriver {
                 None
             }
         };
-        let host_names = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
+        let host_names = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
         // After a partial change, the guest matches neither generation, so none is recorded.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
-        let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
+        let stamp = Stamp { id, epoch: guest.epoch, generation, host_interface_names: host_names };
         if old_stamp.as_ref() != Some(&stamp) {
             let directory = self.directory(id);
             let write_stamp =
@@ -105,7 +105,7 @@ impl QemuDriver {
     /// errors of the changes.
     async fn change_guest(&self, guest: &GuestSpec, earlier_error: Option<Error>) -> Vec<Error> {
         let mut errors: Vec<Error> = earlier_error.into_iter().chain(self.apply_cpu_time_limits(guest)).collect();
-        errors.extend(self.record_ignores_agent(guest).err());
+        errors.extend(self.record_skips_agent_metrics(guest).err());
         errors.extend(self.change_processors(guest).await.err());
         // Resize the memory while the devices change, because clients wait for both.
         let pending_resize = match check_guest_memory(guest) {
@@ -133,15 +133,15 @@ impl QemuDriver {
         if vm.merges_memory {
             merge::check_no_shared_memory_users(&guest.disks, &Vsock::of_host())?;
         }
-        if vm.tpm.is_some() {
+        if vm.tpm_device.is_some() {
             tpm::find_swtpm().map_err(Error::Host)?;
         }
-        if vm.agent_cd.is_some() {
+        if vm.agent_cd_device.is_some() {
             cd::check().map_err(Error::Host)?;
         }
         let hardware_record = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
         if let Some(hardware_record) = &hardware_record {
-            self.check_machine_type(&program, &hardware_record.board).await?;
+            self.check_machine_type(&program, &hardware_record.machine_type).await?;
         }
         let last_firmware = hardware_record.as_ref().and_then(|hardware_record| hardware_record.firmware.as_deref());
         let firmware = hardware::choose_firmware(vm, last_firmware)?;
@@ -153,15 +153,15 @@ impl QemuDriver {
         let id = guest.id;
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         if stamp.epoch != guest.epoch {
-            return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
+            return Err(Error::EpochMismatch { id, found: stamp.epoch, given: guest.epoch });
         }
         let discovered = self.discover(&stamp, true).await?;
         if let (Some(last_start), Some(_)) = (&discovered.last_start, discovered.process) {
-            if last_start.start == guest.start {
+            if last_start.start_number == guest.start_number {
                 return Ok(());
             }
-            let detail = format!("it is still running (start {})", last_start.start);
-            return Err(Error::Step { id, doing: "start", detail, source: None });
+            let detail = format!("it is still running (start {})", last_start.start_number);
+            return Err(Error::StepFailed { id, action: "start", detail, source: None });
         }
         self.clean_up(id).await?;
         let Some((guest, hardware)) = self.plan_from_saved_memory(guest).await? else {
@@ -192,20 +192,20 @@ impl QemuDriver {
         let _layers_lock = self.layer_locks.lock(id).await;
         let (command, numa_nodes) = self.prepare_command_line(guest, hardware, &vsock).await?;
         let record = VmRecord {
-            arrives: hardware.resumes_from_memory,
-            nodes: numa_nodes,
+            awaits_first_resume: hardware.resumes_from_memory,
+            numa_nodes,
             cpu: hardware.cpu.clone(),
             ..new_vm_record(guest, &hardware.devices)?
         };
-        let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
+        let starting = Starting { start_number: guest.start_number, boot_id: self.boot_id.clone() };
         directory.write_starting(previous_start.clone(), starting).map_err(step_error(id, "write the record"))?;
         let startup = async {
             let launch = self.launch_paused(guest, &hardware.devices, &record, &vsock, command);
             // If QEMU opens the root disk with its own client for shared storage, the pool records that client.
             let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
             self.record_hardware(guest, hardware, &mut qmp).await?;
-            // `memory_directory` is set if the VM resumes from saved memory.
-            if let Some(directory) = &hardware.memory_directory {
+            // `saved_memory_directory` is set if the VM resumes from saved memory.
+            if let Some(directory) = &hardware.saved_memory_directory {
                 drop(qmp);
                 self.load_memory(id, directory.clone()).await?;
                 self.attach_interfaces(id, &hardware.devices).await?;
@@ -225,8 +225,8 @@ impl QemuDriver {
                 return Err(error);
             }
         };
-        let new_start = start_record(&directory, guest.start, &self.boot_id, process);
-        let events_since = match (hardware.resumes_from_memory, &hardware.memory_directory) {
+        let new_start = start_record(&directory, guest.start_number, &self.boot_id, process);
+        let events_since = match (hardware.resumes_from_memory, &hardware.saved_memory_directory) {
             (_, Some(_)) => EventsSince::SavedMemory,
             // An incoming VM has no vsock device yet, as after a missed reboot.
             (true, None) => EventsSince::Now,
@@ -285,10 +285,10 @@ impl QemuDriver {
         let layers = layers.map_err(step_error(id, "open the layers of its root disk"))?;
         let remote_root = remote::read_remote_root(id, &hardware.devices)?;
         let settings = LaunchSettings {
-            directory: directory.path(),
+            runtime_directory: directory.path(),
             version,
             accelerator: self.accelerator().await,
-            machine_type: &hardware.recorded.board,
+            machine_type: &hardware.recorded.machine_type,
             cpu_options: &cpu_options,
             firmware: firmware.as_ref().map(|(firmware, variables)| (*firmware, variables.as_path())),
             vsock,
@@ -316,7 +316,7 @@ impl QemuDriver {
     ) -> Result<(Qmp, Process), Error> {
         let id = guest.id;
         let directory = self.directory(id);
-        let cgroup_procs_files = self.create_cgroup(guest, &record.nodes)?;
+        let cgroup_procs_files = self.create_cgroup(guest, &record.numa_nodes)?;
         if devices.merges_memory
             && let Err(error) = merge::enable_ksm(Path::new(merge::KSM_RUN_PATH))
         {
@@ -340,31 +340,42 @@ impl QemuDriver {
             .map_err(step_error(id, "keep the previous log"))?;
         self.take_passthrough_devices(guest, devices).await?;
         if let Vsock::Helper(program) = vsock {
-            let user = hardware::engine_user(id);
+            let user = hardware::engine_uid(id);
             let vsock_id = guest.vm()?.vsock_id;
             let vsock_helper = VsockHelper {
                 program,
-                directory: directory.path(),
+                runtime_directory: directory.path(),
                 cgroup_procs_files: &cgroup_procs_files,
-                user,
+                qemu_uid: user,
                 guest_cid: vsock_id,
             };
             vsock_helper.start(&*self.host.runner).await.map_err(command_error(id, "start vsock"))?;
             self.open_guest_api_socket(id)?;
         }
-        if devices.tpm.is_some() {
+        if devices.tpm_device.is_some() {
             let directory = directory.path();
             let state_directory = guest.vm()?.state_directory.as_path();
-            let user = hardware::engine_user(id);
-            let tpm = Tpm { directory, state_directory, cgroup_procs_files: &cgroup_procs_files, user };
+            let user = hardware::engine_uid(id);
+            let tpm = Tpm {
+                runtime_directory: directory,
+                state_directory,
+                cgroup_procs_files: &cgroup_procs_files,
+                qemu_uid: user,
+            };
             tpm.start(&*self.host.runner).await.map_err(command_error(id, "start its TPM"))?;
         }
         for (port, FileSystem { source, readonly, .. }) in devices.file_systems() {
             let directory = directory.path();
-            let user = hardware::engine_user(id);
+            let user = hardware::engine_uid(id);
             let readonly = *readonly;
-            let virtiofs_server =
-                Server { directory, cgroup_procs_files: &cgroup_procs_files, user, port, source, readonly };
+            let virtiofs_server = Server {
+                runtime_directory: directory,
+                cgroup_procs_files: &cgroup_procs_files,
+                qemu_uid: user,
+                pcie_port: port,
+                source,
+                readonly,
+            };
             virtiofs_server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
         // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
@@ -372,20 +383,20 @@ impl QemuDriver {
             UnixListener::bind(directory.file("qmp.sock")).map_err(step_error(id, "create the control socket"))?;
         let log = directory.file("qemu.log");
         let command = with_status_file(&directory.file("status"), command);
-        let launch = Launch { cgroup_files: &cgroup_procs_files, log: &log, socket: socket.into(), command };
+        let launch = Launch { cgroup_procs_files: &cgroup_procs_files, log_path: &log, socket: socket.into(), command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))?;
         let connect_result = Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await;
         let mut qmp = connect_result.map_err(|error| {
             let output = log_tail(&log);
-            let detail = if output.is_empty() { chain(&error) } else { output };
-            Error::Step { id, doing: "start", detail, source: Some(Box::new(error)) }
+            let detail = if output.is_empty() { error_chain(&error) } else { output };
+            Error::StepFailed { id, action: "start", detail, source: Some(Box::new(error)) }
         })?;
         for device in &devices.plugged {
             apply_initial_limits(&mut qmp, device).await.map_err(qmp_error(id, "limit a disk"))?;
         }
         let process_gone_error =
-            || Error::Step { id, doing: "start", detail: "QEMU's process is gone".into(), source: None };
-        let process = process_of(&directory).ok_or_else(process_gone_error)?;
+            || Error::StepFailed { id, action: "start", detail: "QEMU's process is gone".into(), source: None };
+        let process = process_from_pid_file(&directory).ok_or_else(process_gone_error)?;
         if devices.plugged.iter().any(|plugged| plugged.device.as_pci().is_some()) {
             let result = passthrough::allow_memory_locking(&*self.host.runner, process.pid).await;
             result.map_err(command_error(id, "let QEMU lock its memory"))?;
@@ -396,7 +407,7 @@ impl QemuDriver {
     /// Takes the PCI and USB devices of a VM from the host.
     async fn take_passthrough_devices(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
         let plugged_devices = || devices.plugged.iter().map(|plugged| &plugged.device);
-        let claiming_vm = hardware::passthrough_owner(guest, plugged_devices());
+        let claiming_vm = hardware::claiming_vm_for(guest, plugged_devices());
         for device in plugged_devices() {
             let Some(host_device) = device.as_host_device() else { continue };
             let result = passthrough::take_from_host(&*self.host.runner, &claiming_vm, host_device).await;
@@ -419,18 +430,18 @@ impl QemuDriver {
 fn new_vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error> {
     let vm = guest.vm()?;
     Ok(VmRecord {
-        memory: hardware::boot_memory_bytes(guest),
-        processors: vm.processors,
+        boot_memory_bytes: hardware::boot_memory_bytes(guest),
+        vcpu_count: vm.vcpu_count,
         cpu: None,
         firmware: Some(vm.firmware),
         huge_pages: vm.huge_pages,
         vsock_id: vm.vsock_id,
-        state: vm.state_directory.clone(),
+        state_directory: vm.state_directory.clone(),
         devices: Some(devices.clone()),
-        arrives: false,
-        ignores_agent: vm.ignores_agent,
-        nodes: Vec::new(),
-        usb: usb_filters(vm),
+        awaits_first_resume: false,
+        skips_agent_metrics: vm.skips_agent_metrics,
+        numa_nodes: Vec::new(),
+        usb_filters: usb_filters(vm),
     })
 }
 

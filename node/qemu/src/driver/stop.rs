@@ -8,7 +8,7 @@ use basalt_driver::host::record::Stamp;
 use basalt_driver::host::step_error;
 use basalt_model::InstanceId;
 use basalt_vm::launch::command_error;
-use basalt_vm::process::{kill, process_of};
+use basalt_vm::process::{kill, process_from_pid_file};
 
 use super::{QemuDriver, qmp_error};
 use crate::passthrough;
@@ -42,7 +42,7 @@ impl QemuDriver {
         let id = stamp.id;
         // `false`: do not resolve an interrupted start.
         let process = self.discover(stamp, false).await?.process;
-        if let Some(process) = process.or_else(|| process_of(&self.directory(id))) {
+        if let Some(process) = process.or_else(|| process_from_pid_file(&self.directory(id))) {
             // A QEMU that is killed keeps the lock of a remote root disk, so first let it close that disk.
             self.terminate_if_remote_root(id, process).await;
             kill(id, process).await?;
@@ -53,9 +53,9 @@ impl QemuDriver {
     /// Presses the power button until the guest has ended. Cancel-safe.
     pub(super) async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         self.delete_saved_memory(id).await?;
-        // A VM that was migrated while paused may need its network to shut down, so resume it fully. `arrives` means
+        // A VM that was migrated while paused may need its network to shut down, so resume it fully. `awaits_first_resume` means
         // that the VM has not run on this host since it was migrated or restored from saved memory.
-        if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
+        if self.host.read_vm_record(id).is_ok_and(|record| record.awaits_first_resume) {
             self.resume_guest(id).await?;
         }
         loop {

@@ -27,12 +27,12 @@ impl QemuDriver {
             Ok::<_, QmpError>((query_memory_size(&mut qmp).await?, qmp.run(&QueryBlockstats {}).await?))
         };
         // If QEMU is busy, this sample uses the boot memory and has no disk counters.
-        let (memory_total, stats) = query.await.unwrap_or((record.memory, Vec::new()));
+        let (memory_total, stats) = query.await.unwrap_or((record.boot_memory_bytes, Vec::new()));
         Ok(Usage {
             memory_total,
-            cpus: record.processors,
+            cpu_count: record.vcpu_count,
             // The processes in the control group are QEMU's, not the guest's.
-            processes: 0,
+            process_count: 0,
             steal_ns: steal_time_ns(Path::new(&format!("/proc/{}/task", process.pid))),
             disks: record.devices.map(|devices| usage_by_disk(&devices, &stats)).unwrap_or_default(),
             ..self.cgroup(id).usage()
@@ -40,9 +40,9 @@ impl QemuDriver {
     }
 
     /// Records whether the guest agent of a running VM is ignored, that is, not queried for measurements.
-    pub(super) fn record_ignores_agent(&self, guest: &GuestSpec) -> Result<(), Error> {
-        let ignores_agent = guest.vm()?.ignores_agent;
-        let record = VmRecord { ignores_agent, ..self.host.read_vm_record(guest.id)? };
+    pub(super) fn record_skips_agent_metrics(&self, guest: &GuestSpec) -> Result<(), Error> {
+        let ignores_agent = guest.vm()?.skips_agent_metrics;
+        let record = VmRecord { skips_agent_metrics: ignores_agent, ..self.host.read_vm_record(guest.id)? };
         record.write(&self.directory(guest.id)).map_err(step_error(guest.id, "write the record"))
     }
 
@@ -92,7 +92,17 @@ mod tests {
         let limits = DiskLimits::default();
         let io = DiskIo::default();
         let path = "/x".into();
-        let drive = Drive { name, path, readonly: false, block: true, direct: true, size: 1, medium, limits, io };
+        let drive = Drive {
+            name,
+            path,
+            readonly: false,
+            is_block_device: true,
+            uses_direct_io: true,
+            size: 1,
+            medium,
+            limits,
+            io,
+        };
         let devices = Devices::at_start(vec![Device::Drive(drive)]);
         for qdev in ["dev-incus_data", "/machine/peripheral/dev-incus_data/virtio-backend"] {
             let stats = format!(

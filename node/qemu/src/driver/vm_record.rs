@@ -14,8 +14,10 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct VmRecord {
     /// The memory at boot, in bytes.
-    pub(crate) memory: u64,
-    pub(crate) processors: u32,
+    #[serde(rename = "memory")]
+    pub(crate) boot_memory_bytes: u64,
+    #[serde(rename = "processors")]
+    pub(crate) vcpu_count: u32,
     /// The CPU with which the VM has booted. `None` if the VM is emulated, if `raw.qemu` chooses the CPU, or if the VM
     /// has run under an earlier release since its boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -28,29 +30,34 @@ pub(crate) struct VmRecord {
     /// The guest's address (CID) on vsock(7).
     pub(crate) vsock_id: u32,
     /// The VM's state directory, which contains the certificates of its guest agent.
-    pub(crate) state: PathBuf,
+    #[serde(rename = "state")]
+    pub(crate) state_directory: PathBuf,
     /// The hot-pluggable devices. `None` if the release that started the VM did not record them.
     #[serde(default)]
     pub(crate) devices: Option<Devices>,
     /// Whether the VM resumes from a migration or from saved memory, but has not run here yet. Its interfaces may be
     /// down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) arrives: bool,
+    #[serde(rename = "arrives")]
+    pub(crate) awaits_first_resume: bool,
     /// Whether the guest agent is not queried for measurements.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) ignores_agent: bool,
+    #[serde(rename = "ignores_agent")]
+    pub(crate) skips_agent_metrics: bool,
     /// The NUMA nodes of this host to which the VM is confined, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) nodes: Vec<u32>,
+    #[serde(rename = "nodes")]
+    pub(crate) numa_nodes: Vec<u32>,
     /// Filters for the host's USB devices that the VM gets whenever they are connected, by device name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) usb: BTreeMap<String, UsbFilter>,
+    #[serde(rename = "usb")]
+    pub(crate) usb_filters: BTreeMap<String, UsbFilter>,
 }
 
 impl VmRecord {
     /// The CD that contains the guest agent, if the VM has one.
     pub(crate) fn agent_cd(&self) -> Option<&PluggedDevice> {
-        let image = cd::image_path(&self.state);
+        let image = cd::image_path(&self.state_directory);
         let mut plugged_devices = self.devices.iter().flat_map(|devices| &devices.plugged);
         plugged_devices.find(|plugged| matches!(&plugged.device, Device::Drive(drive) if drive.path == image))
     }

@@ -29,7 +29,8 @@ pub(crate) enum Device {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PluggedDevice {
     /// The port or unit number.
-    pub(crate) place: usize,
+    #[serde(rename = "place")]
+    pub(crate) position: usize,
     pub(crate) device: Device,
 }
 
@@ -50,7 +51,7 @@ impl Device {
         revision: u32,
     ) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
         let apply_settings = move |drive: Drive| drive.with_vm_settings(guest.vm()?).map(Device::Drive);
-        let root = guest.vm().and_then(|vm| Drive::inspect_root(&vm.disk)).and_then(apply_settings);
+        let root = guest.vm().and_then(|vm| Drive::inspect_root(&vm.root_disk_path)).and_then(apply_settings);
         // A disk with a mount path is a shared directory; the others are block devices.
         let disks = guest.disks.iter().filter(|disk| disk.path.is_none());
         let disks =
@@ -63,7 +64,7 @@ impl Device {
         let directories = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), to_directory(disk)?)));
         let vm = guest.vm().ok();
         // The device name of the guest agent's CD, if the VM has one.
-        let agent_cd = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state_directory)));
+        let agent_cd = vm.and_then(|vm| Some((vm.agent_cd_device.as_deref()?, &vm.state_directory)));
         let agent_cd =
             agent_cd.map(|(name, state_directory)| (name, apply_settings(Drive::agent_cd(name, state_directory))));
         let passthrough_devices = vm.into_iter().flat_map(|vm| &vm.passthrough).filter_map(|(name, filter)| {
@@ -143,7 +144,9 @@ impl Device {
     /// guest would mistake them for two paths to one disk.
     pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
-            (Device::Interface(this), Device::Interface(other)) => this.host_name == other.host_name,
+            (Device::Interface(this), Device::Interface(other)) => {
+                this.host_interface_name == other.host_interface_name
+            }
             (Device::Drive(this), Device::Drive(other)) => this.name == other.name || this.path == other.path,
             (Device::FileSystem(this), Device::FileSystem(other)) => this.conflicts_with(other),
             (Device::Pci(this), Device::Pci(other)) => this.name == other.name || this.overlaps(other),
@@ -162,9 +165,9 @@ impl Device {
             (Device::Drive(device), Device::Drive(other)) => {
                 Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..device.io }, ..device })
             }
-            // `more_queues` is the number of packet queues besides the first one.
-            (Device::Interface(device), Device::Interface(Interface { bus, more_queues, .. })) => {
-                Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..device })
+            // `extra_queue_count` is the number of packet queues besides the first one.
+            (Device::Interface(device), Device::Interface(Interface { bus, extra_queue_count: more_queues, .. })) => {
+                Device::Interface(Interface { bus: *bus, extra_queue_count: *more_queues, ..device })
             }
             (
                 device @ (Device::Drive(_)
@@ -181,10 +184,10 @@ impl Device {
     pub(super) fn controller(&self) -> Controller {
         match self {
             Device::Interface(Interface { bus: NicBus::Usb, .. }) | Device::Usb(_) => Controller::Usb,
-            Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Port,
+            Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Pcie,
             Device::Drive(drive) => match drive.io.bus {
-                DiskBus::VirtioScsi => Controller::Lun,
-                DiskBus::VirtioBlk | DiskBus::Nvme => Controller::Port,
+                DiskBus::VirtioScsi => Controller::Scsi,
+                DiskBus::VirtioBlk | DiskBus::Nvme => Controller::Pcie,
                 DiskBus::Usb => Controller::Usb,
                 DiskBus::Sata => Controller::Sata,
             },
@@ -195,8 +198,8 @@ impl Device {
     pub(super) fn migration_blocker(&self) -> Option<String> {
         match self {
             Device::FileSystem(directory) => Some(format!("host directory {} is shared with it", directory.name)),
-            Device::Drive(drive) => Some(UnsavableDevice::disk(drive.io.bus)?.reason(&drive.name)),
-            Device::Interface(nic) => Some(UnsavableDevice::interface(nic.bus)?.reason(&nic.name)),
+            Device::Drive(drive) => Some(UnsavableDevice::for_disk_bus(drive.io.bus)?.reason(&drive.name)),
+            Device::Interface(nic) => Some(UnsavableDevice::for_nic_bus(nic.bus)?.reason(&nic.name)),
             Device::Pci(_) | Device::Usb(_) => {
                 Some(format!("device {} is passed through from its member", self.name()))
             }
@@ -213,12 +216,12 @@ impl PluggedDevice {
     /// QEMU's id of the device's backend on the host.
     pub(crate) fn backend_id(&self) -> String {
         match &self.device {
-            Device::Interface(Interface { bus: NicBus::Usb, .. }) => format!("usbnic{}", self.place),
-            Device::Interface(_) => format!("nic{}", self.place),
+            Device::Interface(Interface { bus: NicBus::Usb, .. }) => format!("usbnic{}", self.position),
+            Device::Interface(_) => format!("nic{}", self.position),
             Device::Drive(drive) => drive.id(),
-            Device::FileSystem(_) => format!("fs{}", self.place),
-            Device::Pci(_) => format!("pci{}", self.place),
-            Device::Usb(_) => format!("usb{}", self.place),
+            Device::FileSystem(_) => format!("fs{}", self.position),
+            Device::Pci(_) => format!("pci{}", self.position),
+            Device::Usb(_) => format!("usb{}", self.position),
         }
     }
 
@@ -226,23 +229,23 @@ impl PluggedDevice {
     pub(crate) fn frontend_arguments(&self) -> Value {
         let mut device = match &self.device {
             Device::Interface(interface) => {
-                let mut device = interface.frontend_arguments(self.place);
+                let mut device = interface.frontend_arguments(self.position);
                 device["netdev"] = self.backend_id().into();
                 device
             }
             Device::Drive(drive) => {
-                let mut device = drive.frontend_arguments(self.place);
+                let mut device = drive.frontend_arguments(self.position);
                 device["drive"] = self.backend_id().into();
                 device
             }
             Device::FileSystem(directory) => {
                 let mut device = directory.frontend_arguments();
                 device["chardev"] = self.backend_id().into();
-                device["bus"] = format!("port{}", self.place).into();
+                device["bus"] = format!("port{}", self.position).into();
                 device
             }
-            Device::Pci(device) => device.frontend_arguments(self.place).swap_remove(0),
-            Device::Usb(device) => device.frontend_arguments(self.place),
+            Device::Pci(device) => device.frontend_arguments(self.position).swap_remove(0),
+            Device::Usb(device) => device.frontend_arguments(self.position),
         };
         device["id"] = self.id().into();
         device
@@ -254,7 +257,8 @@ impl PluggedDevice {
         match &self.device {
             Device::Drive(drive) if drive.io.bus == DiskBus::Usb => {
                 let id = drive.usb_adapter_id();
-                let device = json!({ "driver": "usb-bot", "id": id, "bus": "usb.0", "port": self.place.to_string() });
+                let device =
+                    json!({ "driver": "usb-bot", "id": id, "bus": "usb.0", "port": self.position.to_string() });
                 Some((id, device))
             }
             Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
@@ -284,8 +288,8 @@ impl PluggedDevice {
             Device::Interface(interface) => {
                 let vhost = if settings.has_vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
                 let id = self.backend_id();
-                let name = &interface.host_name;
-                let queues = match interface.more_queues {
+                let name = &interface.host_interface_name;
+                let queues = match interface.extra_queue_count {
                     0 => String::new(),
                     extra_queues => format!(",queues={}", extra_queues + 1),
                 };
@@ -308,7 +312,7 @@ impl PluggedDevice {
                 }
             }
             Device::FileSystem(_) => {
-                let socket = virtiofs::socket_path(settings.directory, self.place);
+                let socket = virtiofs::socket_path(settings.runtime_directory, self.position);
                 arguments.option(
                     "-chardev",
                     format!("socket,id={},path={}", self.backend_id(), escape_commas(&socket.to_string_lossy())),
@@ -320,12 +324,13 @@ impl PluggedDevice {
             arguments.device(adapter);
         }
         let mut device = self.frontend_arguments();
-        settings.devices.set_queues(&mut device);
+        settings.devices.apply_disk_queue_count(&mut device);
         if let Some(boot_index) = boot_index {
             device["bootindex"] = boot_index.into();
         }
         arguments.device(device);
-        for function in self.device.as_pci().into_iter().flat_map(|card| card.frontend_arguments(self.place)).skip(1) {
+        for function in self.device.as_pci().into_iter().flat_map(|card| card.frontend_arguments(self.position)).skip(1)
+        {
             arguments.device(function);
         }
     }
@@ -335,9 +340,11 @@ impl PluggedDevice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Controller {
     /// PCIe ports.
-    Port,
+    #[serde(rename = "Port")]
+    Pcie,
     /// Units of the SCSI controller.
-    Lun,
+    #[serde(rename = "Lun")]
+    Scsi,
     /// Ports of the USB controller.
     Usb,
     /// Ports of the SATA controller.

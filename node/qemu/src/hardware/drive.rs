@@ -31,9 +31,11 @@ pub(crate) struct Drive {
     pub(crate) path: PathBuf,
     pub(crate) readonly: bool,
     /// Whether `path` is a block device.
-    pub(crate) block: bool,
+    #[serde(rename = "block")]
+    pub(crate) is_block_device: bool,
     /// Whether to bypass the host's page cache, where the file system supports that well.
-    pub(crate) direct: bool,
+    #[serde(rename = "direct")]
+    pub(crate) uses_direct_io: bool,
     /// In bytes.
     pub(crate) size: u64,
     #[serde(default)]
@@ -49,8 +51,10 @@ impl Drive {
     /// remote disk.
     pub(crate) fn inspect_root(path: &Path) -> Result<Self, Error> {
         let with_virtual_size = |drive: Drive| {
-            let size =
-                drive.read_layers()?.map(|chain| chain.top.size).or(drive.read_remote()?.map(|remote| remote.size));
+            let size = drive
+                .read_layers()?
+                .map(|chain| chain.top.virtual_size)
+                .or(drive.read_remote()?.map(|remote| remote.size));
             Ok(Drive { size: size.unwrap_or(drive.size), ..drive })
         };
         let drive = Drive::inspect_path(ROOT, path, false).and_then(with_virtual_size);
@@ -70,13 +74,13 @@ impl Drive {
 
     /// Returns the block nodes of a remote disk: that of the protocol, and the raw node above it.
     pub(crate) fn remote_nodes(&self, remote: &RemoteDisk) -> [Value; 2] {
-        let mut node = remote.node.clone();
+        let mut node = remote.block_node_options.clone();
         node["node-name"] = REMOTE_NODE.into();
         [node, self.raw_node_over(REMOTE_NODE.into())]
     }
 
     pub(crate) fn cache(&self) -> Cache {
-        Cache { direct: self.direct, no_flush: self.io.cache == DiskCache::Unsafe }
+        Cache { is_direct: self.uses_direct_io, no_flush: self.io.cache == DiskCache::Unsafe }
     }
 
     /// Flushes the data that QEMU has written to the host's disk. Does blocking I/O.
@@ -114,7 +118,7 @@ impl Drive {
         let medium = Medium::Cd;
         let limits = DiskLimits::default();
         let io = DiskIo::default();
-        Drive { name, path, readonly: true, block: false, direct: false, size, medium, limits, io }
+        Drive { name, path, readonly: true, is_block_device: false, uses_direct_io: false, size, medium, limits, io }
     }
 
     fn inspect_path(name: &str, path: &Path, readonly: bool) -> io::Result<Self> {
@@ -129,7 +133,7 @@ impl Drive {
             let medium = Medium::default();
             let limits = DiskLimits::default();
             let io = DiskIo::default();
-            Ok(Drive { name, path, readonly, block, direct, size, medium, limits, io })
+            Ok(Drive { name, path, readonly, is_block_device: block, uses_direct_io: direct, size, medium, limits, io })
         })
     }
 
@@ -158,13 +162,13 @@ impl Drive {
             let reason = "only CDs on sata can be read-only: choose another io.bus";
             return Err(Error::Unsupported(format!("device {}: {reason}", self.name)));
         }
-        Ok(Drive { limits, io, direct: self.direct && io.cache == DiskCache::None, ..self })
+        Ok(Drive { limits, io, uses_direct_io: self.uses_direct_io && io.cache == DiskCache::None, ..self })
     }
 
     /// Opens the disk for a running QEMU, which accepts a descriptor only with the flags that it would use itself.
     pub(crate) fn open(&self) -> io::Result<File> {
         block_in_place(|| {
-            let flags = if self.direct { OFlag::O_DIRECT } else { OFlag::empty() };
+            let flags = if self.uses_direct_io { OFlag::O_DIRECT } else { OFlag::empty() };
             File::options().read(true).write(!self.readonly).custom_flags(flags.bits()).open(&self.path)
         })
     }
@@ -173,10 +177,10 @@ impl Drive {
     pub(crate) fn block_node(&self, filename: &str) -> Value {
         let mut file = self.cache().file_node(filename);
         file["discard"] = "unmap".into();
-        if self.block {
+        if self.is_block_device {
             file["driver"] = "host_device".into();
         }
-        if self.medium == Medium::Shared {
+        if self.medium == Medium::SharedDisk {
             // QEMU's file lock would keep other VMs from opening the disk.
             file["locking"] = "off".into();
         }
@@ -197,7 +201,7 @@ impl Drive {
     pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let id = self.id();
         let scsi_driver = match self.medium {
-            Medium::Disk | Medium::Shared => "scsi-hd",
+            Medium::Disk | Medium::SharedDisk => "scsi-hd",
             Medium::Cd => "scsi-cd",
         };
         let port = || format!("port{position}");
@@ -222,5 +226,5 @@ impl Drive {
 
 /// What a guest sees as the name of a device.
 pub(crate) fn name_in_guest(device: &str) -> String {
-    disk::name(device, MAX_NAME_LENGTH)
+    disk::guest_visible_name(device, MAX_NAME_LENGTH)
 }

@@ -78,7 +78,7 @@ impl HostCpu {
 
     /// Returns the processor to record for a VM that boots on this host.
     pub(crate) fn processor_to_record(&self, previous_processor: Processor, vm: &Vm) -> Processor {
-        let required_feature = if vm.nested { self.nesting_feature() } else { None };
+        let required_feature = if vm.needs_nested_virtualization { self.nesting_feature() } else { None };
         previous_processor.with_recorded_features(&self.processor, &self.model.features, required_feature)
     }
 
@@ -96,7 +96,7 @@ impl HostCpu {
     ) -> Result<CpuModel, String> {
         let flags = &vm.cpu_baseline.flags;
         // The CPU that all members of the group support.
-        let common_cpu = vm.cpu_baseline.common.as_ref();
+        let common_cpu = vm.cpu_baseline.common_cpu.as_ref();
         let flag_setting = |name: &str| {
             flags
                 .iter()
@@ -110,7 +110,7 @@ impl HostCpu {
             is_wanted
                 && (is_in_baseline || is_model_independent(name))
                 && common_cpu.is_none_or(|common_cpu| common_cpu.features.contains(*name))
-                && (vm.windows || !is_enlightenment(name))
+                && (vm.is_windows || !is_enlightenment(name))
         };
         let mut features: BTreeSet<String> = self.model.features.iter().filter(is_given_to_vm).cloned().collect();
         // A VM with fewer features than the host may move to an older processor, on which QEMU cannot restore the

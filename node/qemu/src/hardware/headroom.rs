@@ -40,9 +40,11 @@ const MAX_DEFAULT_SLOTS: u32 = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Headroom {
     /// Maximum number of CPUs.
-    pub(crate) processors: u32,
+    #[serde(rename = "processors")]
+    pub(crate) max_vcpu_count: u32,
     /// Maximum memory in addition to the boot memory, in bytes.
-    pub(crate) memory: u64,
+    #[serde(rename = "memory")]
+    pub(crate) max_hotplug_bytes: u64,
 }
 
 /// How many slots for processors a VM gets on this host.
@@ -62,25 +64,27 @@ impl Headroom {
     /// Returns the headroom of a VM with `processors` slots and `memory` bytes of boot memory. `address_bits` is the
     /// width of its physical addresses; `None` if it is emulated.
     pub(crate) fn at_start(processors: u32, memory: u64, address_bits: Option<u32>) -> Self {
-        let Some(address_bits) = address_bits else { return Headroom { processors, memory: 0 } };
+        let Some(address_bits) = address_bits else {
+            return Headroom { max_vcpu_count: processors, max_hotplug_bytes: 0 };
+        };
         let address_space_bytes = 1_u64.checked_shl(address_bits).unwrap_or(u64::MAX);
         let free_bytes = address_space_bytes.saturating_sub(DEVICE_ADDRESS_SPACE).saturating_sub(memory);
         let extra_memory =
             if memory < MIN_MEMORY_FOR_GROWTH { 0 } else { memory.saturating_mul(MAX_GROWTH_FACTOR).min(free_bytes) };
-        Headroom { processors, memory: extra_memory / SECTION_BYTES * SECTION_BYTES }
+        Headroom { max_vcpu_count: processors, max_hotplug_bytes: extra_memory / SECTION_BYTES * SECTION_BYTES }
     }
 
     /// How much of the requested additional memory the VM gets.
     pub(crate) fn grantable_bytes(self, requested_bytes: u64) -> u64 {
-        requested_bytes.min(self.memory) / BLOCK_BYTES * BLOCK_BYTES
+        requested_bytes.min(self.max_hotplug_bytes) / BLOCK_BYTES * BLOCK_BYTES
     }
 
     /// Adds the virtio-mem device and its backend, if there is memory headroom.
     pub(super) fn add_virtio_mem(self, arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
-        if self.memory == 0 {
+        if self.max_hotplug_bytes == 0 {
             return;
         }
-        let mut backend = memory_backend(VIRTIO_MEM_ID, self.memory, settings);
+        let mut backend = memory_backend(VIRTIO_MEM_ID, self.max_hotplug_bytes, settings);
         if !settings.devices.shares_memory() {
             // Otherwise the kernel would count the whole headroom as committed, and refuse more than the host has.
             backend["reserve"] = false.into();
@@ -103,15 +107,19 @@ mod tests {
 
     #[test]
     fn memory_grows_within_the_addresses_of_the_processor() {
-        let more = |memory: u64, bits| Headroom::at_start(2, memory << 20, Some(bits)).memory >> 20;
+        let more = |memory: u64, bits| Headroom::at_start(2, memory << 20, Some(bits)).max_hotplug_bytes >> 20;
         assert_eq!([more(1024, 46), more(1500, 46)], [3072, 4480]);
         assert_eq!(more(1023, 46), 0, "it would miss what Linux sets aside");
         let gib = |memory: u64, bits| more(memory << 10, bits) >> 10;
         assert_eq!([gib(100, 39), gib(200, 39), gib(8, 36), gib(500, 40)], [300, 248, 0, 460]);
         // What is not known, and what only a forged record holds.
         assert_eq!([gib(8, 0), gib(8, 200)], [0, 24]);
-        assert_eq!(Headroom::at_start(2, 8 << 30, None), Headroom { processors: 2, memory: 0 }, "it is emulated");
-        let headroom = Headroom { processors: 2, memory: 1 << 30 };
+        assert_eq!(
+            Headroom::at_start(2, 8 << 30, None),
+            Headroom { max_vcpu_count: 2, max_hotplug_bytes: 0 },
+            "it is emulated"
+        );
+        let headroom = Headroom { max_vcpu_count: 2, max_hotplug_bytes: 1 << 30 };
         assert_eq!([5 << 20, 2 << 30].map(|wanted| headroom.grantable_bytes(wanted)), [4 << 20, 1 << 30]);
     }
 }

@@ -18,35 +18,56 @@ pub(crate) struct Interface {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
     /// Name of its host end, a tap.
-    pub(crate) host_name: String,
+    #[serde(rename = "host_name")]
+    pub(crate) host_interface_name: String,
     pub(crate) mac: Mac,
     pub(crate) mtu: Option<u32>,
     /// `None` on a logical network.
     pub(crate) bridge: Option<String>,
     /// Commands that connect it to a userspace switch: program and arguments of each.
-    pub(crate) registration: Vec<Vec<String>>,
+    #[serde(rename = "registration")]
+    pub(crate) switch_registration_commands: Vec<Vec<String>>,
     #[serde(default, skip_serializing_if = "Vlans::is_default")]
     pub(crate) vlans: Vlans,
     #[serde(default)]
     pub(crate) bus: NicBus,
     /// The number of packet queues besides the first one. Each processor can use its own queue.
     #[serde(default)]
-    pub(crate) more_queues: u32,
+    #[serde(rename = "more_queues")]
+    pub(crate) extra_queue_count: u32,
 }
 
 impl Interface {
     pub(crate) fn from_nic(nic: &Nic) -> Result<Self, Error> {
-        let Tap { host_name, mtu, bridge, registration, vlans } = Tap::from_nic(nic)?;
+        let Tap { host_interface_name: host_name, mtu, bridge, switch_registration_commands: registration, vlans } =
+            Tap::from_nic(nic)?;
         let name = nic.device.clone();
         let mac = nic.mac;
-        Ok(Interface { name, host_name, mac, mtu, bridge, registration, vlans, bus: NicBus::Virtio, more_queues: 0 })
+        Ok(Interface {
+            name,
+            host_interface_name: host_name,
+            mac,
+            mtu,
+            bridge,
+            switch_registration_commands: registration,
+            vlans,
+            bus: NicBus::Virtio,
+            extra_queue_count: 0,
+        })
     }
 
     /// Returns the tap device on the host. QEMU creates the taps that a VM starts with, and they disappear when it
     /// exits. It lacks the privileges to create the tap of a hot-plugged interface.
     pub(crate) fn tap(&self) -> Tap {
-        let Interface { host_name, mtu, bridge, registration, vlans, .. } = self.clone();
-        Tap { host_name, mtu, bridge, registration, vlans }
+        let Interface {
+            host_interface_name: host_name,
+            mtu,
+            bridge,
+            switch_registration_commands: registration,
+            vlans,
+            ..
+        } = self.clone();
+        Tap { host_interface_name: host_name, mtu, bridge, switch_registration_commands: registration, vlans }
     }
 
     /// Returns the interface with its settings in the VM's configuration. `revision` is the version of the VM's
@@ -54,9 +75,9 @@ impl Interface {
     pub(super) fn with_vm_settings(self, vm: &Vm, revision: u32) -> Self {
         let bus = vm.nic_buses.get(&self.name).copied().unwrap_or_default();
         // A userspace switch reads only one queue.
-        let has_single_queue = bus != NicBus::Virtio || !self.registration.is_empty() || revision == 0;
-        let more_queues = if has_single_queue { 0 } else { vm.processors.clamp(1, MAX_QUEUES) - 1 };
-        Interface { bus, more_queues, ..self }
+        let has_single_queue = bus != NicBus::Virtio || !self.switch_registration_commands.is_empty() || revision == 0;
+        let more_queues = if has_single_queue { 0 } else { vm.vcpu_count.clamp(1, MAX_QUEUES) - 1 };
+        Interface { bus, extra_queue_count: more_queues, ..self }
     }
 
     /// Whether changing from one interface to the other needs no unplugging. On a logical network, the MTU follows from
@@ -64,13 +85,18 @@ impl Interface {
     /// estimates while the switch is unreachable, so such changes wait for the next start.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         // Ignore the number of queues, which follows the number of processors at the VM's start.
-        let other = &Interface { more_queues: self.more_queues, ..other.clone() };
+        let other = &Interface { extra_queue_count: self.extra_queue_count, ..other.clone() };
         if self.bridge.is_some() {
             return self == other;
         }
-        let is_registration_unknown = self.registration.is_empty() || other.registration.is_empty();
-        let registration = if is_registration_unknown { &self.registration } else { &other.registration };
-        *self == Interface { mtu: self.mtu, registration: registration.clone(), ..other.clone() }
+        let is_registration_unknown =
+            self.switch_registration_commands.is_empty() || other.switch_registration_commands.is_empty();
+        let registration = if is_registration_unknown {
+            &self.switch_registration_commands
+        } else {
+            &other.switch_registration_commands
+        };
+        *self == Interface { mtu: self.mtu, switch_registration_commands: registration.clone(), ..other.clone() }
     }
 
     /// Returns the guest-visible device at this position, without its id and backend.
@@ -84,7 +110,7 @@ impl Interface {
             NicBus::E1000e => {
                 let mut device = pci_card("e1000e");
                 // QEMU then does the checksums and segmentation, which a userspace switch does not do.
-                device["disable_vnet_hdr"] = u8::from(!self.registration.is_empty()).into();
+                device["disable_vnet_hdr"] = u8::from(!self.switch_registration_commands.is_empty()).into();
                 device
             }
             NicBus::Usb => json!({ "driver": "usb-net", "bus": "usb.0", "port": position.to_string(), "mac": mac }),
@@ -93,13 +119,13 @@ impl Interface {
 
     /// Adds the settings that only virtio has.
     fn with_virtio_settings(&self, mut device: Value) -> Value {
-        if self.more_queues > 0 {
+        if self.extra_queue_count > 0 {
             device["mq"] = true.into();
         }
         if let Some(mtu) = self.mtu {
             device["host_mtu"] = mtu.into();
         }
-        if !self.registration.is_empty() {
+        if !self.switch_registration_commands.is_empty() {
             // The switch reads packets as the guest wrote them: the guest must fill in checksums and cut segments
             // itself.
             for offload in ["csum", "gso", "host_tso4", "host_tso6", "host_ecn", "host_ufo"] {
@@ -118,21 +144,22 @@ mod tests {
     fn an_interface_stays_when_only_the_host_changes() {
         let logical = Interface {
             name: "eth0".into(),
-            host_name: "tap1".into(),
+            host_interface_name: "tap1".into(),
             mac: "00:16:3e:00:00:01".parse().unwrap(),
             mtu: Some(1400),
             bridge: None,
-            registration: vec![vec!["register".into()]],
+            switch_registration_commands: vec![vec!["register".into()]],
             vlans: Vlans::default(),
             bus: NicBus::Virtio,
-            more_queues: 0,
+            extra_queue_count: 0,
         };
         let smaller = Interface { mtu: Some(1300), ..logical.clone() };
-        let unregistered = Interface { registration: Vec::new(), ..logical.clone() };
-        let elsewhere = Interface { registration: vec![vec!["register elsewhere".into()]], ..logical.clone() };
+        let unregistered = Interface { switch_registration_commands: Vec::new(), ..logical.clone() };
+        let elsewhere =
+            Interface { switch_registration_commands: vec![vec!["register elsewhere".into()]], ..logical.clone() };
         let bridged = Interface { bridge: Some("br0".into()), ..unregistered.clone() };
         let smaller_on_bridge = Interface { mtu: Some(1300), ..bridged.clone() };
-        let wide = Interface { more_queues: 3, ..bridged.clone() };
+        let wide = Interface { extra_queue_count: 3, ..bridged.clone() };
         let usb = Interface { bus: NicBus::Usb, ..bridged.clone() };
         for (one, other, same) in [
             (&logical, &smaller, true),

@@ -1,4 +1,4 @@
-//! Assigns devices their positions on the buses of a VM: a port or unit number, stored in the field `place`.
+//! Assigns devices their positions on the buses of a VM: a port or unit number, stored in the field `position`.
 
 use super::device::Controller;
 use std::collections::BTreeMap;
@@ -29,34 +29,42 @@ const HARDWARE_REVISION: u32 = 2;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DevicePositions {
     /// Number of PCIe ports.
-    ports: usize,
+    #[serde(rename = "ports")]
+    pcie_port_count: usize,
     /// Position of each device, by its name in the instance's configuration.
-    devices: BTreeMap<String, usize>,
+    #[serde(rename = "devices")]
+    position_by_device: BTreeMap<String, usize>,
     /// The controller of each device that is not on its default one. The defaults are PCIe ports for interfaces, and
     /// the SCSI controller for disks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    rows: BTreeMap<String, Controller>,
+    #[serde(rename = "rows")]
+    controller_by_device: BTreeMap<String, Controller>,
     /// See [`HARDWARE_REVISION`]. 0 if the record has none.
     #[serde(default)]
-    pub(crate) revision: u32,
+    #[serde(rename = "revision")]
+    pub(crate) hardware_revision: u32,
 }
 
 /// The devices of one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Devices {
     /// Number of PCIe ports that the VM was started with.
-    pub(crate) ports: usize,
+    #[serde(rename = "ports")]
+    pub(crate) pcie_port_count: usize,
     /// The devices that the VM has, each with its position.
     pub(crate) plugged: Vec<PluggedDevice>,
     /// Replacement devices that QEMU refused to hot-plug, each with the error.
     #[serde(default)]
-    pub(crate) refused: Vec<(Device, String)>,
+    #[serde(rename = "refused")]
+    pub(crate) refused_replacements: Vec<(Device, String)>,
     /// See `HARDWARE_REVISION`.
     #[serde(default)]
-    pub(crate) revision: u32,
+    #[serde(rename = "revision")]
+    pub(crate) hardware_revision: u32,
     /// The name of the VM's TPM device. It is built into the machine, and needs no position.
     #[serde(default)]
-    pub(crate) tpm: Option<String>,
+    #[serde(rename = "tpm")]
+    pub(crate) tpm_device: Option<String>,
     /// Whether the VM has a watchdog, which also needs no position.
     #[serde(default)]
     pub(crate) watchdog: bool,
@@ -77,7 +85,8 @@ pub(crate) struct Devices {
     /// The number of queues of the VM's disks: one for each processor at its start. `None` if an earlier release
     /// started the VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) queues: Option<u32>,
+    #[serde(rename = "queues")]
+    pub(crate) disk_queue_count: Option<u32>,
     /// Whether it has a standard VGA card instead of virtio-vga, which can deadlock QEMU 10.0 without KVM: the vCPU that resets
     /// the card waits for the main loop, while a display refresh in the main loop waits for that vCPU.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -87,18 +96,23 @@ pub(crate) struct Devices {
 /// The positions for a new VM.
 impl Default for DevicePositions {
     fn default() -> Self {
-        DevicePositions { ports: 0, devices: BTreeMap::new(), rows: BTreeMap::new(), revision: HARDWARE_REVISION }
+        DevicePositions {
+            pcie_port_count: 0,
+            position_by_device: BTreeMap::new(),
+            controller_by_device: BTreeMap::new(),
+            hardware_revision: HARDWARE_REVISION,
+        }
     }
 }
 
 impl DevicePositions {
     /// Returns the recorded position of a device, if it is still valid: the device may have changed its type or bus.
     fn position_of(&self, device: &Device) -> Option<usize> {
-        let controller = self.rows.get(device.name()).copied().unwrap_or(default_controller(device));
+        let controller = self.controller_by_device.get(device.name()).copied().unwrap_or(default_controller(device));
         if controller != device.controller() {
             return None;
         }
-        let position = *self.devices.get(device.name())?;
+        let position = *self.position_by_device.get(device.name())?;
         possible_positions(device).contains(&position).then_some(position)
     }
 }
@@ -106,8 +120,8 @@ impl DevicePositions {
 /// The controller that such a device is on without any settings.
 fn default_controller(device: &Device) -> Controller {
     match device {
-        Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Port,
-        Device::Drive(_) => Controller::Lun,
+        Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Pcie,
+        Device::Drive(_) => Controller::Scsi,
         Device::Usb(_) => Controller::Usb,
     }
 }
@@ -115,9 +129,9 @@ fn default_controller(device: &Device) -> Controller {
 /// The positions that a device can have on its controller.
 fn possible_positions(device: &Device) -> RangeInclusive<usize> {
     match (device.controller(), device) {
-        (Controller::Port, Device::Interface(_)) => FIRST_INTERFACE_PORT..=MAX_POSITION,
-        (Controller::Port, _) => FIRST_INTERFACE_PORT + 1..=MAX_POSITION,
-        (Controller::Lun, _) => 1..=MAX_POSITION,
+        (Controller::Pcie, Device::Interface(_)) => FIRST_INTERFACE_PORT..=MAX_POSITION,
+        (Controller::Pcie, _) => FIRST_INTERFACE_PORT + 1..=MAX_POSITION,
+        (Controller::Scsi, _) => 1..=MAX_POSITION,
         (Controller::Usb, _) => 1..=USB_PORTS,
         (Controller::Sata, _) => 0..=SATA_PORTS - 1,
     }
@@ -133,21 +147,21 @@ impl Devices {
     /// Places the devices for a boot. Each keeps its previous position; new devices get the first free positions.
     pub(crate) fn arrange_for_boot(configured_devices: Vec<Device>, previous_positions: &DevicePositions) -> Self {
         let ports = FIRST_INTERFACE_PORT
-            + configured_devices.iter().filter(|device| device.controller() == Controller::Port).count()
+            + configured_devices.iter().filter(|device| device.controller() == Controller::Pcie).count()
             + SPARE_PORTS;
-        let ports = ports.max(previous_positions.ports.min(MAX_POSITION));
+        let ports = ports.max(previous_positions.pcie_port_count.min(MAX_POSITION));
         let mut devices = Devices {
-            ports,
+            pcie_port_count: ports,
             plugged: Vec::new(),
-            refused: Vec::new(),
-            revision: previous_positions.revision,
-            tpm: None,
+            refused_replacements: Vec::new(),
+            hardware_revision: previous_positions.hardware_revision,
+            tpm_device: None,
             watchdog: false,
             iommu: false,
             headroom: None,
             merges_memory: false,
             private_memory: false,
-            queues: None,
+            disk_queue_count: None,
             standard_vga: false,
         };
         let (placed_devices, mut unplaced_devices): (Vec<_>, Vec<_>) = configured_devices
@@ -156,28 +170,33 @@ impl Devices {
             .partition(|(position, _)| position.is_some());
         // Place disks last: guests name interfaces by their ports, which must not depend on the buses of disks.
         unplaced_devices
-            .sort_by_key(|(_, device)| device.controller() == Controller::Port && matches!(device, Device::Drive(_)));
+            .sort_by_key(|(_, device)| device.controller() == Controller::Pcie && matches!(device, Device::Drive(_)));
         for (position, device) in placed_devices.into_iter().chain(unplaced_devices) {
             let position = position.filter(|position| devices.is_free(*position, &device));
             let position = position.unwrap_or_else(|| devices.first_free_position(&device));
-            if device.controller() == Controller::Port {
-                devices.ports = devices.ports.max(position + 1);
+            if device.controller() == Controller::Pcie {
+                devices.pcie_port_count = devices.pcie_port_count.max(position + 1);
             }
-            devices.plugged.push(PluggedDevice { place: position, device });
+            devices.plugged.push(PluggedDevice { position, device });
         }
         devices
     }
 
     /// Returns the positions to record.
     pub(crate) fn positions(&self) -> DevicePositions {
-        let devices = self.plugged.iter().map(|plugged| (plugged.device.name().to_owned(), plugged.place)).collect();
+        let devices = self.plugged.iter().map(|plugged| (plugged.device.name().to_owned(), plugged.position)).collect();
         let non_default_devices = self
             .plugged
             .iter()
             .map(|plugged| &plugged.device)
             .filter(|device| device.controller() != default_controller(device));
         let controllers = non_default_devices.map(|device| (device.name().to_owned(), device.controller())).collect();
-        DevicePositions { ports: self.ports, devices, rows: controllers, revision: self.revision }
+        DevicePositions {
+            pcie_port_count: self.pcie_port_count,
+            position_by_device: devices,
+            controller_by_device: controllers,
+            hardware_revision: self.hardware_revision,
+        }
     }
 
     /// Places the configured devices of an incoming VM as they are on the source.
@@ -189,7 +208,7 @@ impl Devices {
         mut configured_devices: Vec<Device>,
     ) -> Result<Self, Error> {
         let mut plugged = Vec::new();
-        for PluggedDevice { place, device } in &source_devices.plugged {
+        for PluggedDevice { position: place, device } in &source_devices.plugged {
             let is_same_device = |candidate: &Device| {
                 candidate.name() == device.name() && discriminant(candidate) == discriminant(device)
             };
@@ -198,7 +217,7 @@ impl Devices {
                 return Err(Error::Unsupported(reason));
             };
             plugged.push(PluggedDevice {
-                place: *place,
+                position: *place,
                 device: configured_devices.remove(index).with_guest_visible_settings(device),
             });
         }
@@ -210,7 +229,7 @@ impl Devices {
                 );
                 Err(Error::Unsupported(reason))
             }
-            None => Ok(Devices { plugged, refused: Vec::new(), ..source_devices.clone() }),
+            None => Ok(Devices { plugged, refused_replacements: Vec::new(), ..source_devices.clone() }),
         }
     }
 
@@ -227,13 +246,13 @@ impl Devices {
         !self
             .plugged
             .iter()
-            .any(|plugged| plugged.place == position && plugged.device.controller() == device.controller())
+            .any(|plugged| plugged.position == position && plugged.device.controller() == device.controller())
     }
 
     /// Whether the VM has the port or unit at which a device is positioned.
     pub(crate) fn has_position(&self, plugged: &PluggedDevice) -> bool {
-        let has_port = plugged.device.controller() != Controller::Port || plugged.place < self.ports;
-        has_port && possible_positions(&plugged.device).contains(&plugged.place)
+        let has_port = plugged.device.controller() != Controller::Pcie || plugged.position < self.pcie_port_count;
+        has_port && possible_positions(&plugged.device).contains(&plugged.position)
     }
 
     /// Checks that a VM has a position for each device that it will start with.
@@ -250,8 +269,8 @@ impl Devices {
 
     /// Sets the disk queue count, if any, of a device that QEMU will create. By default QEMU uses the processor count,
     /// which may have changed since the start of a VM that resumes on another host or from saved memory.
-    pub(crate) fn set_queues(&self, device: &mut Value) {
-        let Some(queues) = self.queues else { return };
+    pub(crate) fn apply_disk_queue_count(&self, device: &mut Value) {
+        let Some(queues) = self.disk_queue_count else { return };
         match device["driver"].as_str() {
             Some("virtio-scsi-pci") => device["num_queues"] = queues.into(),
             Some("virtio-blk-pci") => device["num-queues"] = queues.into(),
@@ -266,13 +285,13 @@ impl Devices {
 
     /// Why the VM can neither be moved while it runs, nor have its memory saved.
     pub(crate) fn migration_blocker(&self) -> Option<String> {
-        let tpm = self.tpm.as_ref().map(|name| UnsavableDevice::TPM.reason(name));
+        let tpm = self.tpm_device.as_ref().map(|name| UnsavableDevice::TPM.reason(name));
         self.plugged.iter().find_map(|plugged| plugged.device.migration_blocker()).or(tpm)
     }
 
     /// Returns a message if the `desired_tpm` TPM differs from the VM's, a change that waits for the next start.
     pub(crate) fn deferred_tpm_change(&self, desired_tpm: Option<&String>) -> Option<String> {
-        match (&self.tpm, desired_tpm) {
+        match (&self.tpm_device, desired_tpm) {
             (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),
             (Some(name), None) => Some(format!("device {name}: the VM loses its TPM at its next start")),
             (Some(_), Some(_)) | (None, None) => None,
@@ -297,7 +316,7 @@ impl Devices {
     /// The directories of the host, each with its port.
     pub(crate) fn file_systems(&self) -> Vec<(usize, &FileSystem)> {
         let directories = self.plugged.iter().filter_map(|plugged| match &plugged.device {
-            Device::FileSystem(directory) => Some((plugged.place, directory)),
+            Device::FileSystem(directory) => Some((plugged.position, directory)),
             Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
         directories.collect()

@@ -23,7 +23,8 @@ pub(crate) struct HardwareRecord {
     /// The value of `hardware.version` for which this record is valid.
     pub(crate) version: Option<String>,
     /// QEMU's machine type. It includes the version, unless the VM has never started.
-    pub(crate) board: String,
+    #[serde(rename = "board")]
+    pub(crate) machine_type: String,
     /// `None` if the VM was always emulated.
     pub(crate) processor: Option<Processor>,
     /// The firmware of the last start: see [`crate::firmware::value_to_record`]. `None` if it is not known.
@@ -34,7 +35,8 @@ pub(crate) struct HardwareRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) processor_slots: Option<u32>,
     /// The position of each device on its controller.
-    pub(crate) places: DevicePositions,
+    #[serde(rename = "places")]
+    pub(crate) device_positions: DevicePositions,
 }
 
 impl HardwareRecord {
@@ -42,11 +44,11 @@ impl HardwareRecord {
     pub(crate) fn new(version: Option<String>) -> Self {
         HardwareRecord {
             version,
-            board: NEWEST_MACHINE_TYPE.to_owned(),
+            machine_type: NEWEST_MACHINE_TYPE.to_owned(),
             processor: None,
             processor_slots: None,
             firmware: None,
-            places: DevicePositions::default(),
+            device_positions: DevicePositions::default(),
         }
     }
 
@@ -97,10 +99,10 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let read = |version| HardwareRecord::read(state.path(), version).unwrap();
         assert_eq!(read(None), None, "it has never started");
-        let first = HardwareRecord { board: "pc-q35-7.2".into(), ..HardwareRecord::new(None) };
+        let first = HardwareRecord { machine_type: "pc-q35-7.2".into(), ..HardwareRecord::new(None) };
         first.write(state.path()).unwrap();
         assert_eq!((read(None), read(Some("2"))), (Some(first.clone()), None));
-        let second = HardwareRecord { board: "pc-q35-10.0".into(), ..HardwareRecord::new(Some("2".into())) };
+        let second = HardwareRecord { machine_type: "pc-q35-10.0".into(), ..HardwareRecord::new(Some("2".into())) };
         second.write(state.path()).unwrap();
         assert_eq!((read(None), read(Some("2"))), (None, Some(second)));
         let files = std::fs::read_dir(state.path()).unwrap().count();

@@ -31,17 +31,17 @@ impl Devices {
                     .is_some_and(|suffix| path_from_volume_directory(saved_path) == Some(suffix))
         };
         let mut plugged = Vec::new();
-        // `place` is the device's port or unit number on its controller.
-        for PluggedDevice { place, device } in &saved_devices.plugged {
+        // `position` is the device's port or unit number on its controller.
+        for PluggedDevice { position: place, device } in &saved_devices.plugged {
             let name = device.name();
             let index = configured_devices.iter().position(|candidate| candidate.name() == name);
             let configured_device = index.map(|index| configured_devices.remove(index));
             let restored_device =
                 configured_device.and_then(|candidate| with_saved_settings(candidate, device, is_same_file));
             let removed_error = || Error::Unsupported(format!("device {name} was removed or replaced in the meantime"));
-            plugged.push(PluggedDevice { place: *place, device: restored_device.ok_or_else(removed_error)? });
+            plugged.push(PluggedDevice { position: *place, device: restored_device.ok_or_else(removed_error)? });
         }
-        Ok(Devices { plugged, refused: Vec::new(), ..saved_devices.clone() })
+        Ok(Devices { plugged, refused_replacements: Vec::new(), ..saved_devices.clone() })
     }
 }
 
@@ -90,7 +90,17 @@ mod tests {
         let path = path.into();
         let readonly = true;
         let block = false;
-        Device::Drive(Drive { name, path, readonly, block, direct: false, size, medium, limits, io })
+        Device::Drive(Drive {
+            name,
+            path,
+            readonly,
+            is_block_device: block,
+            uses_direct_io: false,
+            size,
+            medium,
+            limits,
+            io,
+        })
     }
 
     fn interface(name: &str, host_name: &str, mac: u8) -> Device {
@@ -101,14 +111,14 @@ mod tests {
         let registration = Vec::new();
         Device::Interface(Interface {
             name,
-            host_name,
+            host_interface_name: host_name,
             mac,
             mtu: None,
             vlans: basalt_model::device::Vlans::default(),
             bridge,
-            registration,
+            switch_registration_commands: registration,
             bus: NicBus::Virtio,
-            more_queues: 0,
+            extra_queue_count: 0,
         })
     }
 
@@ -122,7 +132,7 @@ mod tests {
         let found = as_saved(with_cd("/cd")).unwrap();
         let devices: Vec<Device> = found.plugged.iter().map(|attached| attached.device.clone()).collect();
         assert_eq!(devices, [drive("root", "/b", 1), drive("cd", "/cd", 1), interface("eth0", "tap2", 1)]);
-        assert_eq!((found.positions(), found.ports), (saved.positions(), saved.ports));
+        assert_eq!((found.positions(), found.pcie_port_count), (saved.positions(), saved.pcie_port_count));
         // The VM finds its disk where it was, and learns of the other bus at its next start.
         let moved = own().into_iter().chain([drive("cd", "/cd", 1)]).map(|device| match device {
             Device::Drive(drive) => Device::Drive(Drive { io: DiskIo { bus: DiskBus::Nvme, ..drive.io }, ..drive }),

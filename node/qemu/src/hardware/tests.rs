@@ -15,11 +15,11 @@ fn guest() -> GuestSpec {
     let guest = Guest::Vm(Vm {
         uuid: uuid::Uuid::from_u128(1),
         generation_id: uuid::Uuid::from_u128(2),
-        disk: "/pool/v1/root.img".into(),
+        root_disk_path: "/pool/v1/root.img".into(),
         state_directory: "/pool/v1/a,b".into(),
-        processors: 1,
+        vcpu_count: 1,
         vsock_id: 42,
-        rendered_templates: "/pool/v1/files".into(),
+        rendered_templates_directory: "/pool/v1/files".into(),
         ..Vm::default()
     });
     basalt_driver::testing::spec("12345678-0000-4000-8000-000000000001".parse().unwrap(), "v1", guest)
@@ -27,7 +27,14 @@ fn guest() -> GuestSpec {
 
 fn nic(attachment: Attachment) -> Nic {
     let mac = "00:16:3e:00:00:01".parse().unwrap();
-    Nic { device: "eth0".into(), name: "eth0".into(), host_name: "tap1".into(), attachment, mac, mtu: Some(1400) }
+    Nic {
+        device: "eth0".into(),
+        name: "eth0".into(),
+        host_interface_name: "tap1".into(),
+        attachment,
+        mac,
+        mtu: Some(1400),
+    }
 }
 
 /// A disk in an image.
@@ -37,7 +44,17 @@ fn drive(name: &str) -> Device {
     let medium = Medium::Disk;
     let limits = DiskLimits::default();
     let io = DiskIo::default();
-    Device::Drive(Drive { name, path, readonly: false, block: false, direct: false, size: 1, medium, limits, io })
+    Device::Drive(Drive {
+        name,
+        path,
+        readonly: false,
+        is_block_device: false,
+        uses_direct_io: false,
+        size: 1,
+        medium,
+        limits,
+        io,
+    })
 }
 
 fn text(guest: &GuestSpec, vsock: &Vsock) -> Vec<String> {
@@ -47,7 +64,7 @@ fn text(guest: &GuestSpec, vsock: &Vsock) -> Vec<String> {
 /// A host that has all that it may have.
 fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> LaunchSettings<'a> {
     LaunchSettings {
-        directory: Path::new("/s/qemu/1"),
+        runtime_directory: Path::new("/s/qemu/1"),
         layers: None,
         remote_root: None,
         version: Version(10, 0, 2),
@@ -70,12 +87,12 @@ fn text_on(
     (accelerator, board, processor): (Accelerator, &str, &str),
 ) -> Vec<String> {
     let root = match drive("root") {
-        Device::Drive(root) => Device::Drive(Drive { block: true, direct: true, ..root }),
+        Device::Drive(root) => Device::Drive(Drive { is_block_device: true, uses_direct_io: true, ..root }),
         other => other,
     };
     let mut devices = vec![root, drive("a-name-that-is-too-long-for-a-disk")];
     devices.extend(guest.nics.iter().map(|nic| Device::Interface(Interface::from_nic(nic).unwrap())));
-    let firmware = Firmware { code: "/f/code", variables: "/f/vars", has_secure_boot: true };
+    let firmware = Firmware { code_path: "/f/code", variables_template_path: "/f/vars", has_secure_boot: true };
     let devices = Devices::at_start(devices);
     let setup = LaunchSettings {
         accelerator,
@@ -116,16 +133,16 @@ fn a_plain_vm() {
 #[test]
 fn limits_and_raw_arguments() {
     let mut guest = guest();
-    guest.limits = Limits { cpu_set: Some(vec![0, 3]), memory: Some((512 << 20) + 7), ..Limits::default() };
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
-    vm.processors = 2;
+    guest.limits = Limits { cpu_set: Some(vec![0, 3]), memory_bytes: Some((512 << 20) + 7), ..Limits::default() };
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
+    vm.vcpu_count = 2;
     vm.raw_qemu = Some("-cpu 'a b'  -x \"\" y\\ z\n".into());
     assert!(!replaces_firmware(vm).unwrap());
     let all = text(&guest, &Vsock::Absent);
     assert_eq!(all[all.len() - 5..], ["-cpu", "a b", "-x", "", "y z"].map(String::from));
     assert!(all.contains(&"512M".to_owned()) && all.contains(&"cpus=2,sockets=1,cores=2,threads=1".to_owned()));
     assert!(!all.iter().any(|word| word.contains("vsock")));
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
     vm.raw_qemu = Some("-kernel /k".into());
     assert!(replaces_firmware(vm).unwrap());
     vm.raw_qemu = Some("'".into());
@@ -142,10 +159,10 @@ fn the_screen_is_served_unless_raw_arguments_do_that() {
     };
     let own = "unix=on,addr=/s/qemu/1/screen.sock,disable-ticketing=on,streaming-video=off";
     assert_eq!(served(&guest), [own, "unix:/s/qemu/1/vnc.sock"]);
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
     vm.raw_qemu = Some("--spice port=5900".into());
     assert_eq!(served(&guest), ["port=5900"]);
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
     vm.raw_qemu = Some("-vnc :1".into());
     assert_eq!(served(&guest), [own, ":1"]);
 }
@@ -176,12 +193,17 @@ fn interfaces_by_attachment() {
     let device = with(&all, "virtio-net-pci");
     assert!(device.contains("\"bus\":\"port4\"") && device.contains("\"host_mtu\":1400"), "{device}");
     assert!(!device.contains("csum"));
-    let port = SwitchPort { database: "/db".into(), bridge: "br-int".into(), port: "p".into(), keys: Vec::new() };
-    guest.nics = vec![nic(Attachment::Kernel), nic(Attachment::Userspace(port))];
+    let port = SwitchPort {
+        database_socket: "/db".into(),
+        bridge: "br-int".into(),
+        logical_port: "p".into(),
+        external_id_keys: Vec::new(),
+    };
+    guest.nics = vec![nic(Attachment::KernelSwitch), nic(Attachment::UserspaceSwitch(port))];
     let all = text(&guest, &Vsock::Helper("/x".into()));
     assert!(with(&all, "\"netdev\":\"nic5\"").contains("\"csum\":false"));
     assert_eq!(with(&all, "/vsock/"), "socket,id=vsock,path=/s/qemu/1/vsock/control");
-    guest.nics[0].host_name = "a,script=x".into();
+    guest.nics[0].host_interface_name = "a,script=x".into();
     assert!(Interface::from_nic(&guest.nics[0]).is_err());
 }
 
@@ -189,8 +211,8 @@ fn interfaces_by_attachment() {
 fn interfaces_have_a_queue_for_each_processor() {
     let mut guest = guest();
     guest.nics.push(nic(Attachment::Bridge("br0".into())));
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
-    vm.processors = 4;
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
+    vm.vcpu_count = 4;
     let of = |guest: &GuestSpec, revision| {
         let vm = guest.vm().unwrap();
         let devices =
@@ -205,7 +227,7 @@ fn interfaces_have_a_queue_for_each_processor() {
     assert_eq!((backend, &device["mq"]), (format!("tap,id=nic4,{tap}=on,queues=4"), &json!(true)));
     let (backend, device) = of(&guest, 0);
     assert_eq!((backend, device.get("mq")), (format!("tap,id=nic4,{tap}=on"), None), "as it was first started");
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
     vm.nic_buses.insert("eth0".into(), NicBus::Usb);
     let (backend, device) = of(&guest, 1);
     assert_eq!(backend, format!("tap,id=usbnic1,{tap}=off"));
@@ -219,7 +241,7 @@ fn interfaces_have_a_queue_for_each_processor() {
 #[test]
 fn vms_boot_from_what_has_a_priority() {
     let mut guest = guest();
-    guest.nics.push(nic(Attachment::Kernel));
+    guest.nics.push(nic(Attachment::KernelSwitch));
     let order = |guest: &GuestSpec| {
         let all = text(guest, &Vsock::Absent);
         ["scsi-hd", "virtio-net-pci"].map(|device| {
@@ -231,7 +253,7 @@ fn vms_boot_from_what_has_a_priority() {
     for (priorities, expected) in
         [(&[("eth0", 0)][..], [0, 1]), (&[("eth0", 1)], [1, 0]), (&[("eth0", 1), ("root", 1)], [0, 1])]
     {
-        let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+        let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
         vm.boot_priorities = priorities.iter().map(|(name, priority)| ((*name).to_owned(), *priority)).collect();
         assert_eq!(order(&guest), expected.map(Some), "{priorities:?}");
     }
@@ -240,24 +262,24 @@ fn vms_boot_from_what_has_a_priority() {
 #[test]
 fn devices_get_the_first_free_place() {
     let [first, second] = ["tap1", "tap2"].map(|host_name| {
-        let nic = Nic { host_name: host_name.into(), ..nic(Attachment::Kernel) };
+        let nic = Nic { host_interface_name: host_name.into(), ..nic(Attachment::KernelSwitch) };
         Device::Interface(Interface::from_nic(&nic).unwrap())
     });
     let mut devices = Devices::at_start(vec![first.clone(), second.clone()]);
-    assert_eq!(devices.plugged.iter().map(|attached| attached.place).collect::<Vec<_>>(), [4, 5]);
+    assert_eq!(devices.plugged.iter().map(|attached| attached.position).collect::<Vec<_>>(), [4, 5]);
     devices.plugged.remove(0);
     assert_eq!(devices.first_free_position(&first), 4);
-    let last = |place| PluggedDevice { place, device: first.clone() };
+    let last = |place| PluggedDevice { position: place, device: first.clone() };
     assert!(devices.has_position(&last(9)) && !devices.has_position(&last(10)), "four are free after the first two");
 }
 
 #[test]
 fn devices_keep_their_places() {
     let nic = |name: &str| {
-        Device::Interface(Interface::from_nic(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap())
+        Device::Interface(Interface::from_nic(&Nic { device: name.into(), ..nic(Attachment::KernelSwitch) }).unwrap())
     };
     let found = |devices: &Devices| -> Vec<String> {
-        devices.plugged.iter().map(|attached| format!("{} {}", attached.device.name(), attached.place)).collect()
+        devices.plugged.iter().map(|attached| format!("{} {}", attached.device.name(), attached.position)).collect()
     };
     let first = Devices::at_start(vec![drive("root"), drive("a"), drive("c"), nic("eth0"), nic("eth1"), nic("eth2")]);
     assert_eq!(found(&first), ["root 1", "a 2", "c 3", "eth0 4", "eth1 5", "eth2 6"]);
@@ -266,9 +288,9 @@ fn devices_keep_their_places() {
         vec![drive("root"), drive("b"), drive("c"), drive("d"), nic("dmz"), nic("eth1"), nic("eth2"), nic("lan")];
     let second = Devices::arrange_for_boot(second, &first.positions());
     assert_eq!(found(&second), ["root 1", "c 3", "eth1 5", "eth2 6", "b 2", "d 4", "dmz 4", "lan 7"]);
-    assert_eq!(second.ports, 12, "four are free");
+    assert_eq!(second.pcie_port_count, 12, "four are free");
     let third = Devices::arrange_for_boot(vec![drive("root"), nic("eth2")], &second.positions());
-    assert_eq!((found(&third), third.ports), (vec!["root 1".to_owned(), "eth2 6".to_owned()], 12));
+    assert_eq!((found(&third), third.pcie_port_count), (vec!["root 1".to_owned(), "eth2 6".to_owned()], 12));
     // A disk has become an interface, and the other way round.
     let turned = Devices::arrange_for_boot(vec![drive("root"), drive("eth2"), nic("c")], &first.positions());
     assert_eq!(found(&turned), ["root 1", "eth2 6", "c 4"]);
@@ -291,7 +313,7 @@ fn volumes_are_disks_cds_and_directories() {
     let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let of =
         |medium| Drive::from_disk(&Disk { device: "data".into(), source: image.clone(), medium, ..Disk::default() }, 1);
-    let [disk, shared, cd] = [Medium::Disk, Medium::Shared, Medium::Cd].map(|medium| of(medium).unwrap());
+    let [disk, shared, cd] = [Medium::Disk, Medium::SharedDisk, Medium::Cd].map(|medium| of(medium).unwrap());
     assert!(
         cd.readonly
             && cd.frontend_arguments(1)["driver"] == "scsi-cd"
@@ -307,10 +329,10 @@ fn volumes_are_disks_cds_and_directories() {
 
     let [name, path] = ["data", "/srv"].map(str::to_owned);
     let directory = Device::FileSystem(FileSystem { name, source: "/pool/v1/rootfs".into(), path, readonly: false });
-    let nic = Device::Interface(Interface::from_nic(&nic(Attachment::Kernel)).unwrap());
+    let nic = Device::Interface(Interface::from_nic(&nic(Attachment::KernelSwitch)).unwrap());
     let devices = Devices::at_start(vec![directory, nic]);
     assert_eq!(
-        devices.plugged.iter().map(|attached| attached.place).collect::<Vec<_>>(),
+        devices.plugged.iter().map(|attached| attached.position).collect::<Vec<_>>(),
         [5, 4],
         "images expect enp5s0"
     );

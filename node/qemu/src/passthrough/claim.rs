@@ -18,11 +18,13 @@ const CLAIMS_DIRECTORY: &str = "/run/basalt/passthrough";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     /// The VM that holds the claim.
-    owner: InstanceId,
+    #[serde(rename = "owner")]
+    vm_id: InstanceId,
     /// The instance name of that VM, for error messages.
     name: String,
     /// PCI functions to return to their drivers. Excludes those that the administrator has bound to `vfio-pci`.
-    pub(super) functions: Vec<PciAddress>,
+    #[serde(rename = "functions")]
+    pub(super) pci_functions: Vec<PciAddress>,
     pub(super) usb: Option<UsbDevice>,
 }
 
@@ -45,9 +47,9 @@ impl Claims {
         let write_error = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
         let existing_claim = self.read(key);
         let mut claim = match existing_claim.clone() {
-            Some(claim) if claim.owner != vm.id => return Err(conflict_message(claim)),
+            Some(claim) if claim.vm_id != vm.id => return Err(conflict_message(claim)),
             Some(claim) => claim,
-            None => Claim { owner: vm.id, name: vm.name.clone(), functions: Vec::new(), usb: None },
+            None => Claim { vm_id: vm.id, name: vm.name.clone(), pci_functions: Vec::new(), usb: None },
         };
         change(&mut claim);
         let path = self.0.join(key);
@@ -67,7 +69,7 @@ impl Claims {
     /// The claims of one VM, with their keys.
     pub(super) fn of_vm(&self, id: InstanceId) -> Vec<(String, Claim)> {
         let keys = sorted_entries(&self.0).into_iter().map(|path| file_name(&path)).filter(|key| !key.starts_with('.'));
-        keys.filter_map(|key| self.read(&key).filter(|claim| claim.owner == id).map(|claim| (key, claim))).collect()
+        keys.filter_map(|key| self.read(&key).filter(|claim| claim.vm_id == id).map(|claim| (key, claim))).collect()
     }
 
     pub(super) fn remove(&self, key: &str) -> io::Result<()> {
@@ -90,14 +92,14 @@ mod tests {
         let [first, second] = [1, 2].map(|number| ClaimingVm {
             id: InstanceId(uuid::Uuid::from_u128(number)),
             name: format!("v{number}"),
-            user: 0,
-            functions: Default::default(),
+            qemu_uid: 0,
+            pci_functions: Default::default(),
         });
         for address in ["03:00.0", "03:00.1"] {
-            claims.acquire("a", &first, |claim| claim.functions.push(address.parse().unwrap())).unwrap();
+            claims.acquire("a", &first, |claim| claim.pci_functions.push(address.parse().unwrap())).unwrap();
         }
         assert!(claims.acquire("a", &second, |_| ()).unwrap_err().starts_with("instance v1 has it"));
-        assert_eq!((claims.of_vm(first.id)[0].1.functions.len(), claims.of_vm(second.id)), (2, Vec::new()));
+        assert_eq!((claims.of_vm(first.id)[0].1.pci_functions.len(), claims.of_vm(second.id)), (2, Vec::new()));
         claims.remove("a").unwrap();
         claims.acquire("a", &second, |_| ()).unwrap();
     }

@@ -37,7 +37,8 @@ pub(crate) struct PciDevice {
 pub(crate) struct PciFunction {
     pub(crate) address: PciAddress,
     /// Its IOMMU group.
-    pub(crate) group: u32,
+    #[serde(rename = "group")]
+    pub(crate) iommu_group: u32,
 }
 
 impl PciDevice {
@@ -95,15 +96,15 @@ impl PciDevice {
 
     /// Takes the device's IOMMU groups from the host. May block for seconds while a driver unbinds.
     pub(super) fn take_from_host(&self, sysfs: &Path, claims: &Claims, vm: &ClaimingVm) -> Result<(), String> {
-        let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.group).collect();
+        let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.iommu_group).collect();
         for group in groups {
             // Claim first, so that an error names the VM that has the group, rather than its devices.
             claims.acquire(&claim_key(group), vm, |_| ())?;
-            let addresses = functions_to_unbind(sysfs, group, &vm.functions)?;
+            let addresses = functions_to_unbind(sysfs, group, &vm.pci_functions)?;
             if !sysfs.join("bus/pci/drivers").join(VFIO_DRIVER).exists() {
                 return Err(format!("this member's kernel does not have the {VFIO_DRIVER} driver"));
             }
-            claims.acquire(&claim_key(group), vm, |claim| claim.functions.extend(&addresses))?;
+            claims.acquire(&claim_key(group), vm, |claim| claim.pci_functions.extend(&addresses))?;
             for address in addresses {
                 let bind_result =
                     bind(sysfs, address, VFIO_DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
@@ -113,7 +114,7 @@ impl PciDevice {
             }
             // A running QEMU has dropped its privileges. The file disappears with the group's last device.
             let file = format!("/dev/vfio/{group}");
-            chown(&file, Some(vm.user), None).map_err(|error| format!("{file}: {error}"))?;
+            chown(&file, Some(vm.qemu_uid), None).map_err(|error| format!("{file}: {error}"))?;
         }
         Ok(())
     }
@@ -178,7 +179,7 @@ fn read_function(sysfs: &Path, address: PciAddress) -> Result<PciFunction, Strin
              with intel_iommu=on"
         )
     })?;
-    Ok(PciFunction { address, group })
+    Ok(PciFunction { address, iommu_group: group })
 }
 
 fn bind(sysfs: &Path, address: PciAddress, driver_name: &str) -> io::Result<()> {

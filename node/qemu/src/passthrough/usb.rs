@@ -30,16 +30,16 @@ impl UsbDevice {
                 && has_attribute(directory, "idProduct", &filter.product)
                 && has_attribute(directory, "serial", &filter.serial)
                 && has_attribute(directory, "busnum", &filter.bus)
-                && has_attribute(directory, "devnum", &filter.number)
+                && has_attribute(directory, "devnum", &filter.device_number)
         };
         let read_device = |directory: PathBuf| {
             let read_number = |name| read_attribute(&directory, name)?.parse().ok();
             Some(UsbDevice {
                 name: name.to_owned(),
                 // The kernel's name of the physical port, such as `1-2.4`.
-                socket: file_name(&directory),
+                physical_port: file_name(&directory),
                 bus: read_number("busnum")?,
-                number: read_number("devnum")?,
+                device_number: read_number("devnum")?,
             })
         };
         let mut matching_devices: Vec<Self> = sorted_entries(&sysfs.join("bus/usb/devices"))
@@ -58,7 +58,7 @@ impl UsbDevice {
 
     /// The file through which programs use it.
     pub(crate) fn device_file(&self) -> String {
-        format!("/dev/bus/usb/{:03}/{:03}", self.bus, self.number)
+        format!("/dev/bus/usb/{:03}/{:03}", self.bus, self.device_number)
     }
 
     /// Returns QEMU's options for the device that the guest sees at this port, without its name.
@@ -68,7 +68,7 @@ impl UsbDevice {
 
     /// Name of the claim on it.
     pub(crate) fn claim_key(&self) -> String {
-        format!("usb-{:03}-{:03}", self.bus, self.number)
+        format!("usb-{:03}-{:03}", self.bus, self.device_number)
     }
 
     pub(super) fn claim_for_vm(&self, claims: &Claims, owner: &ClaimingVm) -> Result<(), String> {
@@ -79,8 +79,9 @@ impl UsbDevice {
 
     /// Offers the device to the host's drivers, which a killed QEMU has not done. Does blocking I/O.
     pub(super) fn return_to_host(&self, sysfs: &Path) -> io::Result<()> {
-        // `socket` is the kernel's name of the physical port, and an interface is named like `1-2.4:1.0`.
-        let is_interface = |name: &String| name.strip_prefix(&self.socket).is_some_and(|rest| rest.starts_with(':'));
+        // `physical_port` is the kernel's name of the physical port, and an interface is named like `1-2.4:1.0`.
+        let is_interface =
+            |name: &String| name.strip_prefix(&self.physical_port).is_some_and(|rest| rest.starts_with(':'));
         for interface in
             sorted_entries(&self.sysfs_directory(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface)
         {
@@ -94,7 +95,7 @@ impl UsbDevice {
     }
 
     fn sysfs_directory(&self, sysfs: &Path) -> PathBuf {
-        sysfs.join("bus/usb/devices").join(&self.socket)
+        sysfs.join("bus/usb/devices").join(&self.physical_port)
     }
 }
 

@@ -49,7 +49,7 @@ fn products() -> Vec<Product> {
 fn ask(name: &str, kind: Kind, squashfs: bool, architectures: &[&str]) -> Result<Offer, Error> {
     let architectures: Vec<String> = architectures.iter().map(|a| (*a).to_owned()).collect();
     let base = Url::parse("https://images.example/pub").unwrap();
-    find(&products(), &base, &Query { name, kind, architectures: &architectures, squashfs })
+    find(&products(), &base, &Query { name, kind, architectures: &architectures, can_read_squashfs: squashfs })
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn the_newest_that_can_be_used() {
     let needs: Vec<_> = offer.properties.iter().filter(|(key, _)| key.starts_with("requirements.")).collect();
     assert_eq!(format!("{needs:?}"), r#"[("requirements.cgroup", "v1"), ("requirements.secureboot", "false")]"#);
     assert_eq!(offer.properties["description"], "Alpine edge amd64 (20260202_13:00)");
-    assert_eq!(basalt_port::clock::text(offer.expires_at), "2029-05-31T00:00:00Z");
+    assert_eq!(basalt_port::clock::to_rfc3339(offer.expires_at), "2029-05-31T00:00:00Z");
 }
 
 #[test]
@@ -105,7 +105,8 @@ fn what_leads_out_of_the_server_is_refused() {
         );
         let products: Vec<Product> = serde_json::from_str::<Products>(&text).unwrap().products.into_values().collect();
         let base = Url::parse("https://images.example").unwrap();
-        let query = Query { name: "x", kind: Kind::Container, architectures: &["x86_64".into()], squashfs: true };
+        let query =
+            Query { name: "x", kind: Kind::Container, architectures: &["x86_64".into()], can_read_squashfs: true };
         assert!(find(&products, &base, &query).is_err(), "{path}");
     }
 }

@@ -116,7 +116,7 @@ impl RunningCommand {
         &mut self,
         input: Option<(ChildStdin, Vec<u8>)>,
     ) -> Result<(Vec<u8>, ExitStatus, String), ExecError> {
-        let deadline = self.invocation.deadline;
+        let deadline = self.invocation.time_limit;
         match timeout(deadline, self.communicate(input)).await {
             Ok(Ok(output)) => {
                 self.group.disarm();

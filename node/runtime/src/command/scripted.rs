@@ -139,7 +139,7 @@ fn outcome(invocation: &Invocation, answer: Answer) -> Result<Vec<u8>, ExecError
         Answer::Ok(stdout) => Ok(stdout),
         Answer::Fail(code, stderr) => Err(ExecError::Failed { program, args, status: exit_status(code), stderr }),
         Answer::Missing => Err(ExecError::NotFound { program }),
-        Answer::Hang => Err(ExecError::Deadline { program, args, after: invocation.deadline }),
+        Answer::Hang => Err(ExecError::Deadline { program, args, after: invocation.time_limit }),
     }
 }
 

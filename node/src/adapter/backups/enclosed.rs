@@ -71,7 +71,12 @@ impl SharedFile {
 /// Returns the enclosed files that the `index` of `file` lists.
 pub(super) fn list_files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &Index) -> Vec<Box<dyn BackupFile>> {
     let make_enclosed_file = |(number, index): (usize, &Index)| -> Box<dyn BackupFile> {
-        Box::new(EnclosedFile { backups: Arc::clone(backups), file: file.clone(), number, index: index.clone() })
+        Box::new(EnclosedFile {
+            backups: Arc::clone(backups),
+            file: file.clone(),
+            enclosed_file_number: number,
+            index: index.clone(),
+        })
     };
     index.enclosed.iter().enumerate().map(make_enclosed_file).collect()
 }
@@ -79,7 +84,7 @@ pub(super) fn list_files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &
 struct EnclosedFile {
     backups: Arc<dyn Backups>,
     file: SharedFile,
-    number: usize,
+    enclosed_file_number: usize,
     index: Index,
 }
 
@@ -110,7 +115,7 @@ struct PendingRestore {
 impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let PendingRestore { enclosed: enclosed_file, id, snapshots, growth } = *self;
-        let EnclosedFile { backups, file, number, index } = enclosed_file;
+        let EnclosedFile { backups, file, enclosed_file_number: number, index } = enclosed_file;
         let (output, input) = tokio::io::duplex(BUFFER_SIZE);
         let restore = async {
             let backup_file = backups.open(Box::new(input)).await?;

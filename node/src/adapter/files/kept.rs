@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn nobody_writes_to_a_volume_that_moves_away() {
-        let cluster = LocalCluster::begun(testing::init());
+        let cluster = LocalCluster::initialised_with(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
         let make = |volume: &CustomVolume| {
             let create = VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots: Vec::new() };
@@ -85,7 +85,8 @@ mod tests {
         ready(&old);
         let written = || check_writable(&*cluster, Tree::Volume(old.id));
         assert!(written().is_ok());
-        let copy = CopyOf { source: old.id, point: None, snapshots: Vec::new(), moves: true };
+        let copy =
+            CopyOf { source: old.id, source_snapshot: None, snapshot_id_pairs: Vec::new(), replaces_source: true };
         let new = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..testing::volume("default", "new") };
         make(&new);
         assert!(written().unwrap_err().to_string().contains("is being moved"));

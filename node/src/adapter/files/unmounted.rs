@@ -12,7 +12,7 @@ use basalt_port::PortError;
 
 /// Refuses a path on a disk that is not mounted. The error explains how to reach the disk's files.
 pub(super) fn check(state: &ClusterState, container: &Instance, path: &Path) -> Result<(), PortError> {
-    if container.may_run() {
+    if container.is_running_or_starting() {
         return Ok(());
     }
     let path = Path::new("/").join(path);

@@ -29,10 +29,10 @@ pub(super) fn counters() -> Counters {
     };
     Counters {
         cpu_ns: busy_nanos(&read_text("/proc/stat")),
-        read: read_bytes,
-        written: written_bytes,
-        received: received_bytes,
-        sent: sent_bytes,
+        disk_read_bytes: read_bytes,
+        disk_written_bytes: written_bytes,
+        network_received_bytes: received_bytes,
+        network_sent_bytes: sent_bytes,
     }
 }
 

@@ -28,9 +28,9 @@ pub(super) async fn run(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>, heart
     for round in 0..=usize::MAX {
         tick.tick().await;
         let raft_status = cluster.raft_status();
-        if raft_status.leader == Some(raft_status.me) {
+        if raft_status.leader == Some(raft_status.local_id) {
             let view = cluster.view();
-            let call_member = |member| call(member, member.id == raft_status.me, &view, &peers, &heartbeats);
+            let call_member = |member| call(member, member.id == raft_status.local_id, &view, &peers, &heartbeats);
             join_all(members_to_call(&view, &heartbeats, round).map(call_member)).await;
         }
     }
@@ -139,8 +139,14 @@ mod tests {
         let request = pki::node_request(&name).unwrap();
         let certificate = pki::sign_node(&secrets, &request.csr, NODE, &name).unwrap();
         let ca_certificate = secrets.ca_certificate.clone();
-        let identity =
-            NodeIdentity { node_id: NODE, cluster_id, key: request.key, certificate, ca_certificate, next: None };
+        let identity = NodeIdentity {
+            node_id: NODE,
+            cluster_id,
+            key: request.key,
+            certificate,
+            ca_certificate,
+            next_key_and_certificate: None,
+        };
 
         // One port stands for both.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -153,7 +159,8 @@ mod tests {
 
         let mut member = testing::member(NODE, name.as_str());
         (member.announced.cluster_address, member.announced.api_address) = (address.clone(), address);
-        let cluster = LocalCluster::begun(Init { cluster_id, secrets, member: member.clone(), ..testing::init() });
+        let cluster =
+            LocalCluster::initialised_with(Init { cluster_id, secrets, member: member.clone(), ..testing::init() });
         let peers = PeerClient::new(cluster.clone(), Supervisor::new(Shutdown::new()));
         peers.set_identity(tls::client_config(&identity).unwrap());
         let heartbeats = Heartbeats::default();

@@ -64,6 +64,6 @@ async fn any_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
 /// Returns the other voters if this member is the leader and in contact with a quorum; none otherwise.
 fn followers(cluster: &dyn Cluster) -> Vec<NodeId> {
     let raft_status = cluster.raft_status();
-    let is_leader = raft_status.leader == Some(raft_status.me) && !raft_status.stale;
-    raft_status.voters.into_iter().filter(|id| is_leader && *id != raft_status.me).collect()
+    let is_leader = raft_status.leader == Some(raft_status.local_id) && !raft_status.is_view_stale;
+    raft_status.voters.into_iter().filter(|id| is_leader && *id != raft_status.local_id).collect()
 }

@@ -75,8 +75,10 @@ impl Planner {
                             .find(|copy| copy.volume.pool == pool.name)
                             .map(|copy| &copy.record.pool);
                         let mut config = recorded_pool.map(|record| record.config.clone()).unwrap_or_default();
-                        // Keys that may differ between members (`local`) go into `member_config` instead.
-                        config.retain(|key, _| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local));
+                        // Keys that may differ between members (`is_member_specific`) go into `member_config` instead.
+                        config.retain(|key, _| {
+                            !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.is_member_specific)
+                        });
                         let member_pools = new_pools
                             .iter()
                             .filter(|(_, member_pool)| member_pool.name == pool.name && !member_pool.config.is_empty());
@@ -97,7 +99,7 @@ impl Planner {
                 self.plan.notes.push(format!("{label} stays behind: {why}"));
             }
         }
-        self.plan.steps.extend(new_pools.into_iter().map(|(node, pool)| Step::Pool(pool.name.clone(), node)));
+        self.plan.steps.extend(new_pools.into_iter().map(|(node, pool)| Step::WaitForPool(pool.name.clone(), node)));
     }
 
     pub(super) fn plan_profiles(&mut self, profiles: BTreeMap<(ProjectName, ProfileName), &Profile>) {
@@ -120,7 +122,7 @@ impl Planner {
                     ProfileCommand::Update {
                         project: project.clone(),
                         name: name.clone(),
-                        expect: None,
+                        expected_generation: None,
                         description: profile.description.clone(),
                         config,
                         devices: profile.devices.clone(),

@@ -25,7 +25,7 @@ fn fresh() -> ClusterState {
     let mut state = ClusterState::default();
     apply(&mut state, &Command::Cluster(ClusterCommand::Init(Box::new(testing::init()))));
     state.members.insert(B, testing::member(B, "node2"));
-    state.next_node = 3;
+    state.next_node_id = 3;
     state
 }
 
@@ -48,14 +48,14 @@ fn old() -> ClusterState {
     mail.spec.devices =
         [("data".into(), map(&[("type", "disk"), ("pool", "p"), ("source", "data"), ("path", "/d")]))].into();
     mail.placement = Placement::On { node: A, epoch: Epoch(1) };
-    mail.run.intent = Intent::Running;
+    mail.desired_run.intent = Intent::Running;
     let id = mail.id;
     let report = Report {
         epoch: Epoch(1),
         generation: Generation(1),
         phase: Phase::Running,
-        made: true,
-        request: 1,
+        is_root_created: true,
+        request_number: 1,
         reason: None,
         at: Timestamp(5),
     };
@@ -86,8 +86,8 @@ fn find(state: &ClusterState, id: VolumeId) -> UnknownVolume {
         id,
         epoch: Epoch(1),
         snapshots,
-        running: None,
-        reported: RecordStatus::Record(Box::new(due.record)),
+        running_start_number: None,
+        record_status: RecordStatus::Record(Box::new(due.record)),
     }
 }
 
@@ -100,9 +100,9 @@ fn finds() -> SearchResult {
 }
 
 fn record(find: &mut UnknownVolume) -> &mut Record {
-    match &mut find.reported {
+    match &mut find.record_status {
         RecordStatus::Record(record) => record,
-        RecordStatus::Nothing { why } => panic!("{why}"),
+        RecordStatus::Unavailable { why } => panic!("{why}"),
     }
 }
 
@@ -121,12 +121,12 @@ fn everything_comes_back_with_what_it_needs() {
     let before = old();
     let mut state = fresh();
     let plan = plan(&state, &[(A, finds())].into(), false);
-    assert_eq!((&plan.missing, &plan.notes), (&BTreeSet::new(), &Vec::new()));
+    assert_eq!((&plan.missing_prerequisites, &plan.notes), (&BTreeSet::new(), &Vec::new()));
     let shown: Vec<_> = plan.volumes.iter().map(|v| (v.kind.as_str(), v.name.as_str(), v.snapshots)).collect();
     assert_eq!(shown, [("container", "mail", 1), ("volume", "data", 0)]);
     let back = execute(&mut state, &plan).unwrap();
     let was = before.instances.get(&instance()).unwrap();
-    assert_eq!((&back.spec, back.run.intent), (&was.spec, Intent::Stopped));
+    assert_eq!((&back.spec, back.desired_run.intent), (&was.spec, Intent::Stopped));
     assert_eq!(state.expanded_devices(&back.project, &back.spec), before.expanded_devices(&was.project, &was.spec));
     assert!(state.volumes.get(&data()).unwrap().is_ready());
     let again = super::plan(&state, &[(A, finds())].into(), false);
@@ -142,13 +142,13 @@ fn no_quota_keeps_anything_behind() {
     let update = |limit: &str| {
         let config = map(&[("restricted", "true"), ("limits.disk", limit), ("limits.instances", "0")]);
         let name = ProjectName::default_project();
-        Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
+        Command::Project(ProjectCommand::Update { name, expected_generation: None, description: String::new(), config })
     };
     apply(&mut state, &update("1MiB"));
-    let Subject::Volume { volume, .. } = &mut record(&mut finds.volumes[1]).of else { panic!("not a volume") };
+    let Subject::Volume { volume, .. } = &mut record(&mut finds.volumes[1]).subject else { panic!("not a volume") };
     volume.config = map(&[("size", "5MiB")]);
     let plan = plan(&state, &[(A, finds)].into(), false);
-    assert_eq!((&plan.missing, &plan.notes), (&BTreeSet::new(), &Vec::new()));
+    assert_eq!((&plan.missing_prerequisites, &plan.notes), (&BTreeSet::new(), &Vec::new()));
     assert!(execute(&mut state, &plan).is_some() && state.volumes.contains_key(&data()));
     // The project can still be changed, but gets nothing new.
     apply(&mut state, &update("2MiB"));
@@ -163,11 +163,11 @@ fn guests_run_if_they_still_do_or_the_operator_wants_it() {
     {
         let mut state = fresh();
         let mut finds = finds();
-        finds.volumes[0].running = running;
+        finds.volumes[0].running_start_number = running;
         let plan = plan(&state, &[(A, finds)].into(), start);
-        let run = execute(&mut state, &plan).unwrap().run;
+        let run = execute(&mut state, &plan).unwrap().desired_run;
         assert_eq!(run.intent, intent);
-        assert!(running.is_none_or(|count| run.start == count), "it continues, and is not started again");
+        assert!(running.is_none_or(|count| run.start_number == count), "it continues, and is not started again");
     }
 }
 
@@ -203,11 +203,11 @@ fn what_is_missing_is_named_and_holds_up_nothing_else() {
     let mut finds = finds();
     let found = record(&mut finds.volumes[0]);
     found.networks.clear();
-    let Subject::Instance { instance: mail, .. } = &mut found.of else { panic!("not an instance") };
+    let Subject::Instance { instance: mail, .. } = &mut found.subject else { panic!("not an instance") };
     mail.spec.devices.insert("eth1".into(), map(&[("type", "nic"), ("network", "dmz")]));
     let plan = plan(&state, &[(A, finds)].into(), false);
     let missing = ["dmz", "lan"].map(|name| format!("Network \"{name}\" in project \"default\""));
-    assert_eq!(plan.missing, BTreeSet::from(missing));
+    assert_eq!(plan.missing_prerequisites, BTreeSet::from(missing));
     assert_eq!(plan.volumes.len(), 2, "both are shown");
     assert_eq!(execute(&mut state, &plan), None);
     assert!(state.volumes.contains_key(&data()));
@@ -228,15 +228,15 @@ fn the_root_disk_stays_where_it_was_found() {
 fn records_are_checked_like_requests() {
     let mut state = fresh();
     let mut finds = finds();
-    let Subject::Instance { instance: mail, .. } = &mut record(&mut finds.volumes[0]).of else {
+    let Subject::Instance { instance: mail, .. } = &mut record(&mut finds.volumes[0]).subject else {
         panic!("not an instance")
     };
     mail.spec.config = map(&[("limits.cpu", "many"), ("user.a", "b")]);
-    let Subject::Volume { volume, .. } = &mut record(&mut finds.volumes[1]).of else { panic!("not a volume") };
+    let Subject::Volume { volume, .. } = &mut record(&mut finds.volumes[1]).subject else { panic!("not a volume") };
     volume.project = ProjectName::new("gone").unwrap();
     let plan = plan(&state, &[(A, finds)].into(), false);
     assert!(plan.notes.iter().any(|note| note.contains("limits.cpu")), "{:?}", plan.notes);
-    let missing: Vec<&str> = plan.missing.iter().map(String::as_str).collect();
+    let missing: Vec<&str> = plan.missing_prerequisites.iter().map(String::as_str).collect();
     assert_eq!(missing, ["Project \"gone\"", "Storage volume \"data\" in project \"default\""]);
     assert_eq!((execute(&mut state, &plan), state.volumes.len()), (None, 0));
 }
@@ -251,10 +251,16 @@ fn an_instance_gets_its_address_back() {
     let device = "eth0".to_owned();
     let ipv4 = "10.9.0.77".parse().ok();
     let leased = vec![basalt_model::command::Allocation { instance: instance(), device, network, ipv4, ipv6: None }];
-    let span = NetworkCommand::Span { name, expect: None, description: String::new(), config, leased };
+    let span = NetworkCommand::SpanCluster {
+        name,
+        expected_generation: None,
+        description: String::new(),
+        config,
+        leased_addresses: leased,
+    };
     apply(&mut before, &Command::Network(span));
     let volumes = vec![find(&before, instance().into()), find(&before, data())];
     let plan = plan(&state, &[(A, SearchResult { volumes, ..finds() })].into(), false);
     execute(&mut state, &plan).unwrap();
-    assert_eq!(state.addresses.values().map(|held| held.ipv4).collect::<Vec<_>>(), [ipv4]);
+    assert_eq!(state.nic_addresses.values().map(|held| held.ipv4).collect::<Vec<_>>(), [ipv4]);
 }

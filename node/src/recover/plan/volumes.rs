@@ -1,7 +1,7 @@
 //! Plans the recovery of storage volumes, and of instances with their root volumes.
 //!
 //! A `ChosenCopy` is the volume as it was found in a member's pool (`volume`), with the recovery record that is stored
-//! in it (`record`). `record.of` is the instance or storage volume that the record describes.
+//! in it (`record`). `record.subject` is the instance or storage volume that the record describes.
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
@@ -24,7 +24,7 @@ impl Planner {
         volume: &CustomVolume,
         snapshots: &[Snapshot<VolumeSpec>],
     ) {
-        let description = describe_subject(&copy.record.of);
+        let description = describe_subject(&copy.record.subject);
         let recovered_volume = CustomVolume {
             pool: copy.volume.pool.clone(),
             owner: copy.node,
@@ -47,14 +47,15 @@ impl Planner {
     }
 
     pub(super) fn plan_instance(&mut self, copy: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
-        let description = describe_subject(&copy.record.of);
+        let description = describe_subject(&copy.record.subject);
         let root_volume = copy.volume;
-        // `running` is set if the guest still runs, and holds the number of its start.
-        let should_run = root_volume.running.is_some() || self.starts_guests && instance.run.intent == Intent::Running;
+        // `running_start_number` is set if the guest still runs, and holds the number of its start.
+        let should_run = root_volume.running_start_number.is_some()
+            || self.starts_guests && instance.desired_run.intent == Intent::Running;
         let intent = if should_run { Intent::Running } else { Intent::Stopped };
-        let target = match &instance.target {
+        let target = match &instance.placement_target {
             Target::Member(name) if self.state.member_named(name).is_none() => Target::Any,
-            Target::Group(name) if !self.state.groups.contains_key(name) => Target::Any,
+            Target::Group(name) if !self.state.cluster_groups.contains_key(name) => Target::Any,
             valid_target => valid_target.clone(),
         };
         let config = self.without_invalid_keys(&description, keys::instance::TABLE, &instance.spec.config);
@@ -62,10 +63,14 @@ impl Planner {
         self.pin_root_device(copy, &instance.project, &mut spec);
         let recovered_instance = Instance {
             spec,
-            target,
+            placement_target: target,
             // Use a running guest's own start count: the record may be older, and a different count would restart the
             // guest.
-            run: Run { intent, start: root_volume.running.unwrap_or(instance.run.start), ..Run::stopped() },
+            desired_run: Run {
+                intent,
+                start_number: root_volume.running_start_number.unwrap_or(instance.desired_run.start_number),
+                ..Run::stopped()
+            },
             placement: Placement::On { node: copy.node, epoch: root_volume.epoch },
             ..instance.clone()
         };
@@ -78,7 +83,7 @@ impl Planner {
             return;
         }
         // This step waits until the owner has reported on the instance.
-        self.plan.steps.push(Step::Instance(instance.id));
+        self.plan.steps.push(Step::WaitForInstance(instance.id));
         // The remaining snapshots are proposed one by one. The owner finds that they already exist.
         let remaining_snapshots = remaining_snapshots.into_iter().map(|s| SnapshotCommand::Create {
             instance: instance.id,

@@ -35,7 +35,7 @@ use tokio_tungstenite::tungstenite::{self, error::ProtocolError, protocol::WebSo
 
 use super::error::Error;
 use super::keys::{HOST_NAME, Identity, Keys};
-use super::port::{PORT, connect_through_program, connect_through_socket};
+use super::port::{PORT, connect_through_helper, connect_through_socket};
 
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -58,9 +58,9 @@ pub enum Transport {
     /// The host's kernel, by the guest's context id.
     Kernel(u32),
     /// basalt-vmm, by its Unix socket.
-    Socket(PathBuf),
+    VmmSocket(PathBuf),
     /// vhost-device-vsock, by its Unix socket.
-    Program(PathBuf),
+    HelperSocket(PathBuf),
 }
 
 /// HTTP client for one agent.
@@ -86,7 +86,7 @@ struct Envelope<T> {
 
 impl Client {
     pub(super) fn new(transport: Transport, keys: &Keys) -> Result<Self, Error> {
-        let key_error = |source| Error::Host { doing: "use the guest agent's keys", source };
+        let key_error = |source| Error::Host { action: "use the guest agent's keys", source };
         Ok(Self { transport, tls: Arc::new(tls_config(keys).map_err(key_error)?).into() })
     }
 
@@ -159,11 +159,11 @@ impl Client {
             match Box::pin(handshake).await {
                 Ok((socket, _)) => Ok(socket),
                 Err(tungstenite::Error::Http(response)) if EXPIRED_STATUSES.contains(&response.status()) => {
-                    Err(Error::Expired)
+                    Err(Error::AttachTimedOut)
                 }
                 // The agent closed TLS properly, without a response. It has abandoned the upgrade, so it cannot have
                 // started the process. A broken connection proves nothing, and is reported as an I/O error instead.
-                Err(tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete)) => Err(Error::Expired),
+                Err(tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete)) => Err(Error::AttachTimedOut),
                 Err(error) => Err(Error::failed("attach to a process", error)),
             }
         };
@@ -178,8 +178,8 @@ impl Client {
         let open_stream = async {
             let stream = match &self.transport {
                 Transport::Kernel(context_id) => connect_vsock(*context_id).await?,
-                Transport::Socket(path) => connect_through_socket(path).await?,
-                Transport::Program(path) => connect_through_program(path).await?,
+                Transport::VmmSocket(path) => connect_through_socket(path).await?,
+                Transport::HelperSocket(path) => connect_through_helper(path).await?,
             };
             let name = ServerName::try_from(HOST_NAME).map_err(io::Error::other)?;
             self.tls.connect(name, stream).await
@@ -202,7 +202,7 @@ async fn with_deadline<T>(
     action: &str,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let timeout_error = |_| Err(Error::Timeout { doing: action.to_owned(), after: deadline });
+    let timeout_error = |_| Err(Error::Timeout { action: action.to_owned(), after: deadline });
     tokio::time::timeout(deadline, work).await.unwrap_or_else(timeout_error)
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use basalt_model::InstanceId;
-use basalt_runtime::{BoxError, chain};
+use basalt_runtime::{BoxError, error_chain};
 
 /// A failed call to the agent in a guest.
 #[derive(Debug, thiserror::Error)]
@@ -12,25 +12,25 @@ pub enum Error {
     #[error("VM agent isn't currently running")]
     Absent,
     /// The action `doing` did not finish within the time `after`.
-    #[error("{doing}: the guest agent did not respond within {} s", .after.as_secs())]
-    Timeout { doing: String, after: Duration },
+    #[error("{action}: the guest agent did not respond within {} s", .after.as_secs())]
+    Timeout { action: String, after: Duration },
     /// The connection broke during the action `doing`, or the answer is invalid.
-    #[error("{doing}: no valid response from the guest agent")]
-    Failed { doing: String, source: BoxError },
+    #[error("{action}: no valid response from the guest agent")]
+    Failed { action: String, source: BoxError },
     /// The guest agent has stopped waiting for the websockets of a process, and has not started the process.
     #[error("the guest was too slow to start the command: try again when it has more CPU time")]
-    Expired,
+    AttachTimedOut,
     /// The agent's own message.
     #[error("{0}")]
     Refused(String),
     /// The action `doing` failed on the host.
-    #[error("cannot {doing}")]
-    Host { doing: &'static str, source: BoxError },
+    #[error("cannot {action}")]
+    Host { action: &'static str, source: BoxError },
 }
 
 impl Error {
     pub(super) fn failed(action: impl Into<String>, source: impl Into<BoxError>) -> Self {
-        Error::Failed { doing: action.into(), source: source.into() }
+        Error::Failed { action: action.into(), source: source.into() }
     }
 
     /// The driver's error for the same failure.
@@ -38,11 +38,11 @@ impl Error {
         match self {
             Error::Absent => basalt_driver::Error::NoAgent { id },
             Error::Refused(message) => basalt_driver::Error::Unsupported(message),
-            Error::Timeout { .. } | Error::Failed { .. } | Error::Expired | Error::Host { .. } => {
-                basalt_driver::Error::Step {
+            Error::Timeout { .. } | Error::Failed { .. } | Error::AttachTimedOut | Error::Host { .. } => {
+                basalt_driver::Error::StepFailed {
                     id,
-                    doing: "ask the agent",
-                    detail: chain(&self),
+                    action: "ask the agent",
+                    detail: error_chain(&self),
                     source: Some(Box::new(self)),
                 }
             }

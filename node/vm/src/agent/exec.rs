@@ -15,7 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_driver::{ExecRequest, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, chain, spawn};
+use basalt_runtime::{Task, error_chain, spawn};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -146,7 +146,7 @@ async fn attach(client: &Client, request: &ExecRequest) -> Result<AttachedProces
         result = reply.ok().filter(|status| status.status_code >= FIRST_FINAL_STATUS);
     }
     match result {
-        Some(ended_operation) if ended_operation.err.starts_with(NOT_ATTACHED) => Err(Error::Expired),
+        Some(ended_operation) if ended_operation.err.starts_with(NOT_ATTACHED) => Err(Error::AttachTimedOut),
         result => Ok(AttachedProcess { operation, io, streams, control, result }),
     }
 }
@@ -161,7 +161,7 @@ pub(super) async fn start(
         match attach(client, &request).await {
             // The agent waits only 5 s for the websockets, and a guest that is short of CPU time can take longer to
             // accept them. The process has not started then, so another attempt does not run it twice.
-            Err(Error::Expired) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+            Err(Error::AttachTimedOut) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
             attach_result => break attach_result?,
         }
     };
@@ -184,9 +184,9 @@ pub(super) async fn start(
             }
             (code, _) => code,
         };
-        sender.send_replace(Some(code.map_err(|error| chain(&error))));
+        sender.send_replace(Some(code.map_err(|error| error_chain(&error))));
     });
-    Ok((io, Box::new(Process { id, requests, code, _task: task })))
+    Ok((io, Box::new(Process { id, requests, exit_code: code, _task: task })))
 }
 
 /// Waits for the operation of a process that has ended. Polls, because not every guest agent supports waiting for an
@@ -209,7 +209,7 @@ async fn poll_until_ended(client: &Client, path: &str) -> Result<OperationStatus
 }
 
 fn pipe_error(source: io::Error) -> Error {
-    Error::Host { doing: "create pipes for a guest process", source: source.into() }
+    Error::Host { action: "create pipes for a guest process", source: source.into() }
 }
 
 fn encode_request(request: &ExecRequest) -> Result<Vec<u8>, Error> {
@@ -237,7 +237,7 @@ fn encode_request(request: &ExecRequest) -> Result<Vec<u8>, Error> {
 struct Process {
     id: InstanceId,
     requests: mpsc::Sender<Control>,
-    code: watch::Receiver<Option<Result<i32, String>>>,
+    exit_code: watch::Receiver<Option<Result<i32, String>>>,
     /// Dropping the task closes the websockets, which makes the agent kill the process.
     _task: Task<()>,
 }
@@ -254,7 +254,7 @@ impl Process {
     }
 
     fn step_error(&self, action: &'static str, detail: String) -> basalt_driver::Error {
-        basalt_driver::Error::Step { id: self.id, doing: action, detail, source: None }
+        basalt_driver::Error::StepFailed { id: self.id, action, detail, source: None }
     }
 }
 
@@ -269,7 +269,7 @@ impl GuestProcess for Process {
     }
 
     async fn wait(&mut self) -> Result<i32, basalt_driver::Error> {
-        let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
+        let code = self.exit_code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
         let lost_task_error = || Err("the task waiting for it was lost".to_owned());
         code.unwrap_or_else(lost_task_error).map_err(|detail| self.step_error("wait for a process", detail))
     }

@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use basalt_model::InstanceId;
-use basalt_runtime::{block_in_place, chain, fs};
+use basalt_runtime::{block_in_place, error_chain, fs};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256,
@@ -40,19 +40,19 @@ pub struct Keys {
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     #[error("cannot create a certificate for the guest agent")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
     /// A file operation failed; `doing` is `read` or `write`.
-    #[error("cannot {doing} {}", .path.display())]
-    File { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("cannot {action} {}", .path.display())]
+    File { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl Keys {
     /// Like [`Self::load_or_make`], with the error of a driver.
     pub fn load_for_driver(id: InstanceId, directory: &Path) -> Result<Self, basalt_driver::Error> {
-        Keys::load_or_make(directory).map_err(|error| basalt_driver::Error::Step {
+        Keys::load_or_make(directory).map_err(|error| basalt_driver::Error::StepFailed {
             id,
-            doing: "read the keys of the guest's agent",
-            detail: chain(&error),
+            action: "read the keys of the guest's agent",
+            detail: error_chain(&error),
             source: Some(Box::new(error)),
         })
     }
@@ -89,7 +89,7 @@ fn load(directory: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
             // A file that a power failure left empty counts as missing.
             Ok(text) => Ok(Some(text).filter(|text| !text.is_empty())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(KeysError::File { doing: "read", path, source }),
+            Err(source) => Err(KeysError::File { action: "read", path, source }),
         }
     };
     Ok(read_file("crt")?.zip(read_file("key")?).map(|(certificate, key)| Identity { certificate, key }))
@@ -102,7 +102,7 @@ fn save(directory: &Path, name: &str, identity: &Identity) -> Result<(), KeysErr
             let path = directory.join(format!("{name}.{extension}"));
             let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
             let result = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-            result.map_err(|source| KeysError::File { doing: "write", path, source })?;
+            result.map_err(|source| KeysError::File { action: "write", path, source })?;
         }
         Ok(())
     })

@@ -35,7 +35,7 @@ pub enum PortState {
 pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
     let probe = async {
         loop {
-            let Err(error) = connect_through_program(socket).await else { break PortState::Open };
+            let Err(error) = connect_through_helper(socket).await else { break PortState::Open };
             match error.kind() {
                 // Without a guest driver, the program closes the connection unread. It reports a refusal only after
                 // reading the line.
@@ -51,7 +51,7 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
 
 /// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that its caller has closed, so the
 /// socket stays open until the guest has answered, even if this future is dropped.
-pub(super) async fn connect_through_program(socket: &Path) -> io::Result<UnixStream> {
+pub(super) async fn connect_through_helper(socket: &Path) -> io::Result<UnixStream> {
     let socket = socket.to_owned();
     #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and terminates on its own")]
     let connect_task =

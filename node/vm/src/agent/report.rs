@@ -32,14 +32,14 @@ const MEMORY_STATISTICS: [(&str, &str); 10] = [
 impl Agent {
     /// Returns the guest's network interfaces (`Links`), its number of processes, and its metrics. `None` if the guest
     /// agent is absent or does not answer in time.
-    pub async fn report(&self) -> Result<Option<Links>, basalt_driver::Error> {
+    pub async fn query_links_and_metrics(&self) -> Result<Option<Links>, basalt_driver::Error> {
         // Old agents have no metrics.
         let query = async { Ok((self.state().await?, self.metrics().await.ok())) };
         match tokio::time::timeout(TIMEOUT, query).await {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
-                processes: u64::try_from(state.processes).unwrap_or(0),
+                process_count: u64::try_from(state.processes).unwrap_or(0),
                 links: state.network.into_iter().map(|(name, interface)| to_link(name, interface)).collect(),
-                measured: metrics.map(to_measurements),
+                guest_metrics: metrics.map(to_measurements),
             })),
             Ok(Err(Error::Absent)) | Err(_) => Ok(None),
             Ok(Err(error)) => Err(error.into_driver_error(self.id)),
@@ -111,8 +111,8 @@ fn to_measurements(metrics: Metrics) -> GuestMetrics {
         .filter_map(|(agent_name, cgroup_name)| Some((cgroup_name.to_owned(), memory_bytes(agent_name)?)));
     GuestMetrics {
         cpu_ns,
-        memory_parts: parts.collect(),
-        memory_free: memory_bytes("mem_free").zip(memory_bytes("mem_available")),
+        memory_breakdown: parts.collect(),
+        memory_free_and_available: memory_bytes("mem_free").zip(memory_bytes("mem_available")),
         disks: metrics.disk.iter().take(MAX_ITEMS).map(convert_disk).collect(),
         file_systems: file_systems.into_values().collect(),
     }
@@ -131,7 +131,7 @@ mod tests {
             "memory":{"memory_cached_bytes":5,"memory_mem_free_bytes":6,"memory_mem_available_bytes":7},"procs_total":3}"#;
         let found = to_measurements(serde_json::from_str(reported).unwrap());
         assert_eq!(found.cpu_ns, [((1, "steal"), 250_000_000), ((1, "user"), 1_500_000_000)].into());
-        assert_eq!((found.memory_parts["file"], found.memory_free), (5, Some((6, 7))));
+        assert_eq!((found.memory_breakdown["file"], found.memory_free_and_available), (5, Some((6, 7))));
         assert_eq!(found.disks["sda"], DiskUsage { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 });
         assert_eq!((found.file_systems[0].path.as_str(), found.file_systems[0].available), ("/", 7));
         assert_eq!(to_measurements(serde_json::from_str(r#"{"disk":null}"#).unwrap()), GuestMetrics::default());

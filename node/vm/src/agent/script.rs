@@ -35,7 +35,7 @@ pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: 
     };
     tokio::time::timeout(limit, Box::pin(run))
         .await
-        .map_err(|_| Error::Timeout { doing: action.into(), after: limit })?
+        .map_err(|_| Error::Timeout { action: action.into(), after: limit })?
 }
 
 /// Sets the clock of a guest that resumes from saved memory to the host's time, if it has a guest agent. Otherwise the

@@ -56,17 +56,17 @@ const INSTALLER: &[(&str, u32, &str)] = &[
 #[derive(Debug, thiserror::Error)]
 pub enum ShareError {
     #[error("this host has no agent for virtual machines: install the package incus-agent or lxd-agent")]
-    NoProgram,
+    AgentNotInstalled,
     /// The name would escape the directory.
     #[error("{0:?} is not a valid template name")]
-    Name(String),
+    InvalidTemplateName(String),
     #[error("cannot write {}", .path.display())]
     File { path: PathBuf, source: io::Error },
 }
 
 /// Returns the path of the guest agent that is installed on the host.
 pub fn find_agent_program() -> Result<&'static Path, ShareError> {
-    PROGRAMS.iter().map(Path::new).find(|path| fs::is_file(path)).ok_or(ShareError::NoProgram)
+    PROGRAMS.iter().map(Path::new).find(|path| fs::is_file(path)).ok_or(ShareError::AgentNotInstalled)
 }
 
 /// Files that the agent writes into its guest when it starts.
@@ -104,15 +104,15 @@ pub struct NamedInterface {
 #[derive(Debug, Clone, Copy)]
 pub struct Share<'a> {
     /// The path of the guest agent on the host, from `find_agent_program`.
-    pub program: &'a Path,
+    pub agent_program: &'a Path,
     pub keys: &'a Keys,
     pub templates: Option<Templates<'a>>,
     pub mounts: &'a [Mount],
     pub interfaces: &'a [NamedInterface],
     /// Whether programs in the guest can call the host.
-    pub has_api: bool,
+    pub has_guest_api: bool,
     /// User and group of the engine, which reads the directory on behalf of the guest.
-    pub owner: (u32, u32),
+    pub engine_uid_and_gid: (u32, u32),
 }
 
 impl Share<'_> {
@@ -120,14 +120,14 @@ impl Share<'_> {
     ///
     /// Fails if a file cannot be written, or the name of a template is invalid.
     pub fn write(&self, directory: &Path) -> Result<(), ShareError> {
-        let owner = self.owner;
-        let root = Directory { path: directory.to_owned(), owner };
+        let owner = self.engine_uid_and_gid;
+        let root = Directory { path: directory.to_owned(), uid_and_gid: owner };
         root.make()?;
-        root.copy_program(self.program)?;
+        root.copy_program(self.agent_program)?;
         root.write_file("agent.crt", MODE_READ_ONLY, self.keys.agent.certificate.as_bytes())?;
         root.write_file("agent.key", MODE_READ_ONLY, self.keys.agent.key.as_bytes())?;
         root.write_file("server.crt", MODE_READ_ONLY, self.keys.client.certificate.as_bytes())?;
-        root.write_access(&Access::new(self.keys, self.has_api))?;
+        root.write_access(&Access::new(self.keys, self.has_guest_api))?;
         root.write_mounts(self.mounts)?;
         for (path, mode, text) in INSTALLER {
             let path = Path::new(path);
@@ -154,7 +154,7 @@ impl Share<'_> {
             for (name, rendered) in templates.rendered {
                 let mut parts = Path::new(name).components();
                 let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
-                    return Err(ShareError::Name(name.clone()));
+                    return Err(ShareError::InvalidTemplateName(name.clone()));
                 };
                 contents_by_file.insert(format!("{name}.out"), rendered);
             }
@@ -194,7 +194,7 @@ pub fn mark_templates_written(share: &Path, has_started_serving: bool) -> Result
     }
     let owner = path.metadata().map_err(to_error)?;
     // JSON is valid YAML.
-    let files = Directory { path: path.clone(), owner: (owner.uid(), owner.gid()) };
+    let files = Directory { path: path.clone(), uid_and_gid: (owner.uid(), owner.gid()) };
     files.write_file(METADATA, MODE_READ_ONLY, metadata.to_string().as_bytes())
 }
 
@@ -216,7 +216,7 @@ pub fn write_access(share: &Path, access: &Access) -> Result<(), ShareError> {
 /// A directory that only the engine's user can enter.
 struct Directory {
     path: PathBuf,
-    owner: (u32, u32),
+    uid_and_gid: (u32, u32),
 }
 
 impl Directory {
@@ -224,7 +224,7 @@ impl Directory {
     fn open(share: &Path) -> Result<Self, ShareError> {
         let to_error = |source| ShareError::File { path: share.to_owned(), source };
         let owner = fs::metadata(share).map_err(to_error)?;
-        Ok(Directory { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
+        Ok(Directory { path: share.to_owned(), uid_and_gid: (owner.uid(), owner.gid()) })
     }
 
     fn error_for(&self, name: &str) -> impl Fn(io::Error) -> ShareError + use<> {
@@ -235,7 +235,7 @@ impl Directory {
     fn set_owner_and_mode(&self, path: &Path, mode: u32) -> io::Result<()> {
         block_in_place(|| {
             std::fs::set_permissions(path, Permissions::from_mode(mode))?;
-            chown(path, Some(self.owner.0), Some(self.owner.1))
+            chown(path, Some(self.uid_and_gid.0), Some(self.uid_and_gid.1))
         })
     }
 
@@ -245,7 +245,7 @@ impl Directory {
     }
 
     fn make_subdirectory(&self, name: &Path) -> Result<Directory, ShareError> {
-        let directory = Directory { path: self.path.join(name), owner: self.owner };
+        let directory = Directory { path: self.path.join(name), uid_and_gid: self.uid_and_gid };
         directory.make()?;
         Ok(directory)
     }

@@ -13,7 +13,7 @@ pub struct Server {
     pub name: String,
     pub version: String,
     /// Version of the guest's kernel.
-    pub kernel: String,
+    pub kernel_version: String,
 }
 
 impl<'de> Deserialize<'de> for Server {
@@ -29,7 +29,7 @@ impl<'de> Deserialize<'de> for Server {
             kernel_version: String,
         }
         let Environment { server, server_version, kernel_version } = Wire::deserialize(deserializer)?.environment;
-        Ok(Self { name: server, version: server_version, kernel: kernel_version })
+        Ok(Self { name: server, version: server_version, kernel_version })
     }
 }
 

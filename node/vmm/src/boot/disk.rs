@@ -26,7 +26,7 @@ const MAX_NAMES: usize = 1024;
 struct Partition {
     disk: Arc<File>,
     /// The offset on the disk, in bytes.
-    start: u64,
+    start_offset: u64,
     length: u64,
     position: u64,
     /// The remaining number of reads, shared by all partitions of the disk.
@@ -38,7 +38,7 @@ impl Read for Partition {
         let remaining_reads = self.reads_left.get().checked_sub(1);
         self.reads_left.set(remaining_reads.ok_or_else(|| io::Error::other("the file system is damaged"))?);
         let max_bytes = self.length.saturating_sub(self.position).min(buffer.len() as u64) as usize;
-        let count = self.disk.read_at(&mut buffer[..max_bytes], self.start.saturating_add(self.position))?;
+        let count = self.disk.read_at(&mut buffer[..max_bytes], self.start_offset.saturating_add(self.position))?;
         self.position += count as u64;
         Ok(count)
     }
@@ -135,7 +135,7 @@ enum Reader {
 /// A file system that can be read.
 pub(super) struct FileSystem {
     /// The partition number; 0 for the whole disk.
-    partition: usize,
+    partition_number: usize,
     reader: Reader,
 }
 
@@ -144,8 +144,13 @@ pub(super) fn open_file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>>
     let open_partition = |(number, first_sector, sectors): (usize, u64, u64)| {
         let start = first_sector.checked_mul(SECTOR_BYTES)?;
         let length = sectors.checked_mul(SECTOR_BYTES)?;
-        let region =
-            Partition { disk: Arc::clone(disk), start, length, position: 0, reads_left: Rc::clone(&reads_left) };
+        let region = Partition {
+            disk: Arc::clone(disk),
+            start_offset: start,
+            length,
+            position: 0,
+            reads_left: Rc::clone(&reads_left),
+        };
         let mut magic = [0; 2];
         disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK_OFFSET + 0x38)?).ok()?;
         let reader = match magic {
@@ -162,7 +167,7 @@ pub(super) fn open_file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>>
             }
             _ => Reader::Fat(Box::new(fatfs::FileSystem::new(region, fatfs::FsOptions::new()).ok()?)),
         };
-        Some(FileSystem { partition: number, reader })
+        Some(FileSystem { partition_number: number, reader })
     };
     Ok(read_partition_table(disk)?.into_iter().filter_map(open_partition).collect())
 }
@@ -170,7 +175,7 @@ pub(super) fn open_file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>>
 impl FileSystem {
     /// Returns the path of its block device in the guest.
     pub(super) fn guest_device_path(&self) -> String {
-        if self.partition == 0 { "/dev/vda".to_owned() } else { format!("/dev/vda{}", self.partition) }
+        if self.partition_number == 0 { "/dev/vda".to_owned() } else { format!("/dev/vda{}", self.partition_number) }
     }
 
     pub(super) fn has_init(&self) -> bool {

@@ -70,9 +70,9 @@ impl ReadVolatile for GuestMemorySource<'_> {
 /// A kernel in memory.
 struct LoadedKernel {
     header: setup_header,
-    entry: u64,
+    entry_address: u64,
     /// The end of the memory that the kernel needs to unpack itself.
-    end: u64,
+    end_address: u64,
 }
 
 fn load_kernel(memory: &Memory, mut file: GuestMemorySource<'_>) -> Result<LoadedKernel> {
@@ -89,7 +89,7 @@ fn load_kernel(memory: &Memory, mut file: GuestMemorySource<'_>) -> Result<Loade
             initrd_addr_max: i32::MAX as u32,
             ..Default::default()
         };
-        return Ok(LoadedKernel { header, entry: load_info.kernel_load.0, end: load_info.kernel_end });
+        return Ok(LoadedKernel { header, entry_address: load_info.kernel_load.0, end_address: load_info.kernel_end });
     }
     ensure!(file_start.ends_with(&SETUP_MAGIC.to_le_bytes()), not_a_kernel_message);
     let load_info = BzImage::load(memory, Some(GuestAddress(KERNEL_START)), &mut file, None).map_err(load_error)?;
@@ -98,7 +98,7 @@ fn load_kernel(memory: &Memory, mut file: GuestMemorySource<'_>) -> Result<Loade
         .filter(|header| header.xloadflags & HAS_64_BIT_ENTRY != 0)
         .context(not_a_kernel_message)?;
     let end = load_info.kernel_end.max(header.pref_address.max(KERNEL_START).saturating_add(header.init_size.into()));
-    Ok(LoadedKernel { header, entry: KERNEL_START + ENTRY_OFFSET, end })
+    Ok(LoadedKernel { header, entry_address: KERNEL_START + ENTRY_OFFSET, end_address: end })
 }
 
 impl LinuxBoot<'_> {
@@ -108,7 +108,8 @@ impl LinuxBoot<'_> {
             self.arguments.len() <= MAX_COMMAND_LINE,
             "the kernel's command line has more than {MAX_COMMAND_LINE} bytes"
         );
-        let LoadedKernel { mut header, entry, end: kernel_end } = load_kernel(memory, GuestMemorySource(self.kernel))?;
+        let LoadedKernel { mut header, entry_address: entry, end_address: kernel_end } =
+            load_kernel(memory, GuestMemorySource(self.kernel))?;
         let initrd_sizes =
             self.initrds.iter_mut().map(|file| file.seek(SeekFrom::End(0))).collect::<io::Result<Vec<_>>>()?;
         let initrd_bytes = initrd_sizes

@@ -49,7 +49,7 @@ fn boot(kernel: Option<&[u8]>, disk: Option<File>) -> Result<[String; 3], String
     let loader = Loader {
         host_kernel: own,
         root_disk: disk.map(Arc::new),
-        arguments: "more".into(),
+        kernel_arguments: "more".into(),
         processor_count: 2,
         interface_count: 1,
     };

@@ -63,7 +63,8 @@ impl Block {
         let seconds_at_limit =
             |amount: usize, limit: Option<u64>| limit.map_or(0.0, |limit| amount as f64 / limit.max(1) as f64);
         let cost = Duration::from_secs_f64(
-            seconds_at_limit(bytes, limits.bytes[index]).max(seconds_at_limit(1, limits.requests[index])),
+            seconds_at_limit(bytes, limits.bytes_per_second[index])
+                .max(seconds_at_limit(1, limits.requests_per_second[index])),
         );
         if cost > Duration::ZERO && self.next_allowed_at[index] > now {
             // Wait at most a second, because the limits may change.

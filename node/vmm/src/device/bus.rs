@@ -39,7 +39,8 @@ pub(crate) struct BusState {
     serial: SerialState,
     functions: Vec<FunctionState>,
     /// The value of the PCI configuration address register.
-    selected: u32,
+    #[serde(rename = "selected")]
+    pci_config_address: u32,
     has_panicked: bool,
 }
 
@@ -164,12 +165,12 @@ impl Bus {
         let functions = self.functions.iter().map(|function| function.save()).collect::<Result<_>>()?;
         let pci_config_address = self.pci_config_address.load(SeqCst);
         let has_panicked = self.has_panicked.load(SeqCst);
-        Ok(BusState { serial: self.serial.save(), functions, selected: pci_config_address, has_panicked })
+        Ok(BusState { serial: self.serial.save(), functions, pci_config_address, has_panicked })
     }
 
     pub(crate) fn restore(&self, state: BusState) -> Result<()> {
         ensure!(state.functions.len() == self.functions.len(), "it had a different number of devices");
-        self.pci_config_address.store(state.selected, SeqCst);
+        self.pci_config_address.store(state.pci_config_address, SeqCst);
         self.has_panicked.store(state.has_panicked, SeqCst);
         self.serial.restore(state.serial)?;
         self.functions

@@ -39,8 +39,8 @@ pub(crate) struct Tap {
 
 impl Tap {
     pub(crate) fn open(config: &Interface) -> Result<Self> {
-        let file =
-            sys::open_tap(&config.tap, HEADER_BYTES as i32).with_context(|| format!("create tap {}", config.tap))?;
+        let file = sys::open_tap(&config.tap_name, HEADER_BYTES as i32)
+            .with_context(|| format!("create tap {}", config.tap_name))?;
         Ok(Tap { file, config: config.clone() })
     }
 
@@ -60,7 +60,7 @@ pub(crate) struct Net {
     tap: Arc<Tap>,
     buffer: Vec<u8>,
     /// The flags last set on the tap (`TUN_F_*`).
-    offloads: u32,
+    offload_flags: u32,
     /// The MAC address that the driver has read, if it differs from the card's. The guest is then a resumed copy that
     /// still uses the address of its original, so its link stays down until the driver restarts.
     stale_mac: Option<[u8; 6]>,
@@ -68,7 +68,7 @@ pub(crate) struct Net {
 
 impl Net {
     pub(crate) fn new(tap: Arc<Tap>) -> Self {
-        Net { tap, buffer: vec![0; MAX_FRAME_BYTES], offloads: 0, stale_mac: None }
+        Net { tap, buffer: vec![0; MAX_FRAME_BYTES], offload_flags: 0, stale_mac: None }
     }
 
     fn apply_offloads(&mut self, features: u64) -> Result<()> {
@@ -76,7 +76,7 @@ impl Net {
         let accepted_flags =
             feature_flags.iter().filter(|(feature, _)| features & GUEST_CHECKSUM != 0 && features & feature != 0);
         let offloads = accepted_flags.fold(0, |flags, (_, flag)| flags | flag);
-        if std::mem::replace(&mut self.offloads, offloads) != offloads {
+        if std::mem::replace(&mut self.offload_flags, offloads) != offloads {
             sys::set_offloads(&self.tap.file, offloads).context("set its tap offloads")?;
         }
         Ok(())
@@ -140,7 +140,7 @@ impl Device for Net {
     }
 
     fn features(&self) -> u64 {
-        let offloads = if self.tap.config.offloads {
+        let offloads = if self.tap.config.allows_offloads {
             HOST_CHECKSUM | GUEST_CHECKSUM | GUEST_TSO4 | GUEST_TSO6 | HOST_TSO
         } else {
             0

@@ -35,7 +35,8 @@ const TRANSPORT_FEATURES: u64 = 1 << 28 | common::EVENT_INDEX | 1 << 32;
 /// What the guest has written to a function.
 #[derive(Clone, Serialize, Deserialize)]
 struct Registers {
-    space: ConfigSpace,
+    #[serde(rename = "space")]
+    config_space: ConfigSpace,
     msix: Msix,
     common: CommonConfig,
 }
@@ -47,9 +48,11 @@ pub(crate) struct FunctionState {
     id: u16,
     registers: Registers,
     /// The next available and the next used entry of each queue.
-    positions: Vec<(u16, u16)>,
+    #[serde(rename = "positions")]
+    queue_positions: Vec<(u16, u16)>,
     /// The result of `Device::save`.
-    device: Vec<u8>,
+    #[serde(rename = "device")]
+    device_state: Vec<u8>,
 }
 
 struct LockedState {
@@ -72,7 +75,11 @@ pub(crate) struct PciFunction {
 }
 
 fn initial_registers(kind: DeviceKind) -> Registers {
-    Registers { space: ConfigSpace::default(), msix: Msix::new(kind.queue_count + 1), common: CommonConfig::new(kind) }
+    Registers {
+        config_space: ConfigSpace::default(),
+        msix: Msix::new(kind.queue_count + 1),
+        common: CommonConfig::new(kind),
+    }
 }
 
 /// Fills `data` with `bytes` from `offset` on, and with zeros beyond their end.
@@ -123,7 +130,7 @@ impl PciFunction {
     pub(super) fn read_config(&self, offset: u64, data: &mut [u8]) {
         let registers = &lock(&self.inner).registers;
         copy_zero_padded(
-            &registers.space.to_bytes(self.kind, self.slot, registers.msix.message_control()),
+            &registers.config_space.to_bytes(self.kind, self.slot, registers.msix.message_control()),
             offset,
             data,
         );
@@ -131,7 +138,7 @@ impl PciFunction {
 
     pub(super) fn write_config(&self, offset: u64, data: &[u8]) {
         let registers = &mut lock(&self.inner).registers;
-        if let Some(control) = registers.space.write(offset, data) {
+        if let Some(control) = registers.config_space.write(offset, data) {
             registers.msix.set_control(control, &*self.interrupts);
         }
     }
@@ -268,8 +275,8 @@ impl PciFunction {
         Ok(FunctionState {
             id: self.kind.id,
             registers: inner.registers.clone(),
-            positions,
-            device: inner.device.save()?,
+            queue_positions: positions,
+            device_state: inner.device.save()?,
         })
     }
 
@@ -277,21 +284,21 @@ impl PciFunction {
         let inner = &mut *lock(&self.inner);
         let name = self.kind.name;
         let common = &state.registers.common;
-        let is_same_device =
-            state.id == self.kind.id && [state.positions.len(), common.queue_count()] == [self.kind.queue_count; 2];
+        let is_same_device = state.id == self.kind.id
+            && [state.queue_positions.len(), common.queue_count()] == [self.kind.queue_count; 2];
         ensure!(is_same_device, "it had another device in place of a {name}");
         let unsupported_features = common.accepted_features().unwrap_or(0) & !self.features;
         ensure!(
             unsupported_features == 0,
             "its {name} had features that are unsupported here ({unsupported_features:#x})"
         );
-        for (index, (next_avail, next_used)) in state.positions.into_iter().enumerate() {
+        for (index, (next_avail, next_used)) in state.queue_positions.into_iter().enumerate() {
             let queue = common
                 .is_queue_enabled(index)
                 .then(|| common.build_queue(index, next_avail, next_used, self.kind, self.memory));
             inner.queues[index] = queue.transpose()?;
         }
         inner.registers = state.registers;
-        inner.device.restore(&state.device).with_context(|| format!("the state of its {name} is damaged"))
+        inner.device.restore(&state.device_state).with_context(|| format!("the state of its {name} is damaged"))
     }
 }

@@ -59,7 +59,7 @@ pub(super) struct Host {
     pub(super) directory: TempDir,
     pub(super) disk: Arc<Disk>,
     /// The host's end of the simulated tap. A datagram socket keeps packet boundaries, as a tap does.
-    pub(super) network: UnixDatagram,
+    pub(super) tap_host_end: UnixDatagram,
     tap: UnixDatagram,
     vsock: UnixListener,
 }
@@ -76,12 +76,12 @@ impl Host {
         let (network, tap) = UnixDatagram::pair()?;
         let vsock = UnixListener::bind(directory.path().join("guest"))?;
         network.set_nonblocking(true).and(tap.set_nonblocking(true)).and(vsock.set_nonblocking(true))?;
-        Ok(Host { directory, disk: Arc::new(disk), network, tap, vsock })
+        Ok(Host { directory, disk: Arc::new(disk), tap_host_end: network, tap, vsock })
     }
 
     /// Returns a virtio network device whose MAC address repeats the byte `mac`.
-    pub(super) fn card(&self, mac: u8) -> Result<Box<dyn Device>> {
-        let config = protocol::Interface { tap: String::new(), mac: [mac; 6], mtu: None, offloads: false };
+    pub(super) fn network_device(&self, mac: u8) -> Result<Box<dyn Device>> {
+        let config = protocol::Interface { tap_name: String::new(), mac: [mac; 6], mtu: None, allows_offloads: false };
         Ok(Box::new(Net::new(Arc::new(Tap { file: OwnedFd::from(self.tap.try_clone()?).into(), config }))))
     }
 
@@ -90,7 +90,7 @@ impl Host {
     }
 
     /// Returns a host client of the vsock device that has asked to connect to this port of the guest.
-    pub(super) fn client(&self, port: u32) -> Result<UnixStream> {
+    pub(super) fn vsock_client(&self, port: u32) -> Result<UnixStream> {
         let mut client = UnixStream::connect(self.directory.path().join("guest"))?;
         std::io::Write::write_all(&mut client, format!("CONNECT {port}\n").as_bytes())?;
         client.set_nonblocking(true)?;
@@ -101,7 +101,7 @@ impl Host {
     pub(super) fn device(&self, number: u8) -> Result<Box<dyn Device>> {
         Ok(match number % 7 {
             0 => Box::new(Block::new(Arc::clone(&self.disk))),
-            1 => self.card(2)?,
+            1 => self.network_device(2)?,
             2 => self.vsock()?,
             3 => Box::new(Share::new(self.directory.path().to_owned())),
             4 => Box::new(Console::new(Arc::default())),
@@ -116,7 +116,7 @@ pub(super) struct Driver {
     pub(super) function: PciFunction,
     pub(super) memory: &'static Memory,
     /// The interrupts that the device has sent.
-    pub(super) sent: Arc<Sent>,
+    pub(super) sent_interrupts: Arc<Sent>,
     queue_count: usize,
     /// The index of the next descriptor in each queue.
     next_descriptors: [u16; 6],
@@ -125,24 +125,31 @@ pub(super) struct Driver {
 }
 
 /// The addresses of the descriptors, the available ring and the used ring of a queue.
-pub(super) fn structures(queue: usize) -> [u64; 3] {
+pub(super) fn queue_structure_addresses(queue: usize) -> [u64; 3] {
     [0, 0x400, 0x800].map(|offset| 0x1000 * (queue as u64 + 1) + offset)
 }
 
 impl Driver {
     /// Returns a driver whose device is not set up yet. All drivers of one thread share their memory.
-    pub(super) fn unready(device: Box<dyn Device>) -> Result<Self> {
+    pub(super) fn without_setup(device: Box<dyn Device>) -> Result<Self> {
         let memory = THREAD_MEMORY.with(|memory| *memory);
         let interrupts = Arc::<Sent>::default();
         let queue_count = device.kind().queue_count;
         let function = PciFunction::new(Slot { bus: 0, device: 1 }, device, memory, interrupts.clone())?;
         function.resume();
-        Ok(Driver { function, memory, sent: interrupts, queue_count, next_descriptors: [0; 6], buffer_count: 0 })
+        Ok(Driver {
+            function,
+            memory,
+            sent_interrupts: interrupts,
+            queue_count,
+            next_descriptors: [0; 6],
+            buffer_count: 0,
+        })
     }
 
     pub(super) fn new(device: Box<dyn Device>) -> Result<Self> {
-        let mut driver = Driver::unready(device)?;
-        driver.set_up(QUEUE_SIZE, structures)?;
+        let mut driver = Driver::without_setup(device)?;
+        driver.set_up(QUEUE_SIZE, queue_structure_addresses)?;
         Ok(driver)
     }
 
@@ -171,15 +178,15 @@ impl Driver {
 
     /// Returns this driver after its device's state was saved and restored into `device`, as in a migration.
     pub(super) fn moved_to(self, device: Box<dyn Device>) -> Result<Self> {
-        let new_driver = Driver::unready(device)?;
+        let new_driver = Driver::without_setup(device)?;
         new_driver.function.restore(rmp_serde::from_slice(&rmp_serde::to_vec_named(&self.function.save()?)?)?)?;
-        Ok(Driver { function: new_driver.function, sent: new_driver.sent, ..self })
+        Ok(Driver { function: new_driver.function, sent_interrupts: new_driver.sent_interrupts, ..self })
     }
 
     /// Makes a chain available without checking it. Each descriptor is an address, a length, flags, and the index of
     /// the next descriptor relative to the head.
     pub(super) fn offer_raw(&mut self, queue: usize, chain: &[(u64, u32, u16, u16)]) -> Result<()> {
-        let [table, ring, _] = structures(queue).map(GuestAddress);
+        let [table, ring, _] = queue_structure_addresses(queue).map(GuestAddress);
         let head = self.next_descriptors[queue];
         let position = self.memory.read_obj::<u16>(GuestAddress(ring.0 + 2))?;
         let table = DescriptorTable::new(self.memory, table, QUEUE_SIZE);
@@ -207,7 +214,7 @@ impl Driver {
     }
 
     /// Lets the device process its queues.
-    pub(super) fn work(&self) -> Result<Wait> {
+    pub(super) fn process_queues(&self) -> Result<Wait> {
         self.function.process_queues()
     }
 }
@@ -215,19 +222,19 @@ impl Driver {
 #[cfg(test)]
 impl Driver {
     /// How many requests of a queue were finished.
-    pub(super) fn finished(&self, queue: usize) -> u16 {
-        self.memory.read_obj(GuestAddress(structures(queue)[2] + 2)).unwrap()
+    pub(super) fn finished_count(&self, queue: usize) -> u16 {
+        self.memory.read_obj(GuestAddress(queue_structure_addresses(queue)[2] + 2)).unwrap()
     }
 
     /// Offers a request, and lets the device work. Returns the answer, if there is one yet.
     pub(super) fn ask(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<Option<Vec<u8>>> {
-        let finished_before = self.finished(queue);
+        let finished_before = self.finished_count(queue);
         let address = self.offer(queue, request, capacity)?;
-        self.work()?;
-        if self.finished(queue) == finished_before {
+        self.process_queues()?;
+        if self.finished_count(queue) == finished_before {
             return Ok(None);
         }
-        let entry = structures(queue)[2] + 4 + 8 * u64::from(finished_before % QUEUE_SIZE);
+        let entry = queue_structure_addresses(queue)[2] + 4 + 8 * u64::from(finished_before % QUEUE_SIZE);
         let mut answer = vec![0; self.memory.read_obj::<u32>(GuestAddress(entry + 4))? as usize];
         self.memory.read_slice(&mut answer, GuestAddress(address))?;
         Ok(Some(answer))
@@ -279,17 +286,17 @@ fn run(mut input: &[u8]) -> Result<()> {
                 driver.function.read_config(size as u64, &mut [0; 4]);
             }
             12 => driver = driver.moved_to(host.device(device_type)?)?,
-            13 => drop(host.network.send(&take(input, size))),
+            13 => drop(host.tap_host_end.send(&take(input, size))),
             // Further clients would block until the device accepts them.
-            14 if clients.len() < 8 => clients.push(host.client(size as u32)?),
+            14 if clients.len() < 8 => clients.push(host.vsock_client(size as u32)?),
             _ => match clients.get_mut(size % 8) {
                 Some(client) if size < 128 => drop(std::io::Write::write(client, &take(input, size))),
                 Some(_) | None => drop(clients.pop()),
             },
         }
-        driver.work()?;
+        driver.process_queues()?;
         // Limit memory use: a guest can cause any number of interrupts.
-        lock(&driver.sent.0).clear();
+        lock(&driver.sent_interrupts.0).clear();
     }
     Ok(())
 }

@@ -135,8 +135,10 @@ pub(super) struct Registers {
     run_state: kvm_mp_state,
     general: kvm_regs,
     special: kvm_sregs,
-    extended: Box<kvm_xsave>,
-    extended_control: kvm_xcrs,
+    #[serde(rename = "extended")]
+    xsave: Box<kvm_xsave>,
+    #[serde(rename = "extended_control")]
+    xcrs: kvm_xcrs,
     debug: kvm_debugregs,
     apic: kvm_lapic_state,
     /// The index and value of each model-specific register.
@@ -151,8 +153,8 @@ impl Registers {
             run_state: vcpu.get_mp_state()?,
             general: vcpu.get_regs()?,
             special: vcpu.get_sregs()?,
-            extended: Box::new(vcpu.get_xsave()?),
-            extended_control: vcpu.get_xcrs()?,
+            xsave: Box::new(vcpu.get_xsave()?),
+            xcrs: vcpu.get_xcrs()?,
             debug: vcpu.get_debug_regs()?,
             apic: vcpu.get_lapic()?,
             msrs: read_msrs(vcpu, msrs)?,
@@ -166,8 +168,8 @@ impl Registers {
         vcpu.set_sregs(&self.special).context("set the special registers")?;
         // After the special registers, because setting those can make the first processor runnable.
         vcpu.set_mp_state(self.run_state).context("set the run state")?;
-        sys::set_xsave(vcpu, &self.extended).context("set the extended registers")?;
-        vcpu.set_xcrs(&self.extended_control).context("set the extended control registers")?;
+        sys::set_xsave(vcpu, &self.xsave).context("set the extended registers")?;
+        vcpu.set_xcrs(&self.xcrs).context("set the extended control registers")?;
         vcpu.set_debug_regs(&self.debug).context("set the debug registers")?;
         // Before the MSRs, because the APIC's timer mode decides whether the TSC deadline is accepted.
         vcpu.set_lapic(&self.apic).context("set the local APIC")?;
@@ -190,7 +192,8 @@ mod tests {
         let vm = Vm::new(crate::memory::reserve(2 << 20).unwrap(), 2).unwrap();
         // That of the worst processor: it has the weaknesses RSBA and RRSBA, and needs every defence.
         let capabilities = 1 << 2 | 1 << 19;
-        let reset = vm.apply_model(&ProcessorModel { capabilities, ..vm.host_model.clone() }).unwrap();
+        let reset =
+            vm.apply_model(&ProcessorModel { arch_capabilities: capabilities, ..vm.host_model.clone() }).unwrap();
         let found = reset.registers.iter().map(|each| each.msrs.contains(&(ARCH_CAPABILITIES, capabilities)));
         assert_eq!(found.collect::<Vec<_>>(), [true; 2]);
     }

@@ -40,12 +40,12 @@ pub(super) struct Lifecycle {
 
 impl Machine {
     pub(super) fn stage(&self) -> Stage {
-        lock(&self.stage).0
+        lock(&self.stage_and_pause_reason).0
     }
 
     /// Sets the stage, and clears the reason for which the VM had paused by itself, which is stored with the stage.
     pub(super) fn set_stage(&self, stage: Stage) {
-        *lock(&self.stage) = (stage, None);
+        *lock(&self.stage_and_pause_reason) = (stage, None);
     }
 
     pub(crate) fn describe_processor(&self) -> Result<Processor> {
@@ -124,7 +124,7 @@ impl Machine {
         self.bus.reset();
         self.vm.restore(&lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.1)?;
         // The notice says whether the guest agent had started before the reboot.
-        self.notify_watchers(Notice::Rebooted { agent_began: self.agent_started.take_started() });
+        self.notify_watchers(Notice::Rebooted { had_agent_started: self.agent_started.take_started() });
         self.load_kernel()?;
         if self.stage() == Stage::Running {
             self.resume_threads();
@@ -167,7 +167,7 @@ impl Machine {
                 Event::StorageFull(problem) => {
                     let lifecycle = lock(&self.lifecycle);
                     self.pause_without_flush(&lifecycle)?;
-                    lock(&self.stage).1 = Some(problem);
+                    lock(&self.stage_and_pause_reason).1 = Some(problem);
                     self.notify_watchers(Notice::Paused);
                 }
             }

@@ -18,21 +18,25 @@ use crate::protocol::{Round, Stage};
 
 /// The first byte of a serialized state. Fields with a default can be added without changing it.
 const FORMAT_VERSION: u8 = 1;
-/// The longest time for which `stall` halts the processors.
+/// The longest time for which `halt_processors_for` halts the processors.
 const MAX_STALL: Duration = Duration::from_secs(1);
 
 /// A VM's state except for its memory. It is encoded in MessagePack, with field names.
 #[derive(Serialize, Deserialize)]
 struct SavedState {
     /// The size of the memory in bytes.
-    memory: u64,
+    #[serde(rename = "memory")]
+    memory_bytes: u64,
     /// The VM generation ID.
     generation: [u8; 16],
-    model: ProcessorModel,
-    vm: KvmState,
+    #[serde(rename = "model")]
+    processor_model: ProcessorModel,
+    #[serde(rename = "vm")]
+    kvm_state: KvmState,
     devices: BusState,
     /// Whether the guest agent has started.
-    agent_began: bool,
+    #[serde(rename = "agent_began")]
+    has_agent_started: bool,
 }
 
 impl Machine {
@@ -41,12 +45,12 @@ impl Machine {
         // A pending reset or power-off is not part of the state, so the restored guest would wait for it forever.
         ensure!(!self.vm.vcpus.has_requested_stop.load(SeqCst), "the guest is about to reboot or power off");
         let saved_state = SavedState {
-            memory: memory::size(self.memory),
+            memory_bytes: memory::size(self.memory),
             generation: self.generation_id,
-            model: lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.0.clone(),
-            vm: self.vm.save().context("read the state of the processors")?,
+            processor_model: lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.0.clone(),
+            kvm_state: self.vm.save().context("read the state of the processors")?,
             devices: self.bus.save()?,
-            agent_began: self.agent_started.has_started(),
+            has_agent_started: self.agent_started.has_started(),
         };
         let mut bytes = vec![FORMAT_VERSION];
         rmp_serde::encode::write_named(&mut bytes, &saved_state)?;
@@ -58,12 +62,16 @@ impl Machine {
         let state =
             state.strip_prefix(&[FORMAT_VERSION]).context("it was saved by a later release, or it is damaged")?;
         let saved_state: SavedState = rmp_serde::from_slice(state).context("its state is damaged")?;
-        ensure!(saved_state.memory == memory::size(self.memory), "it had {} MiB of memory", saved_state.memory >> 20);
-        let reset_state = self.vm.apply_model(&saved_state.model)?;
-        lifecycle.model_and_reset_state = Some((saved_state.model, reset_state));
-        self.vm.restore(&saved_state.vm)?;
+        ensure!(
+            saved_state.memory_bytes == memory::size(self.memory),
+            "it had {} MiB of memory",
+            saved_state.memory_bytes >> 20
+        );
+        let reset_state = self.vm.apply_model(&saved_state.processor_model)?;
+        lifecycle.model_and_reset_state = Some((saved_state.processor_model, reset_state));
+        self.vm.restore(&saved_state.kvm_state)?;
         self.bus.restore(saved_state.devices)?;
-        self.agent_started.set_started(saved_state.agent_began);
+        self.agent_started.set_started(saved_state.has_agent_started);
         // Tell the guest with an interrupt that its VM generation ID has changed.
         if saved_state.generation != self.generation_id {
             self.write_generation_id()?;
@@ -112,12 +120,12 @@ impl Machine {
         let mut lifecycle = lock(&self.lifecycle);
         let unsent_pages = lifecycle.unsent_pages.as_mut().context("the move has ended")?;
         unsent_pages.merge(&self.vm.take_dirty_pages()?);
-        Ok(Round { sent: sent_bytes, left: unsent_pages.total_bytes() })
+        Ok(Round { sent_bytes, remaining_bytes: unsent_pages.total_bytes() })
     }
 
     /// Halts the processors for `duration`, to throttle a migrating guest. The lock is not held meanwhile: the memory
     /// transfer continues, and the guest may be paused or resumed.
-    pub(crate) fn stall(&self, duration: Duration) {
+    pub(crate) fn halt_processors_for(&self, duration: Duration) {
         {
             let lifecycle = lock(&self.lifecycle);
             if lifecycle.unsent_pages.is_none() {
@@ -140,7 +148,7 @@ impl Machine {
     }
 
     /// Sends the last dirty pages and the state of a paused guest, and waits until the target has accepted them.
-    pub(crate) fn send_rest(&self, connection: &UnixStream) -> Result<()> {
+    pub(crate) fn send_final_state(&self, connection: &UnixStream) -> Result<()> {
         let (state, pages) = {
             let mut lifecycle = lock(&self.lifecycle);
             ensure!(lifecycle.unsent_pages.is_some() && self.stage() == Stage::Paused, "the move has ended");

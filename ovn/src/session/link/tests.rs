@@ -12,7 +12,7 @@ fn shared(options: SessionOptions) -> Arc<Shared> {
     Arc::new(Shared {
         options,
         feeds: Mutex::default(),
-        next_feed: AtomicU64::new(1),
+        next_feed_id: AtomicU64::new(1),
         feed_added: Notify::new(),
         status: watch::channel(Status::Down { why: String::new() }).0,
         counters: Counters::default(),

@@ -44,7 +44,7 @@ fn rows_are_added_changed_and_deleted() {
         Ok(false)
     );
     let first = feed.tables().unwrap();
-    assert_eq!((first.generation(), first.epoch()), (1, 3));
+    assert_eq!((first.generation(), first.link_number()), (1, 3));
     let wanted = Row::from([
         ("ids".into(), Datum::Map(BTreeMap::new())),
         ("name".into(), "a".into()),
@@ -67,7 +67,7 @@ fn rows_are_added_changed_and_deleted() {
     // Earlier snapshots do not change.
     assert_eq!(first.row("T", ROW).unwrap()["name"], "a".into());
     assert_eq!(feed.tables().unwrap().generation(), 3);
-    assert_eq!(*feed.generations().borrow(), 3);
+    assert_eq!(*feed.watch_generation().borrow(), 3);
 }
 
 #[test]

@@ -63,7 +63,7 @@ impl PacketSide<'_> {
             }
             Subject::Internal => self.internal(),
             Subject::External => self.external(),
-            Subject::Set(name) => sets::matches(self.facts, self.net, name, side),
+            Subject::Set(name) => sets::match_expressions(self.facts, self.net, name, side),
             Subject::Acl(name) => self.acl_member_matches(name),
             Subject::Peer(network, peer) => self.peer_addresses(network, peer),
         }
@@ -98,7 +98,7 @@ impl PacketSide<'_> {
     /// Matches the addresses of all interfaces that use the ACL `name`.
     fn acl_member_matches(&self, name: &AclName) -> Vec<String> {
         let id = self.net.name.in_same_project(name.clone());
-        let Some(list) = self.facts.lists.get(&id) else { return Vec::new() };
+        let Some(list) = self.facts.access_lists.get(&id) else { return Vec::new() };
         let uses_list =
             |net: &&Network| net.ports.iter().any(|p| p.acls.as_ref().is_some_and(|acls| acls.lists.contains(&id)));
         let nets = self.facts.networks.iter().filter(uses_list);

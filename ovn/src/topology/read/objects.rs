@@ -10,16 +10,16 @@ use basalt_model::{AclKey, ClusterState, SetKey};
 use crate::topology::facts::{AccessList, AccessRule, AddressSet, Listener, Network, Peering, PortAcls};
 
 /// All access control lists, without their disabled rules.
-pub(super) fn lists(state: &ClusterState) -> BTreeMap<AclKey, AccessList> {
+pub(super) fn access_lists(state: &ClusterState) -> BTreeMap<AclKey, AccessList> {
     state.acls.iter().map(|(id, acl)| (id.clone(), access_list(acl))).collect()
 }
 
 /// All address sets.
-pub(super) fn sets(state: &ClusterState) -> BTreeMap<SetKey, AddressSet> {
+pub(super) fn address_sets(state: &ClusterState) -> BTreeMap<SetKey, AddressSet> {
     state
         .address_sets
         .iter()
-        .map(|(id, set)| (id.clone(), AddressSet { number: set.number, nets: set.nets() }))
+        .map(|(id, set)| (id.clone(), AddressSet { number: set.ovn_number, nets: set.nets() }))
         .collect()
 }
 
@@ -32,29 +32,29 @@ fn access_list(acl: &Acl) -> AccessList {
             direction,
             action: rule.action,
             logged: rule.state == RuleState::Logged,
-            terms: parse_rule(rule, direction).ok()?,
+            match_terms: parse_rule(rule, direction).ok()?,
         })
     });
-    AccessList { name: acl.id(), number: acl.number, rules: rules.collect() }
+    AccessList { name: acl.id(), number: acl.ovn_number, rules: rules.collect() }
 }
 
 /// The access control lists of an interface and its network, and for each direction the action and logging of traffic
 /// that no rule matches; `None` if neither has a list.
 pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
     let (network_lists, network_defaults) = port.network.acls();
-    // `logical` holds the interface's settings that need a managed network, such as its ACLs and their default actions.
-    let port_defaults = port.logical.defaults;
-    let port_lists = port.logical.acls.iter().map(|name| port.network.in_same_project(name.clone()));
+    // `managed_settings` holds the interface's settings that need a managed network, such as its ACLs and their default actions.
+    let port_defaults = port.managed_settings.acl_defaults;
+    let port_lists = port.managed_settings.acls.iter().map(|name| port.network.in_same_project(name.clone()));
     let lists: BTreeSet<AclKey> = network_lists.into_iter().chain(port_lists).collect();
     (!lists.is_empty()).then(|| PortAcls {
         lists,
-        ingress: (
+        default_ingress: (
             port_defaults.ingress.or(network_defaults.ingress).unwrap_or(Action::Reject),
-            port_defaults.ingress_logged.or(network_defaults.ingress_logged).unwrap_or(false),
+            port_defaults.logs_ingress.or(network_defaults.logs_ingress).unwrap_or(false),
         ),
-        egress: (
+        default_egress: (
             port_defaults.egress.or(network_defaults.egress).unwrap_or(Action::Reject),
-            port_defaults.egress_logged.or(network_defaults.egress_logged).unwrap_or(false),
+            port_defaults.logs_egress.or(network_defaults.logs_egress).unwrap_or(false),
         ),
     })
 }
@@ -64,14 +64,14 @@ pub(super) fn listeners(network: &model::Network, uplink: &model::Network) -> Ve
     let answers_neighbour_requests = listen::uses_l2_proxy(uplink);
     let with_single_target = |(protocol, port, ip, target_port)| (protocol, port, vec![(ip, target_port)]);
     let forwards = network.forwards.values().map(|forward| Listener {
-        address: forward.listen,
+        address: forward.listen_address,
         default_target: forward.default_target(),
         ports: forward.port_mappings().into_iter().map(with_single_target).collect(),
         health_check: None,
         answers_neighbour_requests,
     });
     let balancers = network.balancers.values().map(|balancer| Listener {
-        address: balancer.listen,
+        address: balancer.listen_address,
         default_target: None,
         ports: balancer.port_mappings(),
         health_check: balancer.health_check(),
@@ -87,7 +87,8 @@ pub(super) fn peers(
     networks_by_number: &BTreeMap<u32, Network>,
 ) -> Vec<Peering> {
     let to_peering = |local_peer: &peer::Peer| {
-        let other_network = networks_by_number.get(&peer::established_target(state, network, local_peer)?.number)?;
+        let other_network =
+            networks_by_number.get(&peer::established_target(state, network, local_peer)?.ovn_number)?;
         let routes: BTreeSet<_> = other_network.ports.iter().flat_map(|port| port.routes.iter().copied()).collect();
         Some(Peering {
             name: local_peer.name.clone(),

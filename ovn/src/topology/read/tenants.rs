@@ -32,9 +32,9 @@ pub(super) fn read(
         }
         let common_parts = common_parts.get_or_insert_with(|| cluster_confinement(state));
         let mut protected_subnets =
-            [common_parts.protected.clone(), confinement::subnets_protected_by(stored_network)].concat();
+            [common_parts.protected_subnets.clone(), confinement::subnets_protected_by(stored_network)].concat();
         protected_subnets.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
-        network_confinement.protected = IpNet::aggregate(&protected_subnets);
+        network_confinement.protected_subnets = IpNet::aggregate(&protected_subnets);
         network_confinement.router_listeners.clone_from(&common_parts.router_listeners);
         network_confinement.services.clone_from(&common_parts.services);
         confinements.insert(*number, network_confinement);
@@ -47,11 +47,11 @@ fn cluster_confinement(state: &ClusterState) -> Confinement {
     let protected_subnets = confinement::protected_subnets(state);
     let is_protected = |address: &IpAddr| protected_subnets.iter().any(|subnet| subnet.contains(address));
     let router_listeners = confinement::router_listeners(state).into_iter().filter(is_protected).map(IpNet::from);
-    let services = confinement::services(state).into_iter().filter(|service| is_protected(&service.address));
+    let services = confinement::published_services(state).into_iter().filter(|service| is_protected(&service.address));
     Confinement {
         router_listeners: router_listeners.collect(),
         services: services.collect(),
-        protected: protected_subnets,
+        protected_subnets,
         ..Confinement::default()
     }
 }
@@ -90,7 +90,7 @@ fn tenant_confinement(
         confinement.tenants.push(Tenant {
             project: (*project).clone(),
             ports: ports.iter().map(|port| port.key.clone()).collect(),
-            reachable: IpNet::aggregate(&reachable_subnets),
+            reachable_subnets: IpNet::aggregate(&reachable_subnets),
         });
     }
     // OVN gives all interfaces of a switch the same DNS answers, so the switch may only have records that every tenant

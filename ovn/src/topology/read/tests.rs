@@ -18,7 +18,7 @@ use crate::topology::DesiredRowsCache;
 
 fn network(name: &str, kind: NetworkKind, number: u32, config: &[(&str, &str)]) -> model::Network {
     let name = NetworkName::new(name).unwrap();
-    model::Network { number, config: map(config), ..model::Network::new(name, kind) }
+    model::Network { ovn_number: number, config: map(config), ..model::Network::new(name, kind) }
 }
 
 /// Network `net0` behind `up0`, with one instance that has external routes.
@@ -53,7 +53,7 @@ fn state(uplink: &[(&str, &str)], logical: &[(&str, &str)]) -> ClusterState {
         ipv4: Some([10, 3, 0, 2].into()),
         ipv6: Some("fd42:3::2".parse().unwrap()),
     };
-    state.addresses.insert((id, "eth0".to_owned()), assigned);
+    state.nic_addresses.insert((id, "eth0".to_owned()), assigned);
     state
 }
 
@@ -93,7 +93,7 @@ fn two_projects() -> ClusterState {
     let project = Project { config: map(&[("features.networks", "true")]), ..testing::project("own") };
     state.projects.insert(own.clone(), project);
     let first = state.networks.get(&NetworkKey::in_default(NetworkName::new("net0").unwrap())).unwrap().clone();
-    let mut second = model::Network { project: own.clone(), number: 3, ..first.clone() };
+    let mut second = model::Network { project: own.clone(), ovn_number: 3, ..first.clone() };
     second.config.insert("ipv4.address".into(), "10.4.0.1/24".into());
     second.config.insert("ipv6.address".into(), "none".into());
     let peer = |target: &model::Network| Peer {
@@ -114,7 +114,7 @@ fn two_projects() -> ClusterState {
     instance.spec.devices.insert("eth0".into(), map(&nic));
     state.instances.insert(id, instance);
     let assigned = NicAddress { network: second.id(), ipv4: Some([10, 4, 0, 2].into()), ipv6: None };
-    state.addresses.insert((id, "eth0".to_owned()), assigned);
+    state.nic_addresses.insert((id, "eth0".to_owned()), assigned);
     for (project, number) in [(ProjectName::default_project(), 1), (own, 2)] {
         let none = String::new();
         let rule = Rule {
@@ -129,7 +129,7 @@ fn two_projects() -> ClusterState {
             icmp_type: none.clone(),
             icmp_code: none,
         };
-        let acl = Acl { project, number, ingress: vec![rule], ..Acl::new(AclName::new("web").unwrap()) };
+        let acl = Acl { project, ovn_number: number, ingress: vec![rule], ..Acl::new(AclName::new("web").unwrap()) };
         state.acls.insert(acl.id(), acl);
     }
     state
@@ -146,7 +146,7 @@ fn projects_can_have_networks_of_the_same_name() {
         let joined: Vec<u32> = net.peers.iter().map(|joined| joined.number).collect();
         assert_eq!(joined, [other.number]);
     }
-    let rows = crate::topology::rows(Uuid::from_u128(1), &facts);
+    let rows = crate::topology::desired_rows(Uuid::from_u128(1), &facts);
     let rules: Vec<String> = rows
         .iter()
         .filter(|(id, _)| id.table == crate::nb::Table::Acl)
@@ -162,9 +162,9 @@ fn projects_can_have_networks_of_the_same_name() {
 #[test]
 fn nothing_to_a_moving_interface_is_rejected() {
     let mut facts = read(&two_projects());
-    facts.lists.values_mut().for_each(|list| list.rules[0].action = Action::Reject);
+    facts.access_lists.values_mut().for_each(|list| list.rules[0].action = Action::Reject);
     let rejecting = |facts: &Facts| {
-        let rows = crate::topology::rows(Uuid::from_u128(1), facts);
+        let rows = crate::topology::desired_rows(Uuid::from_u128(1), facts);
         ["ingress", "egress"].map(|word| {
             let rules = rows.iter().filter(|(id, _)| id.table == crate::nb::Table::Acl && id.key.contains(word));
             rules.filter(|(_, row)| format!("{:?}", row.value("action")).contains("reject")).count()
@@ -180,12 +180,12 @@ fn requested(northd: Option<Release>, stage: LiveStage) -> String {
     let mut state = state(&[], &[]);
     for number in [1, 2] {
         let mut member = testing::member(NodeId(number), &format!("node{number}"));
-        member.announced.chassis = Some(format!("chassis{number}"));
+        member.announced.ovn_chassis = Some(format!("chassis{number}"));
         state.members.insert(member.id, member);
     }
     let mut instance = state.instances.values().next().unwrap().clone();
     let plan = MovePlan {
-        target: instance.target.clone(),
+        placement_target: instance.placement_target.clone(),
         project: instance.project.clone(),
         name: instance.name.clone(),
         spec: instance.spec.clone(),

@@ -38,7 +38,8 @@ pub enum AccessCommand {
     /// Disabling an identity also ends its logins.
     UpdateIdentity {
         id: IdentityId,
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         groups: BTreeSet<AuthGroupName>,
         disabled: bool,
     },
@@ -46,7 +47,8 @@ pub enum AccessCommand {
     RemoveIdentity(IdentityId),
     /// Records that a user of the identity provider was authenticated: adds the user without any group, or updates the
     /// user's name and provider groups.
-    SeenAtProvider {
+    #[serde(rename = "SeenAtProvider")]
+    RecordOidcUser {
         id: String,
         name: String,
         oidc: Oidc,
@@ -71,7 +73,7 @@ impl AccessCommand {
             AccessCommand::RenameProviderGroup { name, to } => access.rename_provider_group(name, to),
             AccessCommand::RemoveProviderGroup(name) => access.remove_provider_group(name),
             AccessCommand::AddIdentity(identity) => access.add_identity(identity, facts),
-            AccessCommand::UpdateIdentity { id, expect, groups, disabled } => {
+            AccessCommand::UpdateIdentity { id, expected_generation: expect, groups, disabled } => {
                 access.update_identity(id, *expect, groups, *disabled)
             }
             AccessCommand::RemoveIdentity(id) if id.method != Method::Tls && access.identities.contains_key(id) => {
@@ -79,7 +81,7 @@ impl AccessCommand {
                 Ok(())
             }
             AccessCommand::RemoveIdentity(id) => Err(not_found("identity", id)),
-            AccessCommand::SeenAtProvider { id, name, oidc, at } => access.record_oidc_user(id, name, oidc, *at),
+            AccessCommand::RecordOidcUser { id, name, oidc, at } => access.record_oidc_user(id, name, oidc, *at),
             AccessCommand::Login(command) => command.apply(access, facts),
         }
     }
@@ -97,7 +99,7 @@ impl AccessCommand {
             | AccessCommand::PutProviderGroup { .. }
             | AccessCommand::RenameProviderGroup { .. }
             | AccessCommand::AddIdentity(_)
-            | AccessCommand::SeenAtProvider { .. } => false,
+            | AccessCommand::RecordOidcUser { .. } => false,
         }
     }
 }

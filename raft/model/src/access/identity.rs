@@ -80,7 +80,7 @@ impl Identity {
     /// Returns the identity that created this one, if this is a token.
     pub fn creator(&self) -> Option<&IdentityId> {
         match &self.credential {
-            Credential::Bearer(token) => token.maker.as_ref(),
+            Credential::Bearer(token) => token.creator.as_ref(),
             Credential::Tls | Credential::Oidc(_) | Credential::Local(_) => None,
         }
     }
@@ -120,9 +120,11 @@ pub struct Local {
     pub password_hash: Option<Secret>,
     pub totp_secret: Option<Secret>,
     /// TOTP time step of the last accepted code.
-    pub last_step: u64,
+    #[serde(rename = "last_step")]
+    pub last_totp_step: u64,
     /// SHA-256 of the recovery codes that are unused.
-    pub recovery_codes: BTreeSet<Fingerprint>,
+    #[serde(rename = "recovery_codes")]
+    pub recovery_code_hashes: BTreeSet<Fingerprint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,7 +136,8 @@ pub struct Bearer {
     /// Source addresses that may use the token; empty for all.
     pub subnets: Vec<IpNet>,
     /// Identity that created the token, and whose current rights limit it; `None` for the unix socket.
-    pub maker: Option<IdentityId>,
+    #[serde(rename = "maker")]
+    pub creator: Option<IdentityId>,
 }
 
 /// Text that `Debug` does not show.
@@ -247,7 +250,7 @@ impl Access {
         }
         let set_new_creator = |identity: &mut Identity| {
             if let Credential::Bearer(token) = &mut identity.credential {
-                token.maker = Some(new_id.clone());
+                token.creator = Some(new_id.clone());
             }
         };
         update_matching(&mut self.identities, |token| token.creator() == Some(&old_id), set_new_creator);

@@ -24,7 +24,8 @@ pub struct Login {
     pub identity: IdentityId,
     pub cookie_hash: Fingerprint,
     /// Hash of the login's second secret, which a request must present in addition to the cookie.
-    pub proof_hash: Fingerprint,
+    #[serde(rename = "proof_hash")]
+    pub second_secret_hash: Fingerprint,
     pub source: Source,
     /// IP address at which the login started.
     pub address: String,
@@ -60,34 +61,36 @@ pub struct Link {
     pub source: Source,
     pub expires_at: Timestamp,
     /// Expiry of the login that requested the link. It caps the new login, so that no login can extend itself.
-    pub login_until: Option<Timestamp>,
+    #[serde(rename = "login_until")]
+    pub max_login_expiry: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Logins {
-    pub open: Table<LoginId, Login>,
+    #[serde(rename = "open")]
+    pub active: Table<LoginId, Login>,
     /// Indexed by the hash of the link's secret.
     pub links: Table<Fingerprint, Link>,
 }
 
 impl Logins {
     pub fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.links.is_empty()
+        self.active.is_empty() && self.links.is_empty()
     }
 
     /// Returns the expiry of a login of this identity; `None` if it has ended.
     pub fn expires_at(&self, id: &LoginId, identity: &IdentityId) -> Option<Timestamp> {
-        self.open.get(id).filter(|login| login.identity == *identity).map(|login| login.expires_at)
+        self.active.get(id).filter(|login| login.identity == *identity).map(|login| login.expires_at)
     }
 
     /// Returns the time at which the last login of an identity expires; `None` if it has none.
     pub(crate) fn last_expiry(&self, identity: &IdentityId) -> Option<Timestamp> {
-        self.open.values().filter(|login| login.identity == *identity).map(|login| login.expires_at).max()
+        self.active.values().filter(|login| login.identity == *identity).map(|login| login.expires_at).max()
     }
 
     /// Whether [`LoginCommand::DropExpired`] would remove anything.
     pub fn has_expired_entries(&self, now: Timestamp) -> bool {
-        self.open.values().any(|login| login.expires_at <= now)
+        self.active.values().any(|login| login.expires_at <= now)
             || self.links.values().any(|link| link.expires_at <= now)
     }
 
@@ -97,7 +100,7 @@ impl Logins {
     }
 
     fn end_all_except(&mut self, identity: &IdentityId, kept_login: Option<LoginId>) {
-        self.open.retain(|id, login| login.identity != *identity || Some(*id) == kept_login);
+        self.active.retain(|id, login| login.identity != *identity || Some(*id) == kept_login);
         self.links.retain(|_, link| link.identity != *identity);
     }
 }
@@ -116,12 +119,13 @@ pub enum LoginCommand {
         hash: Fingerprint,
         link: Link,
     },
-    /// Removes the password of a local user, and also the second factor if `totp` is set. Ends the user's logins and
+    /// Removes the password of a local user, and also the second factor if `removes_totp` is set. Ends the user's logins and
     /// links, and adds this link.
     Reset {
         hash: Fingerprint,
         link: Link,
-        totp: bool,
+        #[serde(rename = "totp")]
+        removes_totp: bool,
     },
     /// Starts a login, and consumes the link and the one-time code that authorized it.
     Start {
@@ -130,11 +134,12 @@ pub enum LoginCommand {
         link: Option<Fingerprint>,
         credentials: Option<Box<CredentialsSwap>>,
     },
-    /// Changes the credentials of a local user. A new password ends all logins of the user except `keep`.
+    /// Changes the credentials of a local user. A new password ends all logins of the user except `login_to_keep`.
     SetCredentials {
         user: IdentityId,
         credentials: Box<CredentialsSwap>,
-        keep: Option<LoginId>,
+        #[serde(rename = "keep")]
+        login_to_keep: Option<LoginId>,
     },
     End(LoginId),
     DropExpired {
@@ -150,7 +155,7 @@ impl LoginCommand {
                 evict_oldest(&mut access.logins.links, |old| (old.identity == link.identity).then_some(old.expires_at));
                 access.logins.links.insert(hash.clone(), link.clone());
             }
-            LoginCommand::Reset { hash, link, totp } => {
+            LoginCommand::Reset { hash, link, removes_totp: totp } => {
                 access.check_enabled(&link.identity, facts)?;
                 let local = access.local_credentials_mut(&link.identity)?;
                 *local = if *totp { Local::default() } else { Local { password_hash: None, ..local.clone() } };
@@ -161,16 +166,16 @@ impl LoginCommand {
                 access.check_enabled(&login.identity, facts)?;
                 access.start_login(*id, login, link.as_ref(), credentials.as_deref())?;
             }
-            LoginCommand::SetCredentials { user, credentials, keep } => {
+            LoginCommand::SetCredentials { user, credentials, login_to_keep: keep } => {
                 access.swap_credentials(user, credentials, *keep)?
             }
             LoginCommand::End(id) => {
-                if !access.logins.open.remove(id) {
+                if !access.logins.active.remove(id) {
                     return Err(not_found("login", id.0));
                 }
             }
             LoginCommand::DropExpired { at } => {
-                access.logins.open.retain(|_, login| *at < login.expires_at);
+                access.logins.active.retain(|_, login| *at < login.expires_at);
                 access.logins.links.retain(|_, link| *at < link.expires_at);
             }
         }
@@ -221,7 +226,7 @@ impl Access {
         link: Option<&Fingerprint>,
         credentials: Option<&CredentialsSwap>,
     ) -> Outcome {
-        if self.logins.open.contains_key(&id) {
+        if self.logins.active.contains_key(&id) {
             return Err(already_exists("login", id.0));
         }
         let allows_login = |link: &Link| link.identity == login.identity && login.created_at < link.expires_at;
@@ -234,8 +239,8 @@ impl Access {
         if let Some(hash) = link {
             self.logins.links.remove(hash);
         }
-        evict_oldest(&mut self.logins.open, |old| (old.identity == login.identity).then_some(old.created_at));
-        self.logins.open.insert(id, login.clone());
+        evict_oldest(&mut self.logins.active, |old| (old.identity == login.identity).then_some(old.created_at));
+        self.logins.active.insert(id, login.clone());
         Ok(())
     }
 }

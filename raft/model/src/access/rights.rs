@@ -14,28 +14,33 @@ use crate::access::{
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rights {
     /// Needs on the server, which includes all projects.
-    pub server: Needs,
+    pub server_needs: Needs,
     /// Further needs in single projects.
-    pub projects: BTreeMap<ProjectName, Needs>,
+    pub project_needs: BTreeMap<ProjectName, Needs>,
     /// Union of the needs of all roles, including roles that do not apply to any project yet.
     needs_of_all_roles: Needs,
     /// Whether the metrics of all projects may be read.
-    pub metrics: bool,
+    pub can_view_metrics: bool,
     /// Time at which a token or a login expires.
-    pub until: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
 }
 
 impl Rights {
     pub fn admin() -> Self {
         let admin_needs = Role::Admin.needs();
-        Rights { server: admin_needs, needs_of_all_roles: admin_needs, metrics: true, ..Rights::default() }
+        Rights {
+            server_needs: admin_needs,
+            needs_of_all_roles: admin_needs,
+            can_view_metrics: true,
+            ..Rights::default()
+        }
     }
 
     /// Returns the rights of a restricted certificate.
     pub fn operator(projects: &BTreeSet<ProjectName>) -> Self {
         let needs = Role::Operator.needs();
         let projects = projects.iter().map(|project| (project.clone(), needs)).collect();
-        Rights { projects, needs_of_all_roles: needs, ..Rights::default() }
+        Rights { project_needs: projects, needs_of_all_roles: needs, ..Rights::default() }
     }
 
     /// Returns the union of the rights that the permissions grant. `facts` is the part of the cluster's state that
@@ -52,8 +57,8 @@ impl Rights {
                 (None, _) => {
                     // A viewer of the whole server may also read the objects that belong to no project.
                     needs = needs | Needs::from_iter((*role == Role::Viewer).then_some(Need::Inspect));
-                    rights.server = rights.server | needs;
-                    rights.metrics = true;
+                    rights.server_needs = rights.server_needs | needs;
+                    rights.can_view_metrics = true;
                 }
             }
             rights.needs_of_all_roles = rights.needs_of_all_roles | needs;
@@ -62,12 +67,12 @@ impl Rights {
     }
 
     fn add(&mut self, project: ProjectName, needs: Needs) {
-        let project_needs = self.projects.entry(project).or_default();
+        let project_needs = self.project_needs.entry(project).or_default();
         *project_needs = *project_needs | needs;
     }
 
     pub fn in_project(&self, project: &ProjectName) -> Needs {
-        self.server | self.projects.get(project).copied().unwrap_or_default()
+        self.server_needs | self.project_needs.get(project).copied().unwrap_or_default()
     }
 
     pub fn has_in_project(&self, need: Need, project: &ProjectName) -> bool {
@@ -75,7 +80,7 @@ impl Rights {
     }
 
     pub fn has_on_server(&self, need: Need) -> bool {
-        self.server.has(need)
+        self.server_needs.has(need)
     }
 
     /// Whether one of the identity's roles grants the need.
@@ -86,22 +91,29 @@ impl Rights {
     /// Returns these rights, ending at `expiry` at the latest; `None` if that has passed.
     pub fn with_expiry(mut self, expiry: Timestamp, now: Timestamp) -> Option<Self> {
         if expiry != Timestamp::NEVER {
-            self.until = Some(self.until.map_or(expiry, |until| until.min(expiry)));
+            self.expires_at = Some(self.expires_at.map_or(expiry, |until| until.min(expiry)));
         }
-        self.until.is_none_or(|until| now < until).then_some(self)
+        self.expires_at.is_none_or(|until| now < until).then_some(self)
     }
 
     /// Returns the intersection of these rights with `limit`.
     fn intersect(&self, limit: &Rights) -> Self {
         let common_needs = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
-        let projects: BTreeMap<_, _> = self.projects.keys().chain(limit.projects.keys()).map(common_needs).collect();
-        let server = self.server & limit.server;
+        let projects: BTreeMap<_, _> =
+            self.project_needs.keys().chain(limit.project_needs.keys()).map(common_needs).collect();
+        let server = self.server_needs & limit.server_needs;
         // `Need::Tenancy` is the right to manage restricted projects.
         let both_manage_projects = self.has_anywhere(Need::Tenancy) && limit.has_anywhere(Need::Tenancy);
         let needs_of_all_roles = if both_manage_projects { server | Role::ProjectManager.needs() } else { server };
         let needs_of_all_roles =
             projects.values().fold(needs_of_all_roles, |needs_of_all_roles, needs| needs_of_all_roles | *needs);
-        Rights { server, projects, needs_of_all_roles, metrics: self.metrics && limit.metrics, until: limit.until }
+        Rights {
+            server_needs: server,
+            project_needs: projects,
+            needs_of_all_roles,
+            can_view_metrics: self.can_view_metrics && limit.can_view_metrics,
+            expires_at: limit.expires_at,
+        }
     }
 }
 
@@ -144,7 +156,7 @@ impl Access {
             Some(Credential::Oidc(user)) => return facts.is_issuer(&user.issuer).then_some(rights),
             Some(Credential::Tls | Credential::Local(_)) | None => return Some(rights),
         };
-        match &token.maker {
+        match &token.creator {
             // The identity provider does not report removed users or changed groups. Only a new login reveals them, so
             // the token is valid only while its creator is logged in.
             Some(creator) if creator.method == Method::Oidc => rights
@@ -160,7 +172,7 @@ impl Access {
     pub fn awaits_login(&self, id: &IdentityId, facts: &dyn ClusterFacts, now: Timestamp) -> bool {
         let Some(identity) = self.identities.get(id) else { return false };
         let Credential::Bearer(token) = &identity.credential else { return false };
-        let Some(creator) = &token.maker else { return false };
+        let Some(creator) = &token.creator else { return false };
         let has_expired = token.expires_at != Timestamp::NEVER && token.expires_at <= now;
         if identity.disabled || has_expired {
             return false;

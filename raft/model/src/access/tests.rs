@@ -74,7 +74,7 @@ fn token(maker: &IdentityId, expires_at: u64) -> Credential {
         hash,
         expires_at: Timestamp(expires_at),
         subnets: Vec::new(),
-        maker: Some(maker.clone()),
+        creator: Some(maker.clone()),
     })
 }
 
@@ -92,11 +92,15 @@ fn a_token_never_has_more_than_its_maker_has_now() {
             && rights.has_anywhere(Need::Tenancy)
             && !rights.has_on_server(Need::View)
     );
-    assert_eq!(rights.until, Some(Timestamp(100)));
+    assert_eq!(rights.expires_at, Some(Timestamp(100)));
     assert_eq!(access.rights(&second, &Tenants, Timestamp(100)), None);
 
-    let update =
-        |disabled| AccessCommand::UpdateIdentity { id: user.clone(), expect: None, groups: groups("a"), disabled };
+    let update = |disabled| AccessCommand::UpdateIdentity {
+        id: user.clone(),
+        expected_generation: None,
+        groups: groups("a"),
+        disabled,
+    };
     apply(&mut access, &update(false));
     let rights = access.rights(&second, &Tenants, Timestamp(1)).unwrap();
     assert_eq!(rights.in_project(&project("a")), Role::Customer.needs());
@@ -110,7 +114,7 @@ fn a_token_never_has_more_than_its_maker_has_now() {
 #[test]
 fn users_of_the_provider_get_mapped_groups_and_those_without_any_are_bounded() {
     let mut access = with_groups();
-    let seen = |number: usize, provider_groups: &[&str]| AccessCommand::SeenAtProvider {
+    let seen = |number: usize, provider_groups: &[&str]| AccessCommand::RecordOidcUser {
         id: number.to_string(),
         name: "user".into(),
         oidc: Oidc {
@@ -129,7 +133,12 @@ fn users_of_the_provider_get_mapped_groups_and_those_without_any_are_bounded() {
     apply(&mut access, &seen(1, &[]));
     apply(
         &mut access,
-        &AccessCommand::UpdateIdentity { id: id(1), expect: None, groups: BTreeSet::new(), disabled: true },
+        &AccessCommand::UpdateIdentity {
+            id: id(1),
+            expected_generation: None,
+            groups: BTreeSet::new(),
+            disabled: true,
+        },
     );
     for number in 2..MAX_OIDC_USERS_WITHOUT_GROUPS + 3 {
         seen(number, &["unmapped"]).apply(&mut access, &Tenants).unwrap();

@@ -27,7 +27,7 @@ impl Change for AclCommand {
                 state.acls.remove(name);
                 state.acls.insert(new_key, Acl { name: to.clone(), generation: acl.generation.next(), ..acl });
                 // Updates the name in saved configurations.
-                super::renamed::acl(state, name, to);
+                super::renamed::update_acl_references(state, name, to);
                 Ok(())
             }
             AclCommand::Remove(name) => {
@@ -51,7 +51,7 @@ impl Change for AclCommand {
             object_type: "network ACL",
             collection: "network-acls",
             name: id.name.to_string(),
-            removal: Some(AclCommand::Remove(id.clone())),
+            removal_command: Some(AclCommand::Remove(id.clone())),
         };
         state.acls.keys().filter(|id| id.project == *project).map(to_object).collect()
     }
@@ -61,8 +61,8 @@ impl Change for AclCommand {
             if *id != acl.id() {
                 violations.push(format!("network ACL {} is kept under another name", acl.name));
             }
-            // `acls_numbered` is the last number that was given to a list.
-            if acl.number == 0 || acl.number > state.acls_numbered {
+            // `last_acl_number` is the last number that was given to a list.
+            if acl.ovn_number == 0 || acl.ovn_number > state.last_acl_number {
                 violations.push(format!("network ACL {} has a number that was not given out", acl.name));
             }
             if let Err(why) = check(state, acl) {
@@ -78,10 +78,10 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
     let (number, generation) = match (expect, old_acl) {
         (Expect::Absent, Some(_)) => return Err(already_exists("network ACL", &acl.name)),
         (Expect::Present(_), None) => return Err(not_found("network ACL", &acl.name)),
-        (Expect::Absent, None) => (state.acls_numbered + 1, Generation(1)),
+        (Expect::Absent, None) => (state.last_acl_number + 1, Generation(1)),
         (Expect::Present(expect), Some(old_acl)) => {
             check_generation("network ACL", expect, old_acl.generation)?;
-            (old_acl.number, old_acl.generation.next())
+            (old_acl.ovn_number, old_acl.generation.next())
         }
     };
     check(state, acl)?;
@@ -98,8 +98,8 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
         let why = format!("the list is in use on network {bridge}, a bridge: {OVN_ONLY_REASON}");
         return Err(invalid(&field, why));
     }
-    state.acls_numbered = state.acls_numbered.max(number);
-    state.acls.insert(id, Acl { number, generation, ..acl.clone() });
+    state.last_acl_number = state.last_acl_number.max(number);
+    state.acls.insert(id, Acl { ovn_number: number, generation, ..acl.clone() });
     Ok(())
 }
 
@@ -171,7 +171,7 @@ fn check_subject_exists(state: &ClusterState, acl: &Acl, subject: &Subject) -> R
 }
 
 fn check_unused(state: &ClusterState, id: &AclKey) -> Outcome {
-    match state.acl_users(id).into_iter().next() {
+    match state.acl_user_urls(id).into_iter().next() {
         Some(user) => Err(Rejected::Busy(format!("network ACL {} is used by {user}", id.name))),
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Assignment of IP addresses to the network interfaces of instances. Addresses on logical networks and on bridges that
 //! span the cluster are stored in the cluster state, and released together with their instance.
 //!
-//! A `Port` is an interface together with its network. A fixed address is one that the user configured; `Port::fixed`
+//! A `Port` is an interface together with its network. A fixed address is one that the user configured; `Port::fixed_addresses`
 //! holds the fixed IPv4 and IPv6 addresses, in that order.
 
 // Addresses on bridges that span the cluster.
@@ -32,7 +32,7 @@ type InterfaceKey = (InstanceId, String);
 /// Refuses a fixed address that another interface has, and an interface for which a bridge has no address left.
 pub(super) fn update_instance_addresses(state: &mut ClusterState, instance: &Instance) -> Outcome {
     fixed::check(state, state, instance)?;
-    if state.addresses.is_empty() && !state.networks.values().any(port::has_stored_addresses) {
+    if state.nic_addresses.is_empty() && !state.networks.values().any(port::has_stored_addresses) {
         return Ok(());
     }
     let ports = port::addressed_ports_of(state, instance);
@@ -43,7 +43,7 @@ pub(super) fn update_instance_addresses(state: &mut ClusterState, instance: &Ins
         for ip in address.addresses() {
             let field = address_field(port, ip);
             // An address may pass from one device of the instance to another, as when a device is renamed.
-            let holder = state.address_holders.get(&(address.network.clone(), ip));
+            let holder = state.nics_by_address.get(&(address.network.clone(), ip));
             if state.feature_level < LEVEL_10 || holder.is_none_or(|(id, _)| *id != instance.id) {
                 check_free(state, &address.network, ip, &interface)
                     .map_err(|conflict| conflict.into_refusal(instance, &field))?;
@@ -76,7 +76,7 @@ fn store_addresses(
     for (id, ip) in last_assigned {
         if let Some(network) = state.networks.get_mut(&id) {
             // The search for the next free address starts after this one.
-            network.given = Some(ip);
+            network.last_allocated_ipv4 = Some(ip);
         }
     }
 }
@@ -92,13 +92,13 @@ fn address_field(port: &Port<'_>, ip: IpAddr) -> String {
 /// Returns the addresses of the interface after a change: the fixed ones, or else its current ones if they still fit.
 fn addresses_to_keep(port: &Port<'_>) -> NicAddress {
     let network = port.network;
-    let current_address = port.address.filter(|a| network.has_id(&a.network));
-    let subnet4 = if port.filter.no_ipv4 { None } else { network.subnet4() };
+    let current_address = port.allocated_addresses.filter(|a| network.has_id(&a.network));
+    let subnet4 = if port.filter.is_ipv4_disabled { None } else { network.subnet4() };
     let ipv4 = subnet4.and_then(|subnet| {
-        port.fixed.0.or_else(|| current_address?.ipv4.filter(|ip| subnet::is_usable4(network, subnet, *ip)))
+        port.fixed_addresses.0.or_else(|| current_address?.ipv4.filter(|ip| subnet::is_usable4(network, subnet, *ip)))
     });
     let ipv6 = network.subnet6().and_then(|subnet| {
-        port.fixed
+        port.fixed_addresses
             .1
             .or_else(|| current_address?.ipv6.filter(|ip| !network.spans_cluster() && subnet::is_usable6(subnet, *ip)))
     });
@@ -135,7 +135,7 @@ fn check_free(
     ip: IpAddr,
     interface: &InterfaceKey,
 ) -> Result<(), AddressConflict> {
-    match state.address_holders.get(&(network.clone(), ip)) {
+    match state.nics_by_address.get(&(network.clone(), ip)) {
         Some(holder) if holder != interface => {
             let (id, device) = holder.clone();
             let instance = state.instances.get(&id).map(|i| (i.project.clone(), i.name.clone()));
@@ -147,23 +147,23 @@ fn check_free(
 
 fn assign_address(state: &mut ClusterState, holder: InterfaceKey, address: NicAddress) {
     for ip in address.addresses() {
-        state.address_holders.insert((address.network.clone(), ip), holder.clone());
+        state.nics_by_address.insert((address.network.clone(), ip), holder.clone());
     }
-    state.addresses.insert(holder, address);
+    state.nic_addresses.insert(holder, address);
 }
 
 fn release_address(state: &mut ClusterState, holder: &InterfaceKey) {
-    let Some(address) = state.addresses.get(holder).cloned() else { return };
+    let Some(address) = state.nic_addresses.get(holder).cloned() else { return };
     for ip in address.addresses() {
-        state.address_holders.remove(&(address.network.clone(), ip));
+        state.nics_by_address.remove(&(address.network.clone(), ip));
     }
-    state.addresses.remove(holder);
+    state.nic_addresses.remove(holder);
 }
 
 /// Releases all addresses of an instance.
 pub(super) fn release(state: &mut ClusterState, id: InstanceId) {
     let next_id = InstanceId(Uuid::from_u128(id.0.as_u128().saturating_add(1)));
-    let rows = state.addresses.range((id, String::new())..=(next_id, String::new()));
+    let rows = state.nic_addresses.range((id, String::new())..=(next_id, String::new()));
     let interfaces: Vec<InterfaceKey> =
         rows.map(|(holder, _)| holder.clone()).filter(|(instance_id, _)| *instance_id == id).collect();
     for holder in interfaces {
@@ -219,7 +219,7 @@ fn validate_allocation(state: &ClusterState, allocation: &Allocation) -> Result<
         check_free(state, &allocation.network, ip, &interface)
             .map_err(|_| Rejected::Stale(format!("{ip} is taken")))?;
     }
-    Ok((address, port.fixed.0.is_some()))
+    Ok((address, port.fixed_addresses.0.is_some()))
 }
 
 /// Checks that the addresses are in the subnets of the network, and are the ones that the user fixed, if any.
@@ -228,18 +228,18 @@ fn check_fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -
     let network = port.network;
     if let Some(ip) = ipv4 {
         let is_usable = network.subnet4().is_some_and(|subnet| subnet::is_usable4(network, subnet, ip));
-        if !is_usable || port.fixed.0.is_some_and(|fixed| fixed != ip) {
+        if !is_usable || port.fixed_addresses.0.is_some_and(|fixed| fixed != ip) {
             return Err(stale_error(ip.into()));
         }
     }
     if let Some(ip) = ipv6 {
         let is_usable = network.subnet6().is_some_and(|subnet| subnet::is_usable6(subnet, ip));
-        if !is_usable || port.fixed.1.is_some_and(|fixed| fixed != ip) {
+        if !is_usable || port.fixed_addresses.1.is_some_and(|fixed| fixed != ip) {
             return Err(stale_error(ip.into()));
         }
     }
-    let lacks_fixed_address = (port.fixed.0.is_some() && ipv4.is_none() && network.subnet4().is_some())
-        || (port.fixed.1.is_some() && ipv6.is_none() && network.subnet6().is_some());
+    let lacks_fixed_address = (port.fixed_addresses.0.is_some() && ipv4.is_none() && network.subnet4().is_some())
+        || (port.fixed_addresses.1.is_some() && ipv6.is_none() && network.subnet6().is_some());
     if lacks_fixed_address {
         Err(Rejected::Stale(format!("device {} has fixed addresses", port.device)))
     } else {
@@ -265,9 +265,9 @@ pub(super) fn allocate_uplink(
         subnet::check_router_address6(uplink, ip).map_err(Rejected::Stale)?;
     }
     for ip in ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)) {
-        check::free_on_uplink(state, uplink, &network, ip).map_err(Rejected::Stale)?;
+        check::check_free_on_uplink(state, uplink, &network, ip).map_err(Rejected::Stale)?;
     }
-    network.router = crate::network::RouterAddress { ipv4, ipv6 };
+    network.router_address = crate::network::RouterAddress { ipv4, ipv6 };
     state.networks.insert(id.clone(), network);
     Ok(())
 }
@@ -275,7 +275,7 @@ pub(super) fn allocate_uplink(
 /// Reports every address that does not fit its interface, and every inconsistency of the address index.
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     let mut address_count = 0;
-    for ((id, device), address) in state.addresses.iter() {
+    for ((id, device), address) in state.nic_addresses.iter() {
         let instance = state.instances.get(id);
         let ports = instance.map(|i| port::addressed_ports_of(state, i)).unwrap_or_default();
         let is_valid = ports.iter().any(|p| {
@@ -285,20 +285,20 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
                 && p.network.has_id(&address.network)
                 && address.ipv4.is_none_or(|ip| subnet4.is_some_and(|net| subnet::is_usable4(p.network, net, ip)))
                 && address.ipv6.is_none_or(|ip| subnet6.is_some_and(|net| subnet::is_usable6(net, ip)))
-                && p.fixed.0.is_none_or(|ip| address.ipv4 == Some(ip))
-                && p.fixed.1.is_none_or(|ip| address.ipv6 == Some(ip))
+                && p.fixed_addresses.0.is_none_or(|ip| address.ipv4 == Some(ip))
+                && p.fixed_addresses.1.is_none_or(|ip| address.ipv6 == Some(ip))
         });
         if !is_valid {
             violations.push(format!("device {device} of {id} holds an address that it has no use for"));
         }
         for ip in address.addresses() {
             address_count += 1;
-            if state.address_holders.get(&(address.network.clone(), ip)) != Some(&(*id, device.clone())) {
+            if state.nics_by_address.get(&(address.network.clone(), ip)) != Some(&(*id, device.clone())) {
                 violations.push(format!("{ip} of {} is not found by the address", address.network));
             }
         }
     }
-    if address_count != state.address_holders.len() {
+    if address_count != state.nics_by_address.len() {
         violations.push("the index of addresses holds some that nobody has".into());
     }
 }

@@ -58,7 +58,7 @@ impl Change for BackupCommand {
                 violations.push(format!("two backups of one volume are called {name}"));
             }
             // These stages are for snapshots that arrive or become obsolete when a volume's content is replaced.
-            if matches!(backup.stage, Stage::Receiving | Stage::Former) {
+            if matches!(backup.stage, Stage::Receiving | Stage::Obsolete) {
                 violations.push(format!("backup {name} comes or goes with a volume, and backups never do"));
             }
         }
@@ -67,7 +67,7 @@ impl Change for BackupCommand {
 
 /// Whether the backup reserves its name, so that no other backup of the volume can use it.
 fn holds_name(backup: &Backup) -> bool {
-    backup.stage.holds_name()
+    backup.stage.is_ready_or_being_created()
 }
 
 fn check_name_free(state: &ClusterState, volume: VolumeId, name: &BackupName) -> Outcome {
@@ -98,7 +98,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
         snapshot_group::begin(state, InstanceId(volume.0), id, |state, part| {
             let (volume, id) = part.key();
             let name = BackupName::new(id.to_string()).map_err(|error| invalid("name", error.why))?;
-            let options = Options { with_volumes: false, optimized: false, ..*options };
+            let options = Options { with_volumes: false, uses_native_stream: false, ..*options };
             create(
                 state,
                 &BackupCommand::Create { volume, id, name, options, at: *created_at, expires_at: *expires_at },
@@ -114,7 +114,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
         options: *options,
         subject,
         // An in-place backup needs no snapshot: the volume itself is read during the download.
-        stage: if options.in_place { Stage::Ready } else { Stage::Pending },
+        stage: if options.reads_without_snapshot { Stage::Ready } else { Stage::Pending },
     };
     state.backups.insert((volume, id), backup);
     Ok(())
@@ -173,7 +173,7 @@ pub(super) fn remove_all_records(state: &mut ClusterState, volume: VolumeId) {
     for id in backup_ids(state, volume) {
         state.backups.remove(&(volume, id));
     }
-    state.series.retain(|(series_volume, _), _| *series_volume != volume);
+    state.backup_series.retain(|(series_volume, _), _| *series_volume != volume);
 }
 
 fn backup_ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {
@@ -195,9 +195,9 @@ pub(super) fn remove_deleted_record(state: &mut ClusterState, key: Key) -> bool 
     let Some(backup) = state.backups.get(&key) else { return false };
     if backup.stage == Stage::Deleting {
         state.backups.remove(&key);
-        // A tombstone remembers a recently removed id. `snapshots_removed` counts all removals, and so orders the
+        // A tombstone remembers a recently removed id. `removed_snapshot_count` counts all removals, and so orders the
         // tombstones.
-        add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, key.1);
+        add_tombstone(&mut state.snapshot_tombstones, &mut state.removed_snapshot_count, key.1);
     }
     true
 }

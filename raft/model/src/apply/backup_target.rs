@@ -24,32 +24,32 @@ impl Change for BackupTargetCommand {
             BackupTargetCommand::Begin { backup_target, volume, id, at } => {
                 begin(state, (*volume, backup_target.clone()), *id, *at)
             }
-            BackupTargetCommand::End { backup_target, volume, id, at, failed } => {
-                let run = Run { id: *id, at: *at, failed: failed.clone() };
+            BackupTargetCommand::End { backup_target, volume, id, at, failure: failed } => {
+                let run = Run { id: *id, ended_at: *at, failure: failed.clone() };
                 end(state, &(*volume, backup_target.clone()), run);
                 Ok(())
             }
             // The volume's owner has checked what the target contains of the series.
-            BackupTargetCommand::Checked { backup_target, volume, contents } => {
+            BackupTargetCommand::RecordContents { backup_target, volume, contents } => {
                 // The volume may have been deleted meanwhile.
-                if let Some(series) = state.series.get_mut(&(*volume, backup_target.clone())) {
-                    series.contents = *contents;
+                if let Some(series) = state.backup_series.get_mut(&(*volume, backup_target.clone())) {
+                    series.checked_contents = *contents;
                 }
                 Ok(())
             }
             // The result of a trial restore.
-            BackupTargetCommand::Verified { backup_target, verified, series } => {
+            BackupTargetCommand::RecordTrialRestore { backup_target, trial_result: verified, series } => {
                 let target =
                     state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(OBJECT_TYPE, backup_target))?;
-                target.verified = Some(verified.clone());
-                let entry = state.series.iter().find(|((_, target_name), candidate)| {
+                target.last_trial_restore = Some(verified.clone());
+                let entry = state.backup_series.iter().find(|((_, target_name), candidate)| {
                     target_name == backup_target && Some(candidate.id) == *series
                 });
                 let key = entry.map(|(key, _)| key.clone());
-                if let Some(verified_series) = key.and_then(|key| state.series.get_mut(&key)) {
-                    verified_series.trial = Some(verified.clone());
-                    if verified.failed.is_none() {
-                        verified_series.verified_at = Some(verified.at);
+                if let Some(verified_series) = key.and_then(|key| state.backup_series.get_mut(&key)) {
+                    verified_series.last_trial_restore = Some(verified.clone());
+                    if verified.failure.is_none() {
+                        verified_series.last_trial_success_at = Some(verified.ended_at);
                     }
                 }
                 Ok(())
@@ -58,10 +58,10 @@ impl Change for BackupTargetCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        if matches!(self, BackupTargetCommand::Checked { .. }) {
+        if matches!(self, BackupTargetCommand::RecordContents { .. }) {
             return LEVEL_11;
         }
-        if matches!(self, BackupTargetCommand::Verified { series: Some(_), .. }) { LEVEL_10 } else { LEVEL_9 }
+        if matches!(self, BackupTargetCommand::RecordTrialRestore { series: Some(_), .. }) { LEVEL_10 } else { LEVEL_9 }
     }
 
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
@@ -74,12 +74,14 @@ impl Change for BackupTargetCommand {
                 violations.push(format!("backup target {} may not be as it is: {why}", backup_target.name));
             }
         }
-        for ((volume, backup_target), series) in state.series.iter() {
+        for ((volume, backup_target), series) in state.backup_series.iter() {
             let has_volume = state.volume(*volume).is_some();
             if !has_volume || !state.backup_targets.contains_key(backup_target) {
                 violations.push(format!("backups of {volume} go to {backup_target}, and one of both does not exist"));
             }
-            if series.current.is_some() && series.current == series.last.as_ref().map(|run| run.id) {
+            if series.running_backup_id.is_some()
+                && series.running_backup_id == series.last_attempt.as_ref().map(|run| run.id)
+            {
                 violations.push(format!("a backup of {volume} to {backup_target} is over, and is still being made"));
             }
         }
@@ -102,10 +104,11 @@ fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -
     }
     backup_target::check(backup_target, state.feature_level)
         .map_err(|error| invalid(&format!("config.{}", error.key), error.why))?;
-    let verified = old_target.and_then(|old_target| old_target.verified.clone());
-    state
-        .backup_targets
-        .insert(backup_target.name.clone(), BackupTarget { generation, verified, ..backup_target.clone() });
+    let verified = old_target.and_then(|old_target| old_target.last_trial_restore.clone());
+    state.backup_targets.insert(
+        backup_target.name.clone(),
+        BackupTarget { generation, last_trial_restore: verified, ..backup_target.clone() },
+    );
     Ok(())
 }
 
@@ -113,17 +116,17 @@ fn remove(state: &mut ClusterState, name: &BackupTargetName) -> Outcome {
     if !state.backup_targets.contains_key(name) {
         return Err(not_found(OBJECT_TYPE, name));
     }
-    if let Some(user) = state.backup_target_users(name).into_iter().next() {
+    if let Some(user) = state.backup_target_user_urls(name).into_iter().next() {
         return Err(Rejected::Busy(format!("{OBJECT_TYPE} {name} is used by {user}")));
     }
     let running_backups: Vec<(VolumeId, SnapshotId)> = state
-        .series
+        .backup_series
         .iter()
         .filter(|((_, target_name), _)| target_name == name)
-        .filter_map(|((volume, _), series)| Some((*volume, series.current?)))
+        .filter_map(|((volume, _), series)| Some((*volume, series.running_backup_id?)))
         .collect();
     running_backups.into_iter().for_each(|key| request_snapshot_deletion(state, key));
-    state.series.retain(|(_, target_name), _| target_name != name);
+    state.backup_series.retain(|(_, target_name), _| target_name != name);
     state.backup_targets.remove(name);
     Ok(())
 }
@@ -133,8 +136,8 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
     if !state.backup_targets.contains_key(backup_target) {
         return Err(not_found(OBJECT_TYPE, backup_target));
     }
-    let series = state.series.get(&key).cloned();
-    if let Some(Series { current, last, .. }) = &series {
+    let series = state.backup_series.get(&key).cloned();
+    if let Some(Series { running_backup_id: current, last_attempt: last, .. }) = &series {
         // The proposer retries because the first reply was lost.
         if *current == Some(id) || last.as_ref().is_some_and(|run| run.id == id) {
             return Ok(());
@@ -145,25 +148,29 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
     }
     // The id makes the name unique.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
-    // `alone` omits the volume's snapshots from the backup.
-    let options = Options { alone: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
+    // `omits_snapshots` omits the volume's snapshots from the backup.
+    let options =
+        Options { omits_snapshots: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
     let create =
         BackupCommand::Create { volume: *volume, id, name, options, at: started_at, expires_at: Timestamp::NEVER };
     create.apply(state)?;
     let series = series.unwrap_or_else(|| Series::new(*volume));
-    state.series.insert(key, Series { current: Some(id), ..series });
+    state.backup_series.insert(key, Series { running_backup_id: Some(id), ..series });
     Ok(())
 }
 
 /// Records the result of the backup in progress. A duplicate or late result changes nothing.
 fn end(state: &mut ClusterState, key: &Key, run: Run) {
-    let Some(series) = state.series.get_mut(key).filter(|series| series.current == Some(run.id)) else { return };
+    let Some(series) = state.backup_series.get_mut(key).filter(|series| series.running_backup_id == Some(run.id))
+    else {
+        return;
+    };
     let id = run.id;
-    if run.failed.is_none() {
-        series.newest = run.at;
+    if run.failure.is_none() {
+        series.last_success_at = run.ended_at;
     }
-    series.current = None;
-    series.last = Some(run);
+    series.running_backup_id = None;
+    series.last_attempt = Some(run);
     request_snapshot_deletion(state, (key.0, id));
 }
 
@@ -179,16 +186,16 @@ fn request_snapshot_deletion(state: &mut ClusterState, key: (VolumeId, SnapshotI
 /// Transfers the backup series of a volume to its replacement, so that later backups continue them.
 pub(super) fn transfer_series(state: &mut ClusterState, from: VolumeId, to: VolumeId) {
     let moved_series: Vec<(Key, Series)> = state
-        .series
+        .backup_series
         .iter()
         .filter(|((volume, _), _)| *volume == from)
         .map(|(key, series)| (key.clone(), series.clone()))
         .collect();
     for (key, series) in moved_series {
-        state.series.remove(&key);
-        if let Some(current) = series.current {
+        state.backup_series.remove(&key);
+        if let Some(current) = series.running_backup_id {
             request_snapshot_deletion(state, (from, current));
         }
-        state.series.insert((to, key.1), Series { current: None, ..series });
+        state.backup_series.insert((to, key.1), Series { running_backup_id: None, ..series });
     }
 }

@@ -7,10 +7,11 @@ use crate::ca_rotation::{Authority, Progress, Rotation, Stage};
 use crate::{ClusterState, NodeId, Rejected};
 
 pub(super) fn begin(state: &mut ClusterState, authority: &Authority) -> Outcome {
-    if state.secrets.rotation.is_some() {
+    if state.secrets.ca_rotation.is_some() {
         return Err(Rejected::Busy("the cluster's CA is already being replaced".into()));
     }
-    state.secrets.rotation = Some(Box::new(Rotation { authority: authority.clone(), members: BTreeMap::new() }));
+    state.secrets.ca_rotation =
+        Some(Box::new(Rotation { new_authority: authority.clone(), member_progress: BTreeMap::new() }));
     Ok(())
 }
 
@@ -18,14 +19,14 @@ pub(super) fn record_progress(state: &mut ClusterState, id: NodeId, progress: &P
     if !state.members.contains_key(&id) {
         return Err(not_found("member", id));
     }
-    let Some(rotation) = &mut state.secrets.rotation else {
+    let Some(rotation) = &mut state.secrets.ca_rotation else {
         return Err(Rejected::Stale("the cluster's CA is not being replaced".into()));
     };
     let is_further_along = |recorded_progress: &Progress| {
         recorded_progress.fingerprint == progress.fingerprint && recorded_progress.stage > progress.stage
     };
-    if !rotation.members.get(&id).is_some_and(is_further_along) {
-        rotation.members.insert(id, progress.clone());
+    if !rotation.member_progress.get(&id).is_some_and(is_further_along) {
+        rotation.member_progress.insert(id, progress.clone());
     }
     // At `Retired`, the last stage, a member trusts only the new CA.
     if rotation.common_stage(state.members.keys()) == Some(Stage::Retired) {
@@ -35,11 +36,11 @@ pub(super) fn record_progress(state: &mut ClusterState, id: NodeId, progress: &P
 }
 
 fn finish(state: &mut ClusterState) {
-    let Some(rotation) = state.secrets.rotation.take() else { return };
-    let Rotation { authority, members } = *rotation;
+    let Some(rotation) = state.secrets.ca_rotation.take() else { return };
+    let Rotation { new_authority: authority, member_progress: members } = *rotation;
     for (id, progress) in members {
         if let Some(member) = state.members.get_mut(&id) {
-            member.certificate = progress.fingerprint;
+            member.certificate_fingerprint = progress.fingerprint;
             member.certificate_pem = progress.certificate;
         }
     }
@@ -50,7 +51,7 @@ fn finish(state: &mut ClusterState) {
 impl ClusterState {
     /// Refuses a new member during a CA rotation, because its certificate would be signed by the old CA.
     pub fn check_no_ca_rotation(&self) -> Outcome {
-        match self.secrets.rotation {
+        match self.secrets.ca_rotation {
             Some(_) => Err(Rejected::Busy(
                 "the cluster's CA is being replaced: join after `basalt cluster rotate-ca` has finished".into(),
             )),
@@ -61,8 +62,8 @@ impl ClusterState {
     /// Whether a member presents this certificate. During a rotation, a member has two certificates.
     pub fn is_certificate_of(&self, id: NodeId, fingerprint: &str) -> bool {
         let Some(member) = self.members.get(&id) else { return false };
-        let progress = self.secrets.rotation.as_ref().and_then(|rotation| rotation.members.get(&id));
-        member.certificate.as_str() == fingerprint
+        let progress = self.secrets.ca_rotation.as_ref().and_then(|rotation| rotation.member_progress.get(&id));
+        member.certificate_fingerprint.as_str() == fingerprint
             || progress.is_some_and(|progress| progress.fingerprint.as_str() == fingerprint)
     }
 
@@ -82,7 +83,9 @@ mod tests {
         let mut state = ClusterState::default();
         for id in [NodeId(1), NodeId(2)] {
             let member = testing::member(id, &format!("node{id}"));
-            state.members.insert(id, crate::member::Member { certificate: testing::fingerprint("a"), ..member });
+            state
+                .members
+                .insert(id, crate::member::Member { certificate_fingerprint: testing::fingerprint("a"), ..member });
         }
         let authority = Authority { certificate: "new".into(), key: "key".into() };
         let progress = |stage| Progress { stage, fingerprint: testing::fingerprint("b"), certificate: "own".into() };
@@ -95,7 +98,7 @@ mod tests {
 
         record_progress(&mut state, NodeId(1), &progress(Stage::Retired)).unwrap();
         record_progress(&mut state, NodeId(1), &progress(Stage::Prepared)).unwrap();
-        assert_eq!(state.secrets.rotation.as_ref().unwrap().members[&NodeId(1)].stage, Stage::Retired);
+        assert_eq!(state.secrets.ca_rotation.as_ref().unwrap().member_progress[&NodeId(1)].stage, Stage::Retired);
         assert_eq!(accepted(&state), [true, true]);
 
         state.members.remove(&NodeId(2));

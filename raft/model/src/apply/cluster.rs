@@ -16,7 +16,7 @@ impl Change for ClusterCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             ClusterCommand::Init(init) => initialise(state, init),
-            ClusterCommand::SetConfig { set: changes, expect } => {
+            ClusterCommand::SetConfig { changes, expected_generation: expect } => {
                 check_generation("server configuration", *expect, state.config_generation)?;
                 check_northbound_kept(state, changes)?;
                 for (key, value) in changes {
@@ -34,7 +34,7 @@ impl Change for ClusterCommand {
                 Ok(())
             }
             ClusterCommand::SetWebCertificate(certificate) => {
-                state.secrets.web = Some(certificate.clone());
+                state.secrets.web_certificate = Some(certificate.clone());
                 Ok(())
             }
             ClusterCommand::SetAcmeChallenge(answer) => {
@@ -59,7 +59,7 @@ impl Change for ClusterCommand {
                             // 0.1.0 stored in certificates.
                             crate::restriction::set_default_access_for_all(state);
                             crate::quota::add_count_limits_to_all(state);
-                            crate::exposed_keys::remove(state);
+                            crate::exposed_keys::remove_private_keys(state);
                         }
                         state.feature_level = state.feature_level.max(*level);
                         Ok(())
@@ -108,7 +108,7 @@ fn initialise(state: &mut ClusterState, init: &Init) -> Outcome {
         cluster_id: init.cluster_id,
         secrets: init.secrets.clone(),
         feature_level: init.member.announced.feature_level,
-        next_node: 2,
+        next_node_id: 2,
         ..ClusterState::default()
     };
     state.members.insert(init.member.id, init.member.clone());
@@ -121,7 +121,7 @@ fn initialise(state: &mut ClusterState, init: &Init) -> Outcome {
             config: Default::default(),
             created_at: init.at,
             generation: Generation(1),
-            over_traffic: None,
+            traffic_excess: None,
         },
     );
     let profile = ProfileName::default_profile();

@@ -21,12 +21,12 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
         let snapshot = state.snapshots.get(&(source.id, *id)).filter(|s| s.is_ready());
         snapshot.ok_or_else(|| not_found("snapshot", id))
     };
-    // `point` is the snapshot whose content is copied, if it is not the current content.
-    if let Some(source_snapshot) = &copy.point {
+    // `source_snapshot` is the snapshot whose content is copied, if it is not the current content.
+    if let Some(source_snapshot) = &copy.source_snapshot {
         find_ready_snapshot(source_snapshot)?;
     }
     let mut incoming_snapshots: Vec<Snapshot> = Vec::new();
-    for (source_id, target_id) in &copy.snapshots {
+    for (source_id, target_id) in &copy.snapshot_id_pairs {
         let snapshot = find_ready_snapshot(source_id)?;
         if incoming_snapshots.iter().any(|s| s.id == *target_id || s.name == snapshot.name) {
             return Err(invalid("source.snapshots", format!("{target_id} comes twice")));
@@ -44,7 +44,7 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
 /// Records the incoming snapshots of a new instance. If the instance is a copy, also protects its source from removal.
 pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming_snapshots: Vec<Snapshot>) {
     if let Origin::Copy(copy) = &new_instance.spec.origin {
-        state.copies.insert(new_instance.id, copy.source);
+        state.instance_copy_sources.insert(new_instance.id, copy.source);
     }
     for snapshot in incoming_snapshots {
         state.snapshots.insert((new_instance.id, snapshot.id), snapshot);
@@ -54,7 +54,7 @@ pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming_
 /// Releases the source of a copy that has completed or failed. On success, the copied snapshots become ready.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, has_succeeded: bool) {
     // A copy that failed, and released its source then, may still be completed by a retry.
-    state.copies.remove(&id);
+    state.instance_copy_sources.remove(&id);
     if has_succeeded {
         snapshot_stage::update_stages(state, id.into(), |_, stage| {
             Some(if stage == Stage::Receiving { Stage::Ready } else { stage })

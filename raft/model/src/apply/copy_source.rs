@@ -11,13 +11,16 @@ pub(super) fn check_not_being_copied(
     snapshot: Option<SnapshotId>,
 ) -> Outcome {
     let id = id.into();
-    // `state.copies` maps each unfinished copy of an instance to its source instance.
+    // `state.instance_copy_sources` maps each unfinished copy of an instance to its source instance.
     let root_copies =
-        state.copies.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(|(target, _)| {
-            let target = state.instances.get(target)?;
-            Some((Volume::root(state, target), CopyOf::from(target.copy_source()?)))
-        });
-    let custom_copies = state.copies_of(id).map(|(target, copy)| (Volume::custom(state, target), copy.clone()));
+        state.instance_copy_sources.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(
+            |(target, _)| {
+                let target = state.instances.get(target)?;
+                Some((Volume::root(state, target), CopyOf::from(target.copy_source()?)))
+            },
+        );
+    let custom_copies =
+        state.copies_in_progress_from(id).map(|(target, copy)| (Volume::custom(state, target), copy.clone()));
     match root_copies
         .chain(custom_copies)
         .find(|(_, copy)| snapshot.is_none_or(|snapshot| copy.reads_snapshot(snapshot)))

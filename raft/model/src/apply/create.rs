@@ -25,7 +25,7 @@ fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool,
     let is_lost = state.lost_volumes.contains_key(&VolumeId::from(instance.id));
     // `Origin::External` marks an import. A tombstone is the record of a recently deleted id.
     let is_recovered = is_lost && instance.spec.origin == Origin::External;
-    if state.tombstones.contains_key(&instance.id) && !is_recovered {
+    if state.instance_tombstones.contains_key(&instance.id) && !is_recovered {
         return Err(Rejected::Stale(format!("instance {} was created before, and is deleted", instance.id)));
     }
     if !state.projects.contains_key(&instance.project) {
@@ -47,16 +47,16 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
         return Err(invalid("source", "an instance from elsewhere is imported, not created"));
     }
     let incoming_snapshots = snapshots_to_copy(state, instance)?;
-    match &instance.target {
+    match &instance.placement_target {
         Target::Any => {}
         Target::Member(name) if state.members.values().any(|m| m.name == *name) => {}
         Target::Member(name) => return Err(not_found("member", name)),
-        Target::Group(name) if state.groups.contains_key(name) => {}
+        Target::Group(name) if state.cluster_groups.contains_key(name) => {}
         Target::Group(name) => return Err(not_found("cluster group", name)),
     }
     store_instance(
         state,
-        Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() },
+        Instance { placement: Placement::Unplaced { refusal: None }, ..instance.clone() },
         incoming_snapshots,
     )
 }
@@ -78,11 +78,12 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
     let incoming_snapshots = imported_snapshots(state, instance, snapshots)?;
     store_instance(state, instance.clone(), incoming_snapshots)?;
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
-        state.tombstones.remove(&instance.id);
+        state.instance_tombstones.remove(&instance.id);
     }
-    // A recovered guest may already be running. Keep the start counter (`run.start`) that its owner knows.
+    // A recovered guest may already be running. Keep the start counter (`run.start_number`) that its owner knows.
     let mut new_instance = lookup::find_instance_mut(state, instance.id)?;
-    new_instance.run.start = new_instance.run.start.max(instance.run.start);
+    new_instance.desired_run.start_number =
+        new_instance.desired_run.start_number.max(instance.desired_run.start_number);
     Ok(())
 }
 
@@ -115,13 +116,13 @@ fn store_instance(state: &mut ClusterState, instance: Instance, incoming_snapsho
         generation: Generation(1),
         report: None,
         // Created stopped, or with a request to start it as soon as it exists.
-        run: match instance.run.intent {
-            Intent::Running => Run { intent: Intent::Running, request: 1, start: 1, ..Run::stopped() },
+        desired_run: match instance.desired_run.intent {
+            Intent::Running => Run { intent: Intent::Running, request_number: 1, start_number: 1, ..Run::stopped() },
             Intent::Stopped | Intent::Frozen | Intent::Deleted => Run::stopped(),
         },
         ..instance
     };
-    super::volume::check_usable(state, &new_instance, new_instance.run.intent == Intent::Running)?;
+    super::volume::check_usable(state, &new_instance, new_instance.desired_run.intent == Intent::Running)?;
     super::address::update_instance_addresses(state, &new_instance)?;
     super::copy::begin(state, &new_instance, incoming_snapshots);
     if let Origin::Image(fingerprint) = &new_instance.spec.origin {

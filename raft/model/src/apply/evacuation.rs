@@ -23,49 +23,56 @@ pub(super) fn set_order(
         Task::Evacuate(_) => Duty::Evacuated,
         Task::Restore => Duty::Active,
     };
-    member.order = Some(order);
-    member.planned.clone_from(planned_members);
+    member.evacuation_order = Some(order);
+    member.planned_members.clone_from(planned_members);
     Ok(())
 }
 
 /// Clears the completed order, which is identified by its time `ordered_at`.
 pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, ordered_at: Timestamp) -> Outcome {
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
-    if member.order.is_some_and(|order| order.at == ordered_at) {
-        member.order = None;
-        member.planned.clear();
+    if member.evacuation_order.is_some_and(|order| order.ordered_at == ordered_at) {
+        member.evacuation_order = None;
+        member.planned_members.clear();
     }
     Ok(())
 }
 
-/// Applies one step of an instance's evacuation. `step.expect` is the evacuation state that the step was planned for,
-/// `step.to` is the state after it, and `step.run` is a start or stop request. An evacuation refers to its order by the
+/// Applies one step of an instance's evacuation. `step.expected_evacuation` is the evacuation state that the step was planned for,
+/// `step.next_evacuation` is the state after it, and `step.run` is a start or stop request. An evacuation refers to its order by the
 /// order's time.
 pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &EvacuationStep) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
-    if old_instance.pending.evacuation != step.expect {
+    if old_instance.pending.evacuation != step.expected_evacuation {
         return Err(Rejected::Stale(format!("instance {} has gone on meanwhile", old_instance.name)));
     }
     if !matches!(old_instance.placement, Placement::On { .. }) {
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     }
     // A former leader that does not know of a later order must not start an evacuation.
-    let is_current_order =
-        |ordered_at: Timestamp| state.members.values().any(|m| m.order.is_some_and(|order| order.at == ordered_at));
-    let new_evacuation =
-        step.to.as_ref().filter(|next| step.expect.as_ref().is_none_or(|previous| previous.order != next.order));
-    if new_evacuation.is_some_and(|evacuation| !is_current_order(evacuation.order)) {
+    let is_current_order = |ordered_at: Timestamp| {
+        state.members.values().any(|m| m.evacuation_order.is_some_and(|order| order.ordered_at == ordered_at))
+    };
+    let new_evacuation = step
+        .next_evacuation
+        .as_ref()
+        .filter(|next| step.expected_evacuation.as_ref().is_none_or(|previous| previous.ordered_at != next.ordered_at));
+    if new_evacuation.is_some_and(|evacuation| !is_current_order(evacuation.ordered_at)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
     // `set_run` can refuse, so it must precede all other changes.
-    if let Some((intent, stop)) = step.run {
+    if let Some((intent, stop)) = step.run_request {
         set_run(state, id, intent, false, stop, step.at)?;
     }
     let mut instance = find_instance_mut(state, id)?;
-    if step.to.as_ref().is_some_and(|evacuation| matches!(evacuation.stage, Stage::Leaving { .. } | Stage::Returning)) {
-        instance.pending.move_failed = None;
+    if step
+        .next_evacuation
+        .as_ref()
+        .is_some_and(|evacuation| matches!(evacuation.stage, Stage::Leaving { .. } | Stage::Returning))
+    {
+        instance.pending.move_failure = None;
     }
-    instance.pending.evacuation = step.to.clone();
+    instance.pending.evacuation = step.next_evacuation.clone();
     drop(instance);
     // The mark is a volatile key that shows clients from which member the instance was evacuated.
     update_evacuation_mark(state, id)

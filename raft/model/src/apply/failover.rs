@@ -29,22 +29,21 @@ const FAILOVER_REASON: &str = "its member was lost, and another one has taken ov
 impl Change for FailoverCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
-            FailoverCommand::Begin { round, lease_ms } => begin_round(state, *round, *lease_ms),
-            FailoverCommand::Guard { id, epoch, on: is_guarded } => {
-                find_at_epoch(state, *id, *epoch)?.pending.guarded = is_guarded.then_some(*epoch);
+            FailoverCommand::BeginRound { round, max_lease_ms: lease_ms } => begin_round(state, *round, *lease_ms),
+            FailoverCommand::SetLeaseGuard { id, epoch, is_guarded } => {
+                find_at_epoch(state, *id, *epoch)?.pending.lease_guard_epoch = is_guarded.then_some(*epoch);
                 Ok(())
             }
-            FailoverCommand::Fence { node, at, planned: planned_members } => fence(state, *node, *at, planned_members),
+            FailoverCommand::Fence { node, at, planned_members } => fence(state, *node, *at, planned_members),
             FailoverCommand::TakeOver { id, epoch, to, round } => take_over(state, *id, *epoch, *to, *round),
-            FailoverCommand::Complete { id, target_epoch, snapshots, at } => {
+            FailoverCommand::Complete { id, target_epoch, kept_snapshots: snapshots, at } => {
                 complete_takeover(state, *id, *target_epoch, snapshots, *at)
             }
         }
     }
 
     fn feature_level(&self) -> u32 {
-        let is_planned =
-            matches!(self, FailoverCommand::Fence { planned: planned_members, .. } if !planned_members.is_empty());
+        let is_planned = matches!(self, FailoverCommand::Fence { planned_members, .. } if !planned_members.is_empty());
         if is_planned { LEVEL_11 } else { LEVEL_9 }
     }
 
@@ -54,7 +53,7 @@ impl Change for FailoverCommand {
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let is_back = |node: &&NodeId| !state.members.get(*node).is_some_and(|m| m.health != Health::Online);
-        if let Some(node) = state.failover.fenced.keys().find(is_back) {
+        if let Some(node) = state.failover.fenced_members.keys().find(is_back) {
             violations.push(format!("member {node} is fenced, and is online or does not exist"));
         }
     }
@@ -67,9 +66,9 @@ fn begin_round(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome
     }
     // Leases that an earlier leader granted may still be running, so a new term cannot shorten the lease time.
     let longest_lease_ms =
-        if round.term > current_failover.round.term { lease_ms.max(current_failover.lease_ms) } else { lease_ms };
+        if round.term > current_failover.round.term { lease_ms.max(current_failover.max_lease_ms) } else { lease_ms };
     state.failover.round = round;
-    state.failover.lease_ms = longest_lease_ms;
+    state.failover.max_lease_ms = longest_lease_ms;
     Ok(())
 }
 
@@ -83,9 +82,9 @@ fn fence(state: &mut ClusterState, node: NodeId, fenced_at: Timestamp, planned_m
             "member {name} is online: turn it off, and wait until it is shown as offline"
         )));
     }
-    state.failover.fenced.entry(node).or_insert(fenced_at);
+    state.failover.fenced_members.entry(node).or_insert(fenced_at);
     if let Some(member) = state.members.get_mut(&node) {
-        member.planned.clone_from(planned_members);
+        member.planned_members.clone_from(planned_members);
     }
     super::leftover::remove_deleted_on(state, node);
     Ok(())
@@ -96,7 +95,8 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
     // The leader proposes a takeover for each instance of a group, but the first one has already moved them all.
-    let group_move = state.instances.get(&id).filter(|lost_instance| !lost_instance.pending.moves_with.is_empty());
+    let group_move =
+        state.instances.get(&id).filter(|lost_instance| !lost_instance.pending.instances_moving_along.is_empty());
     let group_move = group_move.and_then(|lost_instance| lost_instance.placement.moving_to(target));
     if group_move
         .is_some_and(|current_move| current_move.epoch == epoch && current_move.stage() == Some(LiveStage::Lost))
@@ -107,9 +107,9 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
     let owner = lost_instance.placement.owner().filter(|(_, owner_epoch)| *owner_epoch == epoch).map(|(node, _)| node);
     let source = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", lost_instance.name)))?;
     let old_state = state.clone();
-    let group = old_state.group_of(&lost_instance);
+    let group = old_state.instance_group_of(&lost_instance);
     for instance in &group.instances {
-        if !(instance.is_guarded() || state.is_fenced(source)) {
+        if !(instance.is_lease_guarded() || state.is_fenced(source)) {
             return Err(Rejected::Busy(format!("instance {} may still run", instance.name)));
         }
         check_takeover(state, &find_active_instance(state, instance.id)?, target)?;
@@ -121,9 +121,9 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
     }
     let live = Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) });
     group_move::begin(state, &group, target, live, |instance| takeover_plan(&old_state, instance, target))?;
-    for paused_instance in group.instances.iter().filter(|instance| instance.run.intent == Intent::Frozen) {
+    for paused_instance in group.instances.iter().filter(|instance| instance.desired_run.intent == Intent::Frozen) {
         // The memory of the paused guest is lost, even if the takeover is aborted later.
-        find_instance_mut(state, paused_instance.id)?.run.intent = Intent::Running;
+        find_instance_mut(state, paused_instance.id)?.desired_run.intent = Intent::Running;
     }
     Ok(())
 }
@@ -148,13 +148,13 @@ fn check_takeover(state: &ClusterState, instance: &Instance, target: NodeId) -> 
 /// Returns the move plan of a takeover. Only the placement target changes: an instance that is pinned to a member is
 /// pinned to the new one, and an evacuated instance that returns to its original member gets its former target back.
 fn takeover_plan(state: &ClusterState, instance: &Instance, new_owner: NodeId) -> MovePlan {
-    let Instance { target, project, name, spec, pending, .. } = instance.clone();
+    let Instance { placement_target: target, project, name, spec, pending, .. } = instance.clone();
     let target = match (pending.evacuation, target, state.members.get(&new_owner)) {
-        (Some(evacuation), ..) if evacuation.origin == new_owner => evacuation.target,
+        (Some(evacuation), ..) if evacuation.origin_member == new_owner => evacuation.original_placement_target,
         (_, Target::Member(_), Some(member)) => Target::Member(member.name.clone()),
         (_, target, _) => target,
     };
-    MovePlan { target, project, name, spec }
+    MovePlan { placement_target: target, project, name, spec }
 }
 
 fn complete_takeover(
@@ -182,12 +182,12 @@ fn complete_takeover(
     // A shared volume loses no data. A restore or refresh of it may or may not have completed, so the new owner repeats
     // that job.
     for volume in group.volumes.iter().filter(|volume| !old_state.is_shared_volume(volume.id)) {
-        let mut epochs = state.abandoned_volumes.get(&volume.id).cloned().unwrap_or_default();
+        let mut epochs = state.abandoned_volume_epochs.get(&volume.id).cloned().unwrap_or_default();
         record_abandoned(&mut epochs, [volume.epoch]);
-        state.abandoned_volumes.insert(volume.id, epochs);
+        state.abandoned_volume_epochs.insert(volume.id, epochs);
         attached_move::continue_from_copy(state, volume, snapshots, FAILOVER_REASON);
     }
-    let mut moves = group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
+    let mut moves = group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.current_move()?)));
     moves.try_for_each(|(instance, instance_move)| continue_from_copy(state, instance, instance_move, snapshots))
 }
 
@@ -208,27 +208,28 @@ fn continue_from_copy(
     let id = old_instance.id;
     let is_copy = !state.is_shared_volume(old_instance.id);
     let mut instance = find_instance_mut(state, id)?;
-    if old_instance.starts_after_loss() {
-        instance.run.intent = Intent::Running;
+    if old_instance.starts_after_failover() {
+        instance.desired_run.intent = Intent::Running;
     }
     // An evacuated instance still belongs to its original member, and returns when that member is restored.
-    let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != current_move.to;
+    let is_away = |evacuation: &Evacuation| Some(evacuation.origin_member) != current_move.to;
     instance.pending.evacuation = old_instance.pending.evacuation.clone().filter(is_away);
     if is_copy {
-        // After a failed rebuild, the disk's epoch (`kept_root`) is older than the owner's.
+        // After a failed rebuild, the disk's epoch (`kept_root_epoch`) is older than the owner's.
         record_abandoned(
-            &mut instance.pending.abandoned,
-            old_instance.pending.kept_root.into_iter().chain([current_move.epoch]),
+            &mut instance.pending.abandoned_epochs,
+            old_instance.pending.kept_root_epoch.into_iter().chain([current_move.epoch]),
         );
     }
     let repeated_restore = if is_copy { None } else { old_instance.pending_restore() };
     if let Some(restore) = repeated_restore {
         // Restarting the guest is a separate request that follows the restore.
-        instance.pending.restore = Some(Restore { request: instance.run.request, ..restore });
-        instance.run.request += 1;
+        instance.pending.last_restore =
+            Some(Restore { request_number: instance.desired_run.request_number, ..restore });
+        instance.desired_run.request_number += 1;
     }
     drop(instance);
-    // Set or remove `volatile.evacuate.origin` accordingly.
+    // Set or remove `volatile.evacuate.origin_member` accordingly.
     update_evacuation_mark(state, id)?;
     if repeated_restore.is_none() {
         // Standby copies are not updated during a restore, so this copy has the content from before the restore.
@@ -243,9 +244,9 @@ fn continue_from_copy(
 
 /// Lifts the fence of a member that is online again or is being removed.
 pub(super) fn unfence(state: &mut ClusterState, node: NodeId) {
-    if state.failover.fenced.remove(&node).is_some()
+    if state.failover.fenced_members.remove(&node).is_some()
         && let Some(member) = state.members.get_mut(&node)
     {
-        member.planned.clear();
+        member.planned_members.clear();
     }
 }

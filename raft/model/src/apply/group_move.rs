@@ -18,7 +18,7 @@ pub(super) fn begin(
     live: Option<Live>,
     plan_move: impl Fn(&Instance) -> MovePlan,
 ) -> Outcome {
-    if let Some(why) = group.volumes.iter().find_map(|volume| state.name_conflict(target, volume)) {
+    if let Some(why) = group.volumes.iter().find_map(|volume| state.volume_name_conflict(target, volume)) {
         return Err(invalid("devices", why));
     }
     let epochs = group.volumes.iter().map(|volume| state.latest_epoch_of(volume));
@@ -32,8 +32,8 @@ pub(super) fn begin(
         }
         let mut instance = find_instance_mut(state, old_instance.id)?;
         instance.pending.highest_epoch = target_epoch;
-        instance.pending.move_failed = None;
-        instance.pending.moves_with =
+        instance.pending.move_failure = None;
+        instance.pending.instances_moving_along =
             group.instances.iter().map(|i| i.id).filter(|id| *id != old_instance.id).collect();
         let new_move =
             Move { from: source, epoch, to: Some(target), target_epoch, plan: plan_move(old_instance), live };
@@ -43,10 +43,12 @@ pub(super) fn begin(
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-    let route_of = |i: &Instance| i.placement.moving().map(|moving| (moving.from, moving.to, moving.target_epoch));
+    let route_of =
+        |i: &Instance| i.placement.current_move().map(|moving| (moving.from, moving.to, moving.target_epoch));
     for instance in state.instances.values() {
         let has_same_route = |other: &Instance| route_of(other).is_some() && route_of(other) == route_of(instance);
-        if !instance.pending.moves_with.iter().all(|id| state.instances.get(id).is_some_and(has_same_route)) {
+        if !instance.pending.instances_moving_along.iter().all(|id| state.instances.get(id).is_some_and(has_same_route))
+        {
             violations.push(format!("instance {} moves without the rest of its group", instance.name));
         }
     }

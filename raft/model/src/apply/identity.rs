@@ -66,7 +66,7 @@ impl Change for IdentityCommand {
                 state.tokens.retain(|_, token| !token.has_expired(*now));
                 Ok(())
             }
-            IdentityCommand::LimitTokens { expires_at } => {
+            IdentityCommand::SetMissingTokenExpiry { expires_at } => {
                 let unlimited_tokens = state.tokens.values().filter(|token| token.expires_at == Timestamp::NEVER);
                 let limited_tokens: Vec<Token> =
                     unlimited_tokens.map(|token| Token { expires_at: *expires_at, ..token.clone() }).collect();
@@ -75,7 +75,7 @@ impl Change for IdentityCommand {
                 }
                 Ok(())
             }
-            IdentityCommand::ReplaceCertificate { old, new, certificate } => {
+            IdentityCommand::ReplaceCertificate { old_fingerprint: old, new_fingerprint: new, certificate } => {
                 let old_certificate = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
                 if state.certificates.contains_key(new) {
                     return Err(already_exists("certificate", new));
@@ -95,7 +95,7 @@ impl Change for IdentityCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
-            IdentityCommand::LimitTokens { .. } => LEVEL_11,
+            IdentityCommand::SetMissingTokenExpiry { .. } => LEVEL_11,
             IdentityCommand::ReplaceCertificate { .. } => LEVEL_9,
             IdentityCommand::AddToken(_)
             | IdentityCommand::RevokeToken(_)
@@ -121,7 +121,7 @@ fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
     if let Grant::Join(name) = &token.grant {
         // A member that was admitted but has never responded does not reserve its name: the host that redeems the token
         // replaces it.
-        if state.members.values().any(|m| m.name == *name && !m.awaited) {
+        if state.members.values().any(|m| m.name == *name && !m.awaits_first_contact) {
             return Err(already_exists("member", name));
         }
         // A newer token for the same name replaces the older one: only one joiner can have the name.
@@ -171,13 +171,16 @@ mod tests {
         state.apply(&Command::Identity(IdentityCommand::AddCertificate(existing.clone()))).unwrap();
         let replace = |old: &str, new: &str| {
             Command::Identity(IdentityCommand::ReplaceCertificate {
-                old: name(old),
-                new: name(new),
+                old_fingerprint: name(old),
+                new_fingerprint: name(new),
                 certificate: "new".into(),
             })
         };
         state.feature_level = 2;
-        assert!(matches!(state.apply(&replace("a", "b")), Err(Rejected::FeatureLevel { needs: LEVEL_9, at: 2 })));
+        assert!(matches!(
+            state.apply(&replace("a", "b")),
+            Err(Rejected::FeatureLevel { required_level: LEVEL_9, current_level: 2 })
+        ));
         state.feature_level = LEVEL_9;
         assert!(state.apply(&replace("b", "c")).is_err(), "there is no such certificate");
         assert!(state.apply(&replace("a", "a")).is_err(), "it exists already");

@@ -1,7 +1,7 @@
 //! Applies the commands for images and their aliases.
 //!
 //! A holder is a member that stores the files of an image. All projects that have an image share its files, so all
-//! images with the same fingerprint have the same holders. An image's `tenant` is the project in which a restricted
+//! images with the same fingerprint have the same holders. An image's `tenant_project` is the project in which a restricted
 //! client added it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ impl Change for ImageCommand {
             }
             ImageCommand::SetAlias { alias, replace } => set_alias(state, alias, *replace),
             ImageCommand::RemoveAlias(id) => {
-                if state.aliases.remove(id) {
+                if state.image_aliases.remove(id) {
                     Ok(())
                 } else {
                     Err(not_found("image alias", &id.name))
@@ -81,7 +81,7 @@ impl Change for ImageCommand {
         // Members of level 1 only know images of the default project.
         let level_for = |project: &ProjectName| 1 + u32::from(!project.is_default());
         match self {
-            ImageCommand::Add(image) if image.tenant.is_some() => LEVEL_10,
+            ImageCommand::Add(image) if image.tenant_project.is_some() => LEVEL_10,
             ImageCommand::Add(image) if image.needs_level_2() => 2,
             ImageCommand::Add(image) => level_for(&image.project),
             ImageCommand::Update { image: id, .. } | ImageCommand::Remove(id) => level_for(&id.project),
@@ -104,7 +104,7 @@ impl Change for ImageCommand {
             object_type: "image",
             collection: "images",
             name: image.fingerprint.to_string(),
-            removal: Some(ImageCommand::Remove(image.id())),
+            removal_command: Some(ImageCommand::Remove(image.id())),
         };
         state.images_of(project).map(to_object).collect()
     }
@@ -126,7 +126,7 @@ impl Change for ImageCommand {
                 violations.push(format!("image {id} has the files of another, and other holders"));
             }
         }
-        for (id, alias) in state.aliases.iter() {
+        for (id, alias) in state.image_aliases.iter() {
             if *id != alias.id() {
                 violations.push(format!("alias {id} is kept under another name, or in another project"));
             }
@@ -170,7 +170,7 @@ pub(super) fn record_use(
 }
 
 fn find_holders(state: &ClusterState, fingerprint: &Fingerprint) -> Result<BTreeSet<NodeId>, Rejected> {
-    let image = state.image_with(fingerprint).ok_or_else(|| not_found("image", fingerprint))?;
+    let image = state.image_with_fingerprint(fingerprint).ok_or_else(|| not_found("image", fingerprint))?;
     Ok(image.holders.clone())
 }
 
@@ -194,7 +194,7 @@ pub(super) fn check_no_only_copy(state: &ClusterState, node: NodeId) -> Outcome 
         return Ok(());
     }
     let describe_image = |image: &&Image| {
-        let name = match state.aliases.values().find(|alias| alias.image() == image.id()) {
+        let name = match state.image_aliases.values().find(|alias| alias.image() == image.id()) {
             Some(alias) => alias.name.as_str(),
             None => &image.fingerprint.as_str()[..SHORT_FINGERPRINT_LENGTH],
         };
@@ -219,7 +219,8 @@ fn check_member_exists(state: &ClusterState, node: NodeId) -> Outcome {
 fn add(state: &mut ClusterState, image: &Image) -> Outcome {
     // The project must exist, and have its own images instead of those of the default project.
     own::check(state, &image.project)?;
-    if let Some(missing_project) = image.tenant.as_ref().filter(|tenant| !state.projects.contains_key(*tenant)) {
+    if let Some(missing_project) = image.tenant_project.as_ref().filter(|tenant| !state.projects.contains_key(*tenant))
+    {
         return Err(not_found("project", missing_project));
     }
     if state.images.contains_key(&image.id()) {
@@ -232,7 +233,7 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
         check_member_exists(state, *holder)?;
     }
     let mut holders = image.holders.clone();
-    if let Some(existing_image) = state.image_with(&image.fingerprint) {
+    if let Some(existing_image) = state.image_with_fingerprint(&image.fingerprint) {
         // The fingerprint covers the bytes of all files together: the same bytes, split differently, are another image.
         if existing_image.format != image.format {
             return Err(invalid("fingerprint", "the cluster has these bytes as an image that is divided otherwise"));
@@ -246,7 +247,7 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
 
 /// Removes an image and the aliases that point to it.
 pub(super) fn remove_with_aliases(state: &mut ClusterState, id: &ImageKey) {
-    state.aliases.retain(|_, alias| alias.image() != *id);
+    state.image_aliases.retain(|_, alias| alias.image() != *id);
     state.images.remove(id);
 }
 
@@ -254,21 +255,21 @@ fn set_alias(state: &mut ClusterState, alias: &Alias, replace: bool) -> Outcome 
     if !state.images.contains_key(&alias.image()) {
         return Err(not_found("image", &alias.target));
     }
-    if !replace && state.aliases.contains_key(&alias.id()) {
+    if !replace && state.image_aliases.contains_key(&alias.id()) {
         return Err(already_exists("image alias", &alias.name));
     }
-    state.aliases.insert(alias.id(), alias.clone());
+    state.image_aliases.insert(alias.id(), alias.clone());
     Ok(())
 }
 
 fn rename_alias(state: &mut ClusterState, id: &AliasKey, to: &AliasName) -> Outcome {
-    let Some(alias) = state.aliases.get(id).cloned() else { return Err(not_found("image alias", &id.name)) };
+    let Some(alias) = state.image_aliases.get(id).cloned() else { return Err(not_found("image alias", &id.name)) };
     let renamed_alias = Alias { name: to.clone(), ..alias };
-    if state.aliases.contains_key(&renamed_alias.id()) {
+    if state.image_aliases.contains_key(&renamed_alias.id()) {
         return Err(already_exists("image alias", to));
     }
-    state.aliases.remove(id);
-    state.aliases.insert(renamed_alias.id(), renamed_alias);
+    state.image_aliases.remove(id);
+    state.image_aliases.insert(renamed_alias.id(), renamed_alias);
     Ok(())
 }
 
@@ -298,22 +299,22 @@ pub(super) fn rename_project(state: &mut ClusterState, name: &ProjectName, to: &
         let image = Image { project: to.clone(), ..image };
         state.images.insert(image.id(), image);
     }
-    let aliases: Vec<Alias> = state.aliases.values().filter(|alias| alias.project == *name).cloned().collect();
+    let aliases: Vec<Alias> = state.image_aliases.values().filter(|alias| alias.project == *name).cloned().collect();
     for alias in aliases {
-        state.aliases.remove(&alias.id());
+        state.image_aliases.remove(&alias.id());
         let alias = Alias { project: to.clone(), ..alias };
-        state.aliases.insert(alias.id(), alias);
+        state.image_aliases.insert(alias.id(), alias);
     }
 }
 
 /// Updates the images that a tenant has added, after its project was renamed or removed.
 pub(super) fn change_tenant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
     let tenant_images: Vec<Image> =
-        state.images.values().filter(|i| i.tenant.as_ref() == Some(name)).cloned().collect();
+        state.images.values().filter(|i| i.tenant_project.as_ref() == Some(name)).cloned().collect();
     for image in tenant_images {
         // The tenant chose the image server. Once its project is removed, nothing would restrict later downloads, so
         // automatic updates end.
         let auto_update = image.auto_update && to.is_some();
-        state.images.insert(image.id(), Image { tenant: to.cloned(), auto_update, ..image });
+        state.images.insert(image.id(), Image { tenant_project: to.cloned(), auto_update, ..image });
     }
 }

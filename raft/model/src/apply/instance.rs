@@ -19,27 +19,29 @@ impl Change for InstanceCommand {
             InstanceCommand::Create(instance) => super::create::create(state, instance),
             InstanceCommand::CreateOn { instance, node } => create_on(state, instance, *node),
             InstanceCommand::Place { id, node, epoch } => place(state, *id, *node, *epoch),
-            InstanceCommand::Choose { id, epoch: Epoch(1), node, why } => place_new(state, *id, *node, why),
-            InstanceCommand::Choose { id, epoch, node, why } => {
+            InstanceCommand::ChooseMember { id, epoch: Epoch(1), node, why } => place_new(state, *id, *node, why),
+            InstanceCommand::ChooseMember { id, epoch, node, why } => {
                 super::relocate::assign_target(state, *id, *epoch, *node, why)
             }
             InstanceCommand::RefusePlacement { id, reason } => {
                 let mut instance = find_instance_mut(state, *id)?;
-                if let Placement::Unplaced { refused } = &mut instance.placement {
+                if let Placement::Unplaced { refusal: refused } = &mut instance.placement {
                     *refused = Some(reason.clone());
                 }
                 Ok(())
             }
-            InstanceCommand::UpdateSpec { id, expect, spec } => update_spec(state, *id, *expect, spec),
+            InstanceCommand::UpdateSpec { id, expected_generation: expect, spec } => {
+                update_spec(state, *id, *expect, spec)
+            }
             InstanceCommand::Rename { id, name } => rename(state, *id, name),
-            InstanceCommand::SetRun { id, intent, restart, stop, at: timestamp } => {
+            InstanceCommand::SetRun { id, intent, restart, stop_mode: stop, at: timestamp } => {
                 set_run(state, *id, *intent, *restart, *stop, *timestamp)
             }
             InstanceCommand::Report { id, report } => {
                 accept_report(state, *id, report).and_then(|()| update_saved_memory_size(state, *id))
             }
             InstanceCommand::Forget { id, epoch } => remove_deleted(state, *id, *epoch),
-            InstanceCommand::SetVolatile { id, epoch, set: changes } => {
+            InstanceCommand::SetVolatile { id, epoch, changes } => {
                 let mut instance = find_at_epoch(state, *id, *epoch)?;
                 for (key, value) in
                     changes.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
@@ -52,13 +54,20 @@ impl Change for InstanceCommand {
                 drop(instance);
                 update_saved_memory_size(state, *id)
             }
-            InstanceCommand::Restore { id, snapshot, spec, stop } => {
+            InstanceCommand::Restore { id, snapshot, spec, stop_mode: stop } => {
                 super::restore::begin(state, *id, *snapshot, spec, *stop)
             }
-            InstanceCommand::Move { id, to, plan, expect } => {
+            InstanceCommand::Move { id, to, plan, expected_generation: expect } => {
                 super::relocate::begin(state, *id, *to, plan, None, *expect)
             }
-            InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms, may_restart } => {
+            InstanceCommand::MoveRunning {
+                id,
+                to,
+                plan,
+                expected_generation: expect,
+                cutover_budget_ms: budget_ms,
+                may_restart,
+            } => {
                 let live = Live::new(*budget_ms, *may_restart);
                 super::relocate::begin(state, *id, *to, plan, Some(live), *expect)
             }
@@ -75,21 +84,28 @@ impl Change for InstanceCommand {
                 super::relocate::abort(state, *id, *target_epoch, reason)
             }
             InstanceCommand::Evacuate { id, step } => super::evacuation::apply_step(state, *id, step),
-            InstanceCommand::Rebuild { id, spec, snapshots_too, at: timestamp, expect } => {
-                super::rebuild::begin(state, *id, spec, *snapshots_too, *timestamp, *expect)
-            }
+            InstanceCommand::Rebuild {
+                id,
+                spec,
+                deletes_snapshots: snapshots_too,
+                at: timestamp,
+                expected_generation: expect,
+            } => super::rebuild::begin(state, *id, spec, *snapshots_too, *timestamp, *expect),
             InstanceCommand::AbortRebuild { id, report } => super::rebuild::abort(state, *id, report),
             InstanceCommand::Import { instance, snapshots } | InstanceCommand::Recover { instance, snapshots } => {
                 super::create::import(state, instance, snapshots)
             }
-            InstanceCommand::Refresh { id, source, obsolete, expect } => {
+            InstanceCommand::Refresh { id, source, obsolete_snapshots: obsolete, expected_generation: expect } => {
                 super::refresh::begin(state, *id, source, obsolete, *expect)
             }
-            InstanceCommand::Receive { id, request, snapshots, obsolete } => {
-                super::refresh::begin_external(state, *id, *request, snapshots, obsolete)
-            }
+            InstanceCommand::RefreshFromExternal {
+                id,
+                request_number: request,
+                snapshots,
+                obsolete_snapshots: obsolete,
+            } => super::refresh::begin_external(state, *id, *request, snapshots, obsolete),
             InstanceCommand::SetStandbys { id, nodes } => super::standby::set(state, *id, nodes),
-            InstanceCommand::SetRunAndMemory { id, intent, memory, at: timestamp } => {
+            InstanceCommand::SetRunAndMemory { id, intent, memory_action: memory, at: timestamp } => {
                 super::run::set_run_and_memory(state, *id, *intent, *memory, *timestamp)
             }
         }
@@ -98,9 +114,11 @@ impl Change for InstanceCommand {
     /// Returns the lowest feature level that supports the command. `since` returns that level for a value in it.
     fn feature_level(&self) -> u32 {
         match self {
-            InstanceCommand::Create(instance) => instance.name.since().max(instance.spec.origin.since()),
+            InstanceCommand::Create(instance) => {
+                instance.name.since().max(instance.spec.origin.required_feature_level())
+            }
             InstanceCommand::CreateOn { .. } => LEVEL_9,
-            InstanceCommand::Recover { .. } | InstanceCommand::Choose { .. } => LEVEL_10,
+            InstanceCommand::Recover { .. } | InstanceCommand::ChooseMember { .. } => LEVEL_10,
             InstanceCommand::Rename { name, .. } => name.since(),
             InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
             InstanceCommand::Place { .. }
@@ -109,17 +127,17 @@ impl Change for InstanceCommand {
             | InstanceCommand::SetRun { .. }
             | InstanceCommand::Forget { .. }
             | InstanceCommand::SetVolatile { .. } => 1,
-            InstanceCommand::Report { report, .. } => report.since(),
-            InstanceCommand::AbortMove { reason, .. } => reason.since().max(2),
+            InstanceCommand::Report { report, .. } => report.required_feature_level(),
+            InstanceCommand::AbortMove { reason, .. } => reason.required_feature_level().max(2),
             InstanceCommand::Restore { .. }
             | InstanceCommand::AssignMove { .. }
             | InstanceCommand::CommitMove { .. }
             | InstanceCommand::Evacuate { .. } => 2,
-            InstanceCommand::Rebuild { spec, .. } => spec.origin.since().max(2),
-            InstanceCommand::AbortRebuild { report, .. } => report.since().max(LEVEL_9),
+            InstanceCommand::Rebuild { spec, .. } => spec.origin.required_feature_level().max(2),
+            InstanceCommand::AbortRebuild { report, .. } => report.required_feature_level().max(LEVEL_9),
             InstanceCommand::Import { .. }
             | InstanceCommand::Refresh { .. }
-            | InstanceCommand::Receive { .. }
+            | InstanceCommand::RefreshFromExternal { .. }
             | InstanceCommand::MoveRunning { .. }
             | InstanceCommand::AdvanceMove { .. }
             | InstanceCommand::SetStandbys { .. }
@@ -138,7 +156,7 @@ impl Change for InstanceCommand {
                 Scope::Project(plan.project.clone())
             }
             InstanceCommand::CommitMove { id, .. } => {
-                let plan = state.instances.get(id).and_then(|i| i.placement.moving()).map(|m| &m.plan);
+                let plan = state.instances.get(id).and_then(|i| i.placement.current_move()).map(|m| &m.plan);
                 plan.map_or(Scope::Nothing, |plan| Scope::Project(plan.project.clone()))
             }
             InstanceCommand::UpdateSpec { id, .. }
@@ -148,8 +166,10 @@ impl Change for InstanceCommand {
                 None => Scope::Nothing,
             },
             InstanceCommand::Refresh { id, .. }
-            | InstanceCommand::Receive { id, .. }
-            | InstanceCommand::SetRunAndMemory { id, memory: Memory::Save, .. } => Scope::of_volume_data(state, *id),
+            | InstanceCommand::RefreshFromExternal { id, .. }
+            | InstanceCommand::SetRunAndMemory { id, memory_action: Memory::Save, .. } => {
+                Scope::of_volume_data(state, *id)
+            }
             InstanceCommand::Place { .. }
             | InstanceCommand::RefusePlacement { .. }
             | InstanceCommand::Rename { .. }
@@ -158,7 +178,7 @@ impl Change for InstanceCommand {
             | InstanceCommand::Forget { .. }
             | InstanceCommand::SetVolatile { .. }
             | InstanceCommand::AssignMove { .. }
-            | InstanceCommand::Choose { .. }
+            | InstanceCommand::ChooseMember { .. }
             | InstanceCommand::AdvanceMove { .. }
             | InstanceCommand::AbortMove { .. }
             | InstanceCommand::Evacuate { .. }
@@ -186,14 +206,14 @@ impl Change for InstanceCommand {
             | InstanceCommand::Forget { .. }
             | InstanceCommand::SetVolatile { .. }
             | InstanceCommand::AssignMove { .. }
-            | InstanceCommand::Choose { .. }
+            | InstanceCommand::ChooseMember { .. }
             | InstanceCommand::AdvanceMove { .. }
             | InstanceCommand::CommitMove { .. }
             | InstanceCommand::AbortMove { .. }
             | InstanceCommand::Evacuate { .. }
             | InstanceCommand::AbortRebuild { .. }
             | InstanceCommand::Refresh { .. }
-            | InstanceCommand::Receive { .. }
+            | InstanceCommand::RefreshFromExternal { .. }
             | InstanceCommand::SetStandbys { .. }
             | InstanceCommand::SetRunAndMemory { .. } => None,
         }
@@ -205,7 +225,7 @@ impl Change for InstanceCommand {
             object_type: "instance",
             collection: "instances",
             name: instance.name.to_string(),
-            removal: None,
+            removal_command: None,
         };
         state.instances.values().filter(|i| i.project == *project).map(to_object).collect()
     }
@@ -235,7 +255,7 @@ fn place_new(state: &mut ClusterState, id: InstanceId, node: NodeId, why: &str) 
     place(state, id, node, Epoch(1))?;
     if state.feature_level >= LEVEL_10 {
         let mut instance = find_instance_mut(state, id)?;
-        instance.pending.placed = Some(Placed::at_creation(&instance, why));
+        instance.pending.placement_reason = Some(Placed::at_creation(&instance, why));
     }
     Ok(())
 }
@@ -266,7 +286,7 @@ fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generati
     let old_instance = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
     check_generation("instance", expect, old_instance.generation)?;
     let old_instance = find_active_instance(state, id)?;
-    if old_instance.pending.former_spec.is_some() {
+    if old_instance.pending.spec_before_restore.is_some() {
         // A failed restore reverts the configuration, which would discard this edit.
         return Err(Rejected::Busy(format!("instance {} is being restored", old_instance.name)));
     }
@@ -283,7 +303,8 @@ fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outc
     if let Placement::Moving(current_move) = &old_instance.placement {
         return Err(current_move.busy_error(&old_instance.name));
     }
-    if old_instance.run.intent != Intent::Stopped && old_instance.phase() != Some(Phase::Stopped) || old_instance.runs()
+    if old_instance.desired_run.intent != Intent::Stopped && old_instance.phase() != Some(Phase::Stopped)
+        || old_instance.is_running_or_frozen()
     {
         return Err(Rejected::Busy(format!("instance {} must be stopped to be renamed", old_instance.name)));
     }
@@ -298,18 +319,18 @@ fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outc
     instance.generation = instance.generation.next();
     drop(instance);
     // Drops the cloud-init instance ID, so that the guest applies its new host name.
-    super::renamed::instance(state, id);
+    super::renamed::reset_cloud_init_id(state, id);
     Ok(())
 }
 
 /// Removes the record of a deleted instance, or of its leftover disk, after the owner has destroyed it.
 fn remove_deleted(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
     if !state.instances.contains_key(&id) {
-        state.leftovers.remove(&id);
+        state.leftover_root_disks.remove(&id);
         return Ok(());
     }
     let instance = find_at_epoch(state, id, epoch)?;
-    if instance.run.intent != Intent::Deleted {
+    if instance.desired_run.intent != Intent::Deleted {
         return Err(Rejected::Busy(format!("instance {} is not being deleted", instance.name)));
     }
     drop(instance);

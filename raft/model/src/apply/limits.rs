@@ -28,7 +28,7 @@ pub(super) fn record_retained(old_state: &ClusterState, state: &mut ClusterState
     let retained_by_instance: Vec<_> = candidates.into_iter().filter_map(retained_resources).collect();
     for (id, retained) in retained_by_instance {
         if let Some(mut instance) = state.instances.get_mut(&id) {
-            instance.pending.retained = Some(retained);
+            instance.pending.retained_resources = Some(retained);
         }
     }
 }

@@ -25,7 +25,7 @@ fn find_logical_network(state: &ClusterState, id: &NetworkKey) -> Result<Network
 
 /// Stores the changed network, if it is valid.
 fn validate_and_store(state: &mut ClusterState, network: Network) -> Outcome {
-    check::network(state, &network)?;
+    check::check_network(state, &network)?;
     state.networks.insert(network.id(), network);
     Ok(())
 }
@@ -45,8 +45,9 @@ fn find_forwarding_network(state: &ClusterState, id: &NetworkKey) -> Result<Netw
 
 pub(super) fn put_forward(state: &mut ClusterState, id: &NetworkKey, forward: &Forward, expect: Expect) -> Outcome {
     let mut network = find_forwarding_network(state, id)?;
-    let old_forward = network.forwards.get(&forward.listen);
-    let generation = next_generation("network forward", forward.listen, old_forward.map(|f| f.generation), expect)?;
+    let old_forward = network.forwards.get(&forward.listen_address);
+    let generation =
+        next_generation("network forward", forward.listen_address, old_forward.map(|f| f.generation), expect)?;
     // A forward that an earlier release stored with a port to its default target may keep that port.
     if state.feature_level >= LEVEL_9
         && let Some(port_index) = forward.port_to_default_target()
@@ -59,7 +60,7 @@ pub(super) fn put_forward(state: &mut ClusterState, id: &NetworkKey, forward: &F
         let taken_error = |why| Rejected::Taken(format!("listen_address: {why}"));
         listen::check_free_for_bridge(state, &network, forward).map_err(taken_error)?;
     }
-    network.forwards.insert(forward.listen, Forward { generation, ..forward.clone() });
+    network.forwards.insert(forward.listen_address, Forward { generation, ..forward.clone() });
     validate_and_store(state, network)
 }
 
@@ -72,7 +73,7 @@ pub(super) fn remove_forward(state: &mut ClusterState, id: &NetworkKey, ip: IpAd
 
 pub(super) fn put_balancer(state: &mut ClusterState, id: &NetworkKey, balancer: &Balancer, expect: Expect) -> Outcome {
     let mut network = find_logical_network(state, id)?;
-    let listen = balancer.listen;
+    let listen = balancer.listen_address;
     let old_generation = network.balancers.get(&listen).map(|b| b.generation);
     let generation = next_generation("network load balancer", listen, old_generation, expect)?;
     network.balancers.insert(listen, Balancer { generation, ..balancer.clone() });
@@ -100,7 +101,7 @@ pub(super) fn put_peer(state: &mut ClusterState, id: &NetworkKey, peer: &Peer, e
 pub(super) fn remove_peer(state: &mut ClusterState, id: &NetworkKey, peer: &PeerName) -> Outcome {
     let mut network = find_logical_network(state, id)?;
     remove_entry("network peer", &mut network.peers, peer)?;
-    if let Some(user) = state.acls_naming_peer(id, Some(peer)).first() {
+    if let Some(user) = state.acl_urls_naming_peer(id, Some(peer)).first() {
         return Err(Rejected::Busy(format!("network peer {peer} is used by {user}")));
     }
     state.networks.insert(id.clone(), network);
@@ -124,7 +125,7 @@ mod tests {
         let id = bridge.id();
         state.networks.insert(id.clone(), bridge);
         let to = |target: &str| Forward {
-            listen: "192.0.2.1".parse().unwrap(),
+            listen_address: "192.0.2.1".parse().unwrap(),
             description: String::new(),
             config: map(&[("target_address", "10.1.0.5")]),
             ports: vec![ForwardPort {

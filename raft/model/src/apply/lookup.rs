@@ -36,7 +36,7 @@ pub(super) fn find_active_instance(state: &ClusterState, id: InstanceId) -> Resu
     if let Placement::Moving(current_move) = &instance.placement {
         return Err(current_move.busy_error(&instance.name));
     }
-    match instance.run.intent {
+    match instance.desired_run.intent {
         Intent::Deleted => Err(Rejected::Busy(format!("instance {} is being deleted", instance.name))),
         Intent::Stopped | Intent::Running | Intent::Frozen => Ok(instance.clone()),
     }

@@ -24,7 +24,7 @@ impl Change for MemberCommand {
                 let member = find_member_mut(state, *id)?;
                 member.announced = announcement.as_ref().clone();
                 // The member has responded, so it is no longer awaited after its admission.
-                member.awaited = false;
+                member.awaits_first_contact = false;
                 Ok(())
             }
             MemberCommand::Update { id, failure_domain, description, groups, config, roles } => {
@@ -42,7 +42,7 @@ impl Change for MemberCommand {
             MemberCommand::Rename { id, name } => {
                 check_name_free(state, name)?;
                 let old_name = std::mem::replace(&mut find_member_mut(state, *id)?.name, name.clone());
-                super::renamed::member(state, old_name, name);
+                super::renamed::update_member_references(state, old_name, name);
                 Ok(())
             }
             MemberCommand::SetDuty { id, duty } => {
@@ -69,24 +69,28 @@ impl Change for MemberCommand {
             MemberCommand::RenameGroup { name, to } => rename_group(state, name, to),
             MemberCommand::RemoveGroup(name) => remove_group(state, name),
             // An order is a request to evacuate or restore the member.
-            MemberCommand::Order { id, order, planned: planned_members } => {
+            MemberCommand::OrderEvacuationOrRestore { id, order, planned_members } => {
                 super::evacuation::set_order(state, *id, *order, planned_members)
             }
-            MemberCommand::OrderDone { id, at: timestamp } => super::evacuation::complete_order(state, *id, *timestamp),
+            MemberCommand::OrderDone { id, ordered_at: timestamp } => {
+                super::evacuation::complete_order(state, *id, *timestamp)
+            }
         }
     }
 
     fn feature_level(&self) -> u32 {
         match self {
-            MemberCommand::Order { planned, .. } if !planned.is_empty() => LEVEL_11,
+            MemberCommand::OrderEvacuationOrRestore { planned_members: planned, .. } if !planned.is_empty() => LEVEL_11,
             MemberCommand::Update { roles: Some(_), .. }
-            | MemberCommand::Order { .. }
+            | MemberCommand::OrderEvacuationOrRestore { .. }
             | MemberCommand::OrderDone { .. } => 2,
-            MemberCommand::Announce { announcement, .. } if announcement.cpu.is_some() => LEVEL_10,
+            MemberCommand::Announce { announcement, .. } if announcement.best_vm_cpu.is_some() => LEVEL_10,
             MemberCommand::AddGroup(group) if !group.config.is_empty() => LEVEL_10,
             MemberCommand::UpdateGroup { config: Some(_), .. } => LEVEL_10,
-            // `offer` lists the member's VM capabilities, and `emulates` says that its VMs are emulated.
-            MemberCommand::Announce { announcement, .. } if announcement.offer.is_some() || announcement.emulates => {
+            // `vm_capabilities` lists the member's VM capabilities, and `emulates_vms` says that its VMs are emulated.
+            MemberCommand::Announce { announcement, .. }
+                if announcement.vm_capabilities.is_some() || announcement.emulates_vms =>
+            {
                 LEVEL_9
             }
             MemberCommand::Join { .. }
@@ -113,13 +117,13 @@ impl Change for MemberCommand {
         }
         let mut names = BTreeSet::new();
         for (id, member) in state.members.iter() {
-            if *id != member.id || id.0 == 0 || id.0 >= state.next_node {
+            if *id != member.id || id.0 == 0 || id.0 >= state.next_node_id {
                 violations.push(format!("member {id} has an id that the counter has not given out"));
             }
             if !names.insert(member.name.clone()) {
                 violations.push(format!("two members are called {}", member.name));
             }
-            if let Some(group) = member.groups.iter().find(|g| !state.groups.contains_key(*g)) {
+            if let Some(group) = member.groups.iter().find(|g| !state.cluster_groups.contains_key(*g)) {
                 violations.push(format!("member {} is in group {group}, which does not exist", member.name));
             }
         }
@@ -142,9 +146,9 @@ impl ClusterState {
             )));
         }
         let instance_with_standby =
-            self.undeleted_instances_on(id).find(|instance| self.standbys.contains_key(&instance.id));
+            self.undeleted_instances_on(id).find(|instance| self.standby_members.contains_key(&instance.id));
         match instance_with_standby.zip(self.members.get(&id)) {
-            Some((instance, Member { name, .. })) if !self.failover.fenced.contains_key(&id) => {
+            Some((instance, Member { name, .. })) if !self.failover.fenced_members.contains_key(&id) => {
                 Err(Rejected::Taken(format!(
                     "instance {} would be lost with its standby copy: once {name} is off and shown as offline, run \
                      `basalt cluster fence {name}` first; or delete the instance",
@@ -165,7 +169,7 @@ fn check_name_free(state: &ClusterState, name: &MemberName) -> Outcome {
 }
 
 fn check_groups_exist(state: &ClusterState, groups: &BTreeSet<GroupName>) -> Outcome {
-    match groups.iter().find(|g| !state.groups.contains_key(*g)) {
+    match groups.iter().find(|g| !state.cluster_groups.contains_key(*g)) {
         Some(missing_group) => Err(not_found("cluster group", missing_group)),
         None => Ok(()),
     }
@@ -185,15 +189,19 @@ fn join(
         Grant::Trust { .. } => return Err(Rejected::Token("it grants client trust, not membership".into())),
     }
     state.check_no_ca_rotation()?;
-    if member.id.0 != state.next_node {
-        return Err(Rejected::Stale(format!("the next member's id is {}", state.next_node)));
+    if member.id.0 != state.next_node_id {
+        return Err(Rejected::Stale(format!("the next member's id is {}", state.next_node_id)));
     }
     if member.announced.feature_level < state.feature_level {
-        return Err(Rejected::FeatureLevel { needs: state.feature_level, at: member.announced.feature_level });
+        return Err(Rejected::FeatureLevel {
+            required_level: state.feature_level,
+            current_level: member.announced.feature_level,
+        });
     }
-    // A host may have died before it learned that it was admitted, so that it is still `awaited`. The next host that
+    // A host may have died before it learned that it was admitted, so that it is still `awaits_first_contact`. The next host that
     // joins with the same name replaces it.
-    let abandoned_joiner = state.members.values().find(|m| m.name == member.name && m.awaited).map(|m| m.id);
+    let abandoned_joiner =
+        state.members.values().find(|m| m.name == member.name && m.awaits_first_contact).map(|m| m.id);
     if abandoned_joiner.is_none() {
         check_name_free(state, &member.name)?;
     }
@@ -208,10 +216,10 @@ fn join(
         remove(state, abandoned_joiner, true)?;
     }
     state.tokens.remove(&token);
-    state.next_node += 1;
+    state.next_node_id += 1;
     let mut member = member.clone();
     if state.feature_level >= LEVEL_11 && member.groups.is_empty() {
-        member.groups.extend(state.groups.keys().find(|name| name.as_str() == DEFAULT_GROUP).cloned());
+        member.groups.extend(state.cluster_groups.keys().find(|name| name.as_str() == DEFAULT_GROUP).cloned());
     }
     state.members.insert(member.id, member);
     Ok(())
@@ -224,7 +232,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     if state.members.len() == 1 {
         return Err(Rejected::Busy("the last member cannot be removed".into()));
     }
-    let instances: Vec<_> = state.assigned_to(id).cloned().collect();
+    let instances: Vec<_> = state.instances_owned_by(id).cloned().collect();
     if let (false, Some(first_instance)) = (force, instances.first()) {
         return Err(Rejected::Busy(format!(
             "the member still holds {} instance(s), among them {}: move or delete them, or use force to forget them",
@@ -244,9 +252,10 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     if !force && state.feature_level >= LEVEL_9 {
         super::image::check_no_only_copy(state, id)?;
     }
-    let lost_volumes = instances.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
+    let lost_volumes =
+        instances.iter().filter(|i| i.desired_run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
     let lost_volumes: Vec<VolumeId> =
-        lost_volumes.chain(volumes.iter().filter(|v| v.holds_name()).map(|v| v.id)).collect();
+        lost_volumes.chain(volumes.iter().filter(|v| v.is_not_being_deleted()).map(|v| v.id)).collect();
     for instance in instances {
         removal::remove(state, instance.id);
     }
@@ -289,7 +298,7 @@ fn record_lost_volumes(state: &mut ClusterState, volumes: Vec<VolumeId>) {
     if state.feature_level < LEVEL_9 {
         return;
     }
-    let ClusterState { lost_volumes, tombstones, volume_tombstones, .. } = state;
+    let ClusterState { lost_volumes, instance_tombstones: tombstones, volume_tombstones, .. } = state;
     lost_volumes.retain(|id, ()| tombstones.contains_key(&InstanceId(id.0)) || volume_tombstones.contains_key(id));
     for id in volumes {
         lost_volumes.insert(id, ());
@@ -297,10 +306,10 @@ fn record_lost_volumes(state: &mut ClusterState, volumes: Vec<VolumeId>) {
 }
 
 fn add_group(state: &mut ClusterState, group: &Group) -> Outcome {
-    if state.groups.contains_key(&group.name) {
+    if state.cluster_groups.contains_key(&group.name) {
         return Err(already_exists("cluster group", &group.name));
     }
-    state.groups.insert(group.name.clone(), group.clone());
+    state.cluster_groups.insert(group.name.clone(), group.clone());
     Ok(())
 }
 
@@ -313,7 +322,7 @@ fn update_group(
 ) -> Outcome {
     // The default group has no record until it is first changed, and contains all members until then.
     let is_first_change = state.feature_level >= LEVEL_11 && state.is_implicit_default_group(name.as_str());
-    let config = match state.groups.get(name) {
+    let config = match state.cluster_groups.get(name) {
         Some(old_group) => config.unwrap_or(&old_group.config).clone(),
         None if is_first_change => config.cloned().unwrap_or_default(),
         None => return Err(not_found("cluster group", name)),
@@ -328,33 +337,33 @@ fn update_group(
     } else if is_first_change {
         set_membership(state, name, |_| true);
     }
-    state.groups.insert(name.clone(), Group { name: name.clone(), description: description.into(), config });
+    state.cluster_groups.insert(name.clone(), Group { name: name.clone(), description: description.into(), config });
     Ok(())
 }
 
 fn rename_group(state: &mut ClusterState, name: &GroupName, to: &GroupName) -> Outcome {
-    let Some(group) = state.groups.get(name).cloned() else { return Err(not_found("cluster group", name)) };
-    if state.groups.contains_key(to) {
+    let Some(group) = state.cluster_groups.get(name).cloned() else { return Err(not_found("cluster group", name)) };
+    if state.cluster_groups.contains_key(to) {
         return Err(already_exists("cluster group", to));
     }
     let member_ids: BTreeSet<NodeId> =
         state.members.values().filter(|m| m.groups.contains(name)).map(|m| m.id).collect();
     set_membership(state, name, |_| false);
     set_membership(state, to, |member| member_ids.contains(&member.id));
-    state.groups.remove(name);
-    state.groups.insert(to.clone(), Group { name: to.clone(), ..group });
-    super::renamed::group(state, name, to);
+    state.cluster_groups.remove(name);
+    state.cluster_groups.insert(to.clone(), Group { name: to.clone(), ..group });
+    super::renamed::update_group_references(state, name, to);
     Ok(())
 }
 
 fn remove_group(state: &mut ClusterState, name: &GroupName) -> Outcome {
-    if !state.groups.contains_key(name) {
+    if !state.cluster_groups.contains_key(name) {
         return Err(not_found("cluster group", name));
     }
     if state.members.values().any(|m| m.groups.contains(name)) {
         return Err(Rejected::Busy(format!("cluster group {name} still has members")));
     }
-    state.groups.remove(name);
+    state.cluster_groups.remove(name);
     Ok(())
 }
 

@@ -1,5 +1,5 @@
 //! Applies the commands for networks. Addresses are handled in `address`; forwards, load balancers and peerings in
-//! `listen`.
+//! `listen_address`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,12 +25,18 @@ impl Change for NetworkCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             NetworkCommand::Add(network) => add(state, network),
-            NetworkCommand::Update { name, expect, description, config } => {
+            NetworkCommand::Update { name, expected_generation: expect, description, config } => {
                 let new_network = edited_network(state, name, *expect, description, config)?;
                 update(state, new_network, &[])
             }
             // An update after which a bridge spans the cluster. `leases` are its current DHCP leases.
-            NetworkCommand::Span { name, expect, description, config, leased: leases } => {
+            NetworkCommand::SpanCluster {
+                name,
+                expected_generation: expect,
+                description,
+                config,
+                leased_addresses: leases,
+            } => {
                 let new_network = edited_network(state, name, *expect, description, config)?;
                 update(state, new_network, leases)
             }
@@ -51,7 +57,7 @@ impl Change for NetworkCommand {
                 address::span::reassign_addresses(&mut new_state, name, &[])?;
                 address::span::reassign_addresses(&mut new_state, &new_key, &[])?;
                 // Updates the name in the restrictions of projects, and in saved configurations.
-                super::renamed::network(&mut new_state, name, to);
+                super::renamed::update_network_references(&mut new_state, name, to);
                 *state = new_state;
                 Ok(())
             }
@@ -70,11 +76,15 @@ impl Change for NetworkCommand {
             NetworkCommand::PutForward { network, forward, expect } => {
                 listen::put_forward(state, network, forward, *expect)
             }
-            NetworkCommand::RemoveForward { network, listen } => listen::remove_forward(state, network, *listen),
+            NetworkCommand::RemoveForward { network, listen_address: listen } => {
+                listen::remove_forward(state, network, *listen)
+            }
             NetworkCommand::PutBalancer { network, balancer, expect } => {
                 listen::put_balancer(state, network, balancer, *expect)
             }
-            NetworkCommand::RemoveBalancer { network, listen } => listen::remove_balancer(state, network, *listen),
+            NetworkCommand::RemoveBalancer { network, listen_address: listen } => {
+                listen::remove_balancer(state, network, *listen)
+            }
             NetworkCommand::PutPeer { network, peer, expect } => listen::put_peer(state, network, peer, *expect),
             NetworkCommand::RemovePeer { network, name } => listen::remove_peer(state, network, name),
         }
@@ -82,7 +92,7 @@ impl Change for NetworkCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
-            NetworkCommand::Span { .. } => LEVEL_10,
+            NetworkCommand::SpanCluster { .. } => LEVEL_10,
             NetworkCommand::Add(Network { config, .. }) | NetworkCommand::Update { config, .. }
                 if config.contains_key(keys::bridge::SECURITY_PROTECTED_SUBNETS.name()) =>
             {
@@ -120,7 +130,7 @@ impl Change for NetworkCommand {
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             NetworkCommand::Add(Network { project, .. })
-            | NetworkCommand::Span { name: NetworkKey { project, .. }, .. }
+            | NetworkCommand::SpanCluster { name: NetworkKey { project, .. }, .. }
             | NetworkCommand::Update { name: NetworkKey { project, .. }, .. } => Scope::Project(project.clone()),
             // Members of earlier releases know no restrictions on listen addresses.
             NetworkCommand::PutForward { network, .. } | NetworkCommand::PutBalancer { network, .. }
@@ -147,7 +157,7 @@ impl Change for NetworkCommand {
             object_type: "network",
             collection: "networks",
             name: id.name.to_string(),
-            removal: Some(NetworkCommand::Remove(id.clone())),
+            removal_command: Some(NetworkCommand::Remove(id.clone())),
         };
         state.networks.keys().filter(|id| id.project == *project).map(to_object).collect()
     }
@@ -159,17 +169,20 @@ impl Change for NetworkCommand {
             if *id != network.id() {
                 violations.push(format!("network {name} is kept under another name"));
             }
-            // `networks_numbered` is the last number that was given to a network.
-            if network.number > state.networks_numbered || (network.number > 0 && !numbers.insert(network.number)) {
+            // `last_network_number` is the last number that was given to a network.
+            if network.ovn_number > state.last_network_number
+                || (network.ovn_number > 0 && !numbers.insert(network.ovn_number))
+            {
                 violations.push(format!("network {name} has a number that was not given out, or twice"));
             }
-            if let Err(why) = check::network(state, network) {
+            if let Err(why) = check::check_network(state, network) {
                 violations.push(format!("network {name} may not be as it is: {why}"));
             }
-            let router_addresses = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
+            let router_addresses =
+                [network.router_address.ipv4.map(IpAddr::V4), network.router_address.ipv6.map(IpAddr::V6)];
             let uplink = network.uplink().and_then(|u| state.networks.get(&u));
             for ip in router_addresses.into_iter().flatten() {
-                let check_result = uplink.map(|uplink| check::free_on_uplink(state, uplink, network, ip));
+                let check_result = uplink.map(|uplink| check::check_free_on_uplink(state, uplink, network, ip));
                 if !matches!(check_result, Some(Ok(()))) {
                     violations.push(format!("the router of network {name} has {ip}, which is not its own"));
                 }
@@ -186,22 +199,22 @@ fn add(state: &mut ClusterState, network: &Network) -> Outcome {
     }
     // Members of level 1 do not number networks, so no member does until the cluster is at level 2.
     let is_numbered = state.feature_level >= 2;
-    let number = state.networks_numbered + u32::from(is_numbered);
+    let number = state.last_network_number + u32::from(is_numbered);
     let mut new_network = Network {
         generation: Generation(1),
         project: network.project.clone(),
-        number: if is_numbered { number } else { 0 },
+        ovn_number: if is_numbered { number } else { 0 },
         config: network.config.clone(),
         description: network.description.clone(),
         ..Network::new(network.name.clone(), network.kind)
     };
     new_network.config.retain(|key, _| keys::instance::VOLATILE.wildcard_part(key).is_none());
-    check::network(state, &new_network)?;
+    check::check_network(state, &new_network)?;
     if new_network.kind == NetworkKind::Bridge {
         values::check_changed(state, &new_network, None)?;
     }
     let mut new_state = state.clone();
-    new_state.networks_numbered = number;
+    new_state.last_network_number = number;
     new_state.networks.insert(id.clone(), new_network);
     // Interfaces may already refer to this name, as an unmanaged bridge of the host.
     address::span::reassign_addresses(&mut new_state, &id, &[])?;
@@ -232,20 +245,20 @@ fn edited_network(
 /// Stores `new_network`, if everything that uses the network remains valid. Interfaces keep their addresses from the
 /// DHCP `leases` where possible.
 fn update(state: &mut ClusterState, mut new_network: Network, leases: &[Allocation]) -> Outcome {
-    check::network(state, &new_network)?;
+    check::check_network(state, &new_network)?;
     let id = new_network.id();
     if new_network.kind == NetworkKind::Bridge {
         values::check_changed(state, &new_network, state.networks.get(&id))?;
     }
     let old_uplink = state.networks.get(&id).and_then(Network::uplink);
     if new_network.uplink() != old_uplink {
-        new_network.router = RouterAddress::default();
+        new_network.router_address = RouterAddress::default();
     }
     let mut new_state = state.clone();
     // The number identifies the tunnels of a spanning bridge. Bridges created at feature level 1 have no number.
-    if new_network.spans_cluster() && new_network.number == 0 {
-        new_state.networks_numbered += 1;
-        new_network.number = new_state.networks_numbered;
+    if new_network.spans_cluster() && new_network.ovn_number == 0 {
+        new_state.last_network_number += 1;
+        new_network.ovn_number = new_state.last_network_number;
     }
     new_state.networks.insert(id.clone(), new_network.clone());
     match new_network.kind {
@@ -270,11 +283,11 @@ fn check_uplink_users(new_state: &ClusterState, uplink: &Network) -> Outcome {
         let busy_error = |why: String| {
             Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.describe_for(uplink)))
         };
-        check::network(new_state, network).map_err(|e| busy_error(e.to_string()))?;
-        if let Some(ip) = network.router.ipv4 {
+        check::check_network(new_state, network).map_err(|e| busy_error(e.to_string()))?;
+        if let Some(ip) = network.router_address.ipv4 {
             subnet::check_router_address4(uplink, ip).map_err(busy_error)?;
         }
-        if let Some(ip) = network.router.ipv6 {
+        if let Some(ip) = network.router_address.ipv6 {
             subnet::check_router_address6(uplink, ip).map_err(busy_error)?;
         }
     }
@@ -294,10 +307,10 @@ fn check_unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
             return Err(Rejected::Busy(why));
         }
     }
-    if let Some(user) = state.acls_naming_peer(id, None).first() {
+    if let Some(user) = state.acl_urls_naming_peer(id, None).first() {
         return Err(Rejected::Busy(format!("a peering of network {name} is used by {user}")));
     }
-    match state.network_users(id).into_iter().next() {
+    match state.network_user_urls(id).into_iter().next() {
         Some(user) => Err(Rejected::Busy(format!("network {name} is used by {user}"))),
         None => Ok(()),
     }

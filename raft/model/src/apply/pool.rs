@@ -20,7 +20,7 @@ impl Change for PoolCommand {
                 state.pools.insert(pool.name.clone(), Pool { generation: Generation(1), ..pool.clone() });
                 Ok(())
             }
-            PoolCommand::Update { name, expect, description, config } => {
+            PoolCommand::Update { name, expected_generation: expect, description, config } => {
                 let pool = find_pool_mut(state, name)?;
                 check_generation("storage pool", *expect, pool.generation)?;
                 pool.description = description.clone();
@@ -51,7 +51,7 @@ impl Change for PoolCommand {
                 let deletion_message = volume.map(|volume| {
                     format!("storage volume {} in storage pool {name} is still being deleted", volume.name)
                 });
-                let user = state.pool_users(name).into_iter().next();
+                let user = state.pool_user_urls(name).into_iter().next();
                 match user.map(|user| format!("storage pool {name} is used by {user}")).or(deletion_message) {
                     Some(why) => return Err(Rejected::Busy(why)),
                     None => state.pools.remove(name),
@@ -64,7 +64,7 @@ impl Change for PoolCommand {
     fn feature_level(&self) -> u32 {
         match self {
             // The feature level that introduced the pool's driver.
-            PoolCommand::Add(pool) => pool.kind.since(),
+            PoolCommand::Add(pool) => pool.kind.required_feature_level(),
             PoolCommand::Update { .. }
             | PoolCommand::SetMemberConfig { .. }
             | PoolCommand::Status { .. }

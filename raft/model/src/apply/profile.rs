@@ -34,7 +34,7 @@ impl Change for ProfileCommand {
                 state.profiles.insert(key, Profile { generation: Generation(1), ..profile.clone() });
                 Ok(())
             }
-            ProfileCommand::Update { project, name, expect, description, config, devices } => {
+            ProfileCommand::Update { project, name, expected_generation: expect, description, config, devices } => {
                 let key = (project.clone(), name.clone());
                 let Some(old_profile) = state.profiles.get(&key).cloned() else {
                     return Err(not_found("profile", name));
@@ -84,7 +84,7 @@ impl Change for ProfileCommand {
             object_type: "profile",
             collection: "profiles",
             name: profile.name.to_string(),
-            removal: (profile.name != ProfileName::default_profile()).then(|| removal_command(&profile.name)),
+            removal_command: (profile.name != ProfileName::default_profile()).then(|| removal_command(&profile.name)),
         };
         state.profiles.values().filter(|profile| profile.project == *project).map(to_object).collect()
     }
@@ -121,7 +121,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile
                 held_device::check_profile_user(state, &new_state, &instance)?;
             }
             check_spec(&new_state, &instance.project, &instance.spec)?;
-            super::volume::check_usable(&new_state, &instance, instance.may_run())?;
+            super::volume::check_usable(&new_state, &instance, instance.is_running_or_starting())?;
             super::volume::attached_move::check_disks_unchanged(state, &new_state, &instance)?;
             state.check_root_not_shrunk(&instance, &new_state, &instance.project, &instance.spec)?;
             // Checks the fixed addresses that the change gives to the instance's interfaces.
@@ -193,7 +193,7 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
         rename_in_snapshots(state, project, name, to);
     }
     // Renames the profile in images, and in the configurations that instances get after a move or a failed restore.
-    super::renamed::profile(state, project, name, to);
+    super::renamed::update_profile_references(state, project, name, to);
     Ok(())
 }
 

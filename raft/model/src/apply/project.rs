@@ -23,7 +23,7 @@ impl Change for ProjectCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             ProjectCommand::Add(project) => add(state, project),
-            ProjectCommand::Update { name, expect, description, config } => {
+            ProjectCommand::Update { name, expected_generation: expect, description, config } => {
                 let old_project = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
                 check_generation("project", *expect, old_project.generation)?;
                 super::zone::check_feature_change(state, name, config)?;
@@ -35,22 +35,22 @@ impl Change for ProjectCommand {
                     generation: old_project.generation.next(),
                     ..old_project.clone()
                 };
-                new_project.over_traffic =
-                    old_project.over_traffic.filter(|crossing| crossing.reaches_limit_of(&new_project));
+                new_project.traffic_excess =
+                    old_project.traffic_excess.filter(|crossing| crossing.reaches_limit_of(&new_project));
                 let switches_networks =
                     own::has_own_networks(name, config) != own::has_own_networks(name, &old_project.config);
                 let switches_profiles =
                     profile::has_own_profiles(name, config) != profile::has_own_profiles(name, &old_project.config);
                 update(state, new_project, switches_networks, switches_profiles)
             }
-            ProjectCommand::SetTraffic { name, expect, crossing } => {
+            ProjectCommand::SetTrafficExcess { name, expected_generation: expect, excess: crossing } => {
                 let old_project = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
                 check_generation("project", Some(*expect), old_project.generation)?;
                 if crossing.is_some_and(|crossing| !crossing.reaches_limit_of(old_project)) {
                     return Err(Rejected::Stale(format!("project {name} is within its traffic limit")));
                 }
                 // The generation is unchanged, because it only counts edits by users.
-                let new_project = Project { over_traffic: *crossing, ..old_project.clone() };
+                let new_project = Project { traffic_excess: *crossing, ..old_project.clone() };
                 update(state, new_project, false, false)
             }
             ProjectCommand::Rename { name, to } => rename(state, name, to),
@@ -72,7 +72,7 @@ impl Change for ProjectCommand {
         // Limits and restrictions apply to every later command, so members that do not know them would decide
         // differently.
         let needs_level_10 =
-            |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since == LEVEL_10);
+            |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since_level == LEVEL_10);
         match self {
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. }
                 if config.contains_key(keys::project::RESTRICTED_NETWORKS_REACHABLE.name()) =>
@@ -96,7 +96,7 @@ impl Change for ProjectCommand {
                 1 + u32::from(has_feature_key || crate::quota::enforced_from_level_2(config))
             }
             ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) => 1,
-            ProjectCommand::SetTraffic { .. } => LEVEL_10,
+            ProjectCommand::SetTrafficExcess { .. } => LEVEL_10,
         }
     }
 
@@ -106,7 +106,7 @@ impl Change for ProjectCommand {
             ProjectCommand::Add(Project { name, .. }) | ProjectCommand::Update { name, .. } => {
                 Scope::Project(name.clone())
             }
-            ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) | ProjectCommand::SetTraffic { .. } => {
+            ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) | ProjectCommand::SetTrafficExcess { .. } => {
                 Scope::Nothing
             }
         }
@@ -128,7 +128,7 @@ fn add(state: &mut ClusterState, project: &Project) -> Outcome {
     }
     state
         .projects
-        .insert(project.name.clone(), Project { generation: Generation(1), over_traffic: None, ..project.clone() });
+        .insert(project.name.clone(), Project { generation: Generation(1), traffic_excess: None, ..project.clone() });
     if profile::has_own_profiles(&project.name, &project.config) {
         add_default_profile(state, &project.name);
     }
@@ -162,7 +162,7 @@ fn update(state: &mut ClusterState, new_project: Project, switches_networks: boo
     }
     for network in new_state.networks.values().filter(|network| network.project == *name && !name.is_default()) {
         let busy_error = |why: Rejected| Rejected::Busy(format!("the project has network {}: {why}", network.name));
-        check::network(&new_state, network).map_err(busy_error)?;
+        check::check_network(&new_state, network).map_err(busy_error)?;
     }
     for profile in new_state.profiles.values().filter(|profile| switches_networks && profile.project == *name) {
         let busy_error = |why: Rejected| {

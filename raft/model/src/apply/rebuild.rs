@@ -38,7 +38,7 @@ pub(super) fn begin(
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
     check_idle(state, &old_instance)?;
-    if !delete_snapshots && state.snapshots_of(id).next().is_some() {
+    if !delete_snapshots && state.snapshots_of_instance(id).next().is_some() {
         return Err(Rejected::Busy(format!(
             "instance {} has snapshots, which would be lost: delete them",
             old_instance.name
@@ -48,17 +48,17 @@ pub(super) fn begin(
     let incoming_snapshots = snapshots_to_copy(state, &planned_instance)?;
     super::address::update_instance_addresses(state, &planned_instance)?;
     let former_root = former_root(state, &old_instance, epoch);
-    // `Former` snapshots are removed if the rebuild succeeds. `None` drops a snapshot's record.
+    // `Obsolete` snapshots are removed if the rebuild succeeds. `None` drops a snapshot's record.
     snapshot_stage::update_stages(state, id.into(), |_, stage| match stage {
         _ if former_root.is_none() => None,
-        Stage::Ready => Some(Stage::Former),
+        Stage::Ready => Some(Stage::Obsolete),
         // The owner deletes the snapshot from whichever root file system the instance has after the rebuild.
-        Stage::Deleting | Stage::Former => Some(stage),
+        Stage::Deleting | Stage::Obsolete => Some(stage),
         Stage::Pending | Stage::Failed { .. } | Stage::Receiving => None,
     });
     super::backup::delete_all(state, id.into());
     // A failed copy may have left an entry.
-    state.copies.remove(&id);
+    state.instance_copy_sources.remove(&id);
     super::copy::begin(state, &planned_instance, incoming_snapshots);
     if let Origin::Image(fingerprint) = &planned_instance.spec.origin {
         super::image::record_use(state, &planned_instance.project, fingerprint, requested_at);
@@ -69,12 +69,12 @@ pub(super) fn begin(
     instance.generation = instance.generation.next();
     instance.placement = Placement::On { node, epoch: target_epoch };
     instance.pending.highest_epoch = target_epoch;
-    instance.pending.rebuild = Some(target_epoch);
+    instance.pending.rebuild_epoch = Some(target_epoch);
     instance.pending.former_root = former_root;
-    instance.pending.kept_root = None;
-    instance.pending.restore = None;
-    instance.run.intent = Intent::Stopped;
-    instance.run.request += 1;
+    instance.pending.kept_root_epoch = None;
+    instance.pending.last_restore = None;
+    instance.desired_run.intent = Intent::Stopped;
+    instance.desired_run.request_number += 1;
     drop(instance);
     evacuation_mark::update_evacuation_mark(state, id)
 }
@@ -84,7 +84,7 @@ pub(super) fn begin(
 fn former_root(state: &ClusterState, instance: &Instance, epoch: Epoch) -> Option<Box<FormerRoot>> {
     match instance.has_root_volume() {
         _ if state.feature_level < LEVEL_9 => None,
-        true => Some(Box::new(FormerRoot::of(&instance.spec, instance.pending.kept_root.unwrap_or(epoch)))),
+        true => Some(Box::new(FormerRoot::of(&instance.spec, instance.pending.kept_root_epoch.unwrap_or(epoch)))),
         false => instance.pending.former_root.clone(),
     }
 }
@@ -92,27 +92,33 @@ fn former_root(state: &ClusterState, instance: &Instance, epoch: Epoch) -> Optio
 /// Ends a rebuild that failed: the instance keeps its old root file system, with the snapshots.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
     let mut instance = find_at_epoch(state, id, report.epoch)?;
-    if report.request > instance.run.request {
-        return Err(Rejected::Stale(format!("request {} was never made", report.request)));
+    if report.request_number > instance.desired_run.request_number {
+        return Err(Rejected::Stale(format!("request {} was never made", report.request_number)));
     }
     let Some(former_root) = instance.pending.former_root.take() else {
         return Err(Rejected::Stale(format!("instance {} is not being rebuilt", instance.name)));
     };
-    // `kept_root` is the epoch of the root volume, which is now lower than the instance's epoch.
-    instance.pending.kept_root = Some(former_root.epoch);
-    instance.pending.rebuild = None;
+    // `kept_root_epoch` is the epoch of the root volume, which is now lower than the instance's epoch.
+    instance.pending.kept_root_epoch = Some(former_root.epoch);
+    instance.pending.rebuild_epoch = None;
     // Restores the image keys, the architecture and the origin of the old root file system.
     former_root.restore_description(&mut instance.spec);
     let generation = instance.generation.next();
     instance.generation = generation;
     // An earlier attempt may have been reported, and the request number and the time must not decrease.
     let (request, reported_at) =
-        instance.current_report().map_or((0, report.at), |existing| (existing.request, existing.at));
-    let request = request.max(report.request);
+        instance.current_report().map_or((0, report.at), |existing| (existing.request_number, existing.at));
+    let request = request.max(report.request_number);
     let reported_at = reported_at.max(report.at);
-    // `made` means that the root file system exists.
-    instance.report =
-        Some(Report { generation, phase: Phase::Stopped, made: true, request, at: reported_at, ..report.clone() });
+    // `is_root_created` means that the root file system exists.
+    instance.report = Some(Report {
+        generation,
+        phase: Phase::Stopped,
+        is_root_created: true,
+        request_number: request,
+        at: reported_at,
+        ..report.clone()
+    });
     drop(instance);
     super::copy::end(state, id, false);
     snapshot_stage::end_job(state, id.into(), false);
@@ -121,7 +127,7 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
 
 /// Removes the snapshots of a root file system that was replaced.
 pub(super) fn remove_former_snapshots(state: &mut ClusterState, id: InstanceId) {
-    snapshot_stage::update_stages(state, id.into(), |_, stage| (stage != Stage::Former).then_some(stage));
+    snapshot_stage::update_stages(state, id.into(), |_, stage| (stage != Stage::Obsolete).then_some(stage));
 }
 
 /// Checks that the instance is stopped and has no other work pending. If its root file system could not be created,
@@ -137,7 +143,7 @@ pub(super) fn check_idle(state: &ClusterState, instance: &Instance) -> Outcome {
     if instance.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress) {
         return busy_error("is being evacuated");
     }
-    if state.snapshots_of(instance.id).any(|s| s.stage == Stage::Pending) {
+    if state.snapshots_of_instance(instance.id).any(|s| s.stage == Stage::Pending) {
         return busy_error("is having a snapshot taken");
     }
     super::copy_source::check_not_being_copied(state, instance.id, None)

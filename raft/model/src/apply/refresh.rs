@@ -13,7 +13,7 @@ use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
 use crate::snapshot::Snapshot;
 use crate::{ClusterState, Generation, InstanceId, Rejected, SnapshotId};
 
-/// Starts a refresh from another instance of this cluster. `source.source` is that instance, and `source.point` its
+/// Starts a refresh from another instance of this cluster. `source.source` is that instance, and `source.source_snapshot` its
 /// snapshot to copy, if any.
 pub(super) fn begin(
     state: &mut ClusterState,
@@ -33,13 +33,15 @@ pub(super) fn begin(
     }
     check_idle(state, &instance)?;
     let incoming_snapshots = super::copy::check(state, &instance, source)?;
-    let snapshot_spec =
-        source.point.and_then(|snapshot_id| state.snapshots.get(&(source.source, snapshot_id))).map(|s| &s.spec);
+    let snapshot_spec = source
+        .source_snapshot
+        .and_then(|snapshot_id| state.snapshots.get(&(source.source, snapshot_id)))
+        .map(|s| &s.spec);
     let spec = snapshot_spec.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
     let image_config = spec.map(Spec::image_config).unwrap_or_default();
     start(state, &instance, incoming_snapshots, obsolete_snapshots, Some(source.clone()), image_config)?;
-    // `copies` protects the source until the refresh has ended.
-    state.copies.insert(id, source.source);
+    // `instance_copy_sources` protects the source until the refresh has ended.
+    state.instance_copy_sources.insert(id, source.source);
     Ok(())
 }
 
@@ -53,12 +55,17 @@ pub(super) fn begin_external(
     obsolete_snapshots: &[SnapshotId],
 ) -> Outcome {
     let instance = find_active_instance(state, id)?;
-    if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none() && refresh.request == request) {
+    if instance
+        .pending
+        .refresh
+        .as_ref()
+        .is_some_and(|refresh| refresh.source.is_none() && refresh.request_number == request)
+    {
         // The proposer retries because the first reply was lost.
         return Ok(());
     }
     check_idle(state, &instance)?;
-    if instance.run.request + 1 != request {
+    if instance.desired_run.request_number + 1 != request {
         return Err(Rejected::Stale(format!("somebody else has just used instance {}: try again", instance.name)));
     }
     let incoming_snapshots = super::create::imported_snapshots(state, &instance, snapshots)?;
@@ -86,11 +93,11 @@ fn start(
     }
     snapshot_stage::mark_obsolete(state, id.into(), obsolete_snapshots);
     let mut instance = find_instance_mut(state, id)?;
-    let request = instance.run.request + 1;
-    instance.run.intent = Intent::Stopped;
-    instance.run.request = request;
-    instance.pending.refresh = Some(Box::new(Refresh { source, image: image_config, request }));
-    instance.pending.refresh_failed = None;
+    let request = instance.desired_run.request_number + 1;
+    instance.desired_run.intent = Intent::Stopped;
+    instance.desired_run.request_number = request;
+    instance.pending.refresh = Some(Box::new(Refresh { source, image_config, request_number: request }));
+    instance.pending.refresh_failure = None;
     Ok(())
 }
 
@@ -107,8 +114,9 @@ fn check_snapshots_free(
         {
             return Err(already_exists("snapshot id", new_snapshot.id));
         }
-        let is_kept = |existing: &&Snapshot| existing.holds_name() && !obsolete_snapshots.contains(&existing.id);
-        if state.snapshots_of(instance.id).filter(is_kept).any(|existing| existing.name == new_snapshot.name) {
+        let is_kept =
+            |existing: &&Snapshot| existing.is_ready_or_being_created() && !obsolete_snapshots.contains(&existing.id);
+        if state.snapshots_of_instance(instance.id).filter(is_kept).any(|existing| existing.name == new_snapshot.name) {
             return Err(already_exists("snapshot", &new_snapshot.name));
         }
     }
@@ -121,11 +129,11 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str
     let Some(refresh) = instance.pending.refresh.take() else { return Ok(()) };
     match failure {
         None => {
-            instance.spec.set_image_config(refresh.image);
+            instance.spec.set_image_config(refresh.image_config);
             instance.generation = instance.generation.next();
         }
         Some(failure) => {
-            instance.pending.refresh_failed = Some(failure.into());
+            instance.pending.refresh_failure = Some(failure.into());
             // Nothing is wrong with the instance itself.
             if let Some(report) = instance.report.as_mut().filter(|report| report.phase == Phase::Stopped) {
                 report.reason = None;
@@ -133,7 +141,7 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str
         }
     }
     drop(instance);
-    state.copies.remove(&id);
+    state.instance_copy_sources.remove(&id);
     snapshot_stage::end_job(state, id.into(), failure.is_none());
     Ok(())
 }

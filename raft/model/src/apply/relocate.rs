@@ -91,7 +91,7 @@ pub(super) fn begin(
     }
     let mut instance = find_instance_mut(state, id)?;
     instance.pending.highest_epoch = target_epoch;
-    instance.pending.move_failed = None;
+    instance.pending.move_failure = None;
     instance.placement = Placement::Moving(Box::new(Move {
         from: source_node,
         epoch,
@@ -107,26 +107,26 @@ pub(super) fn begin(
 fn is_group_evacuation(state: &ClusterState, instance: &Instance, plan: &MovePlan) -> bool {
     let is_being_evacuated = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
     let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
-    let group = state.group_of(instance);
+    let group = state.instance_group_of(instance);
     is_unchanged && group.has_several_instances() && group.instances.iter().all(is_being_evacuated)
 }
 
 /// Starts the move of all instances of a group, which must be stopped.
 fn begin_group(state: &mut ClusterState, first_instance: &Instance, target_node: NodeId) -> Outcome {
     let old_state = state.clone();
-    let group = old_state.group_of(first_instance);
+    let group = old_state.instance_group_of(first_instance);
     for instance in &group.instances {
         check_can_move(state, &find_active_instance(state, instance.id)?, false)?;
     }
     attached_move::check_idle(state, &group.volumes)?;
     super::group_move::begin(state, &group, target_node, None, |instance| {
-        let Instance { target, project, name, spec, pending, .. } = instance.clone();
+        let Instance { placement_target: target, project, name, spec, pending, .. } = instance.clone();
         let target = match (pending.evacuation, target) {
-            (Some(evacuation), _) if evacuation.origin == target_node => evacuation.target,
+            (Some(evacuation), _) if evacuation.origin_member == target_node => evacuation.original_placement_target,
             (_, Target::Member(_)) => Target::Any,
             (_, target) => target,
         };
-        MovePlan { target, project, name, spec }
+        MovePlan { placement_target: target, project, name, spec }
     })
 }
 
@@ -147,7 +147,7 @@ fn check_can_move(state: &ClusterState, instance: &Instance, is_live: bool) -> O
     if let Some(job) = instance.content_job_description() {
         return busy_error(job);
     }
-    if state.snapshots_of(instance.id).any(|s| s.stage == Stage::Pending) {
+    if state.snapshots_of_instance(instance.id).any(|s| s.stage == Stage::Pending) {
         return busy_error("is having a snapshot taken");
     }
     super::copy_source::check_not_being_copied(state, instance.id, None)
@@ -203,22 +203,22 @@ fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan
     let keeps_evacuation = state.feature_level >= LEVEL_10
         && old_instance
             .placement
-            .moving()
+            .current_move()
             .map_or(plan.project != old_instance.project, |moving| moving.to == Some(moving.from));
     let mut instance = find_instance_mut(state, old_instance.id)?;
     instance.project = plan.project.clone();
     instance.name = plan.name.clone();
     instance.spec = planned_instance.spec;
-    instance.target = plan.target.clone();
+    instance.placement_target = plan.placement_target.clone();
     if is_evacuated(&instance) && !keeps_evacuation {
         // The user requested this move, so the instance belongs on the destination from now on.
         instance.pending.evacuation = None;
     }
     instance.generation = instance.generation.next();
     drop(instance);
-    if plan.name != old_instance.name && !old_instance.runs() {
+    if plan.name != old_instance.name && !old_instance.is_running_or_frozen() {
         // Drops the cloud-init instance ID, so that the guest applies its new host name at the next start.
-        super::renamed::instance(state, old_instance.id);
+        super::renamed::reset_cloud_init_id(state, old_instance.id);
     }
     update_evacuation_mark(state, old_instance.id)
 }
@@ -230,13 +230,13 @@ pub(super) fn find_move(
     target_epoch: Epoch,
 ) -> Result<(Instance, Move), Rejected> {
     let instance = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
-    match instance.placement.moving().filter(|m| m.target_epoch == target_epoch) {
+    match instance.placement.current_move().filter(|m| m.target_epoch == target_epoch) {
         Some(current_move) => Ok((instance.clone(), current_move.clone())),
         None => Err(Rejected::Stale(format!("instance {} is not on its way to epoch {target_epoch}", instance.name))),
     }
 }
 
-/// Sets the target member that the leader chose. `why` explains the choice to users, and is kept in `pending.chosen`.
+/// Sets the target member that the leader chose. `why` explains the choice to users, and is kept in `pending.move_target_explanation`.
 pub(super) fn assign_target(
     state: &mut ClusterState,
     id: InstanceId,
@@ -247,9 +247,9 @@ pub(super) fn assign_target(
     let (old_instance, mut current_move) = find_move(state, id, target_epoch)?;
     check_member_active(state, node)?;
     // The move of a planned evacuation or restore already has its target, and only lacks the explanation.
-    let lacks_explanation = current_move.to == Some(node) && old_instance.pending.chosen.is_none();
+    let lacks_explanation = current_move.to == Some(node) && old_instance.pending.move_target_explanation.is_none();
     if lacks_explanation && !why.is_empty() && state.feature_level >= LEVEL_11 {
-        find_instance_mut(state, id)?.pending.chosen = Some(why.to_owned());
+        find_instance_mut(state, id)?.pending.move_target_explanation = Some(why.to_owned());
         return Ok(());
     }
     if current_move.to.is_some() {
@@ -264,7 +264,7 @@ pub(super) fn assign_target(
     let explanation = (state.feature_level >= LEVEL_10).then(|| why.to_owned());
     let mut instance = find_instance_mut(state, id)?;
     instance.placement = Placement::Moving(Box::new(current_move));
-    instance.pending.chosen = explanation;
+    instance.pending.move_target_explanation = explanation;
     Ok(())
 }
 
@@ -290,7 +290,7 @@ pub(super) fn handle_guest_exit(instance: &mut Instance) {
     {
         current_move.live = None;
         if let Some(evacuation) = &mut instance.pending.evacuation {
-            evacuation.starts = false;
+            evacuation.starts_afterwards = false;
         }
     }
 }
@@ -303,7 +303,7 @@ pub(super) fn commit(
     target_epoch: Epoch,
     committed_at: Timestamp,
 ) -> Outcome {
-    let stage = state.instances.get(&id).and_then(|instance| instance.placement.moving()?.stage());
+    let stage = state.instances.get(&id).and_then(|instance| instance.placement.current_move()?.stage());
     if stage == Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("instance {id} is taken over from a lost member")));
     }
@@ -334,7 +334,7 @@ pub(super) fn transfer_ownership(
     let old_state = state.clone();
     let group = old_state.moving_group(&moving_instance);
     let instance_moves =
-        || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
+        || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.current_move()?)));
     // A group that moves as a whole keeps its devices, and the names of its volumes are reserved on the target.
     let moves_whole_group =
         group.has_several_instances() || current_move.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
@@ -370,14 +370,14 @@ fn change_owner(
     let records_explanation = state.feature_level >= LEVEL_10 && node != current_move.from;
     let mut instance = find_instance_mut(state, id)?;
     if records_explanation {
-        instance.pending.placed = Some(Placed::after_move(old_instance, current_move));
+        instance.pending.placement_reason = Some(Placed::after_move(old_instance, current_move));
     }
-    instance.pending.chosen = None;
+    instance.pending.move_target_explanation = None;
     instance.placement = Placement::On { node, epoch: target_epoch };
-    instance.pending.restore = None;
+    instance.pending.last_restore = None;
     // The root volume on the target has the new epoch, even if a failed rebuild had kept an older one.
-    instance.pending.kept_root = None;
-    instance.pending.moves_with.clear();
+    instance.pending.kept_root_epoch = None;
+    instance.pending.instances_moving_along.clear();
     // Clocks differ, so make sure that the report is not older than the previous one.
     let committed_at = old_instance.report.as_ref().map_or(committed_at, |existing| existing.at.max(committed_at));
     let phase = if current_move.stage() == Some(LiveStage::Sent) { Phase::Frozen } else { Phase::Stopped };
@@ -386,17 +386,17 @@ fn change_owner(
         generation,
         phase,
         // The root file system exists.
-        made: true,
-        request: instance.run.request,
+        is_root_created: true,
+        request_number: instance.desired_run.request_number,
         reason: None,
         at: committed_at,
     };
     instance.report = Some(build_report(instance.generation));
     if let Some(stage) = current_move.stage() {
-        instance.run.request += 1;
-        // A VM that was sent with its memory continues as it was. For any other guest, a higher `run.start` requests a
+        instance.desired_run.request_number += 1;
+        // A VM that was sent with its memory continues as it was. For any other guest, a higher `run.start_number` requests a
         // new start.
-        instance.run.start += u64::from(stage != LiveStage::Sent);
+        instance.desired_run.start_number += u64::from(stage != LiveStage::Sent);
     }
     drop(instance);
     super::backup::delete_all(state, id.into());
@@ -407,20 +407,25 @@ fn change_owner(
 /// Aborts the move; the owner stays the same.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
     let (instance, _) = find_move(state, id, target_epoch)?;
-    instance.pending.moves_with.into_iter().chain([id]).try_for_each(|id| abort_one(state, id, target_epoch, reason))
+    instance
+        .pending
+        .instances_moving_along
+        .into_iter()
+        .chain([id])
+        .try_for_each(|id| abort_one(state, id, target_epoch, reason))
 }
 
 fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
     let (_, current_move) = find_move(state, id, target_epoch)?;
     let mut instance = find_instance_mut(state, id)?;
-    instance.pending.moves_with.clear();
+    instance.pending.instances_moving_along.clear();
     instance.placement = Placement::On { node: current_move.from, epoch: current_move.epoch };
-    instance.pending.move_failed = Some(reason.clone());
-    instance.pending.chosen = None;
+    instance.pending.move_failure = Some(reason.clone());
+    instance.pending.move_target_explanation = None;
     if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
         // A new request makes the owner start the guest if it is stopped, and resume it if it is paused. A guest that
-        // is still running is not restarted, because `run.start` does not change.
-        instance.run.request += 1;
+        // is still running is not restarted, because `run.start_number` does not change.
+        instance.desired_run.request_number += 1;
     }
     Ok(())
 }

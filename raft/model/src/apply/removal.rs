@@ -8,16 +8,16 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     let Some(instance) = state.instances.get(&id).cloned() else { return };
     state.instance_names.remove(&(instance.project, instance.name));
     state.instances.remove(&id);
-    // `copies` has the source of each instance that is still being copied, and `standbys` the members with standby
+    // `instance_copy_sources` has the source of each instance that is still being copied, and `standby_members` the members with standby
     // copies.
-    state.copies.remove(&id);
-    state.standbys.remove(&id);
+    state.instance_copy_sources.remove(&id);
+    state.standby_members.remove(&id);
     super::address::release(state, id);
     super::backup::remove_all_records(state, id.into());
-    let snapshots: Vec<_> = state.snapshots_of(id).map(|s| s.id).collect();
+    let snapshots: Vec<_> = state.snapshots_of_instance(id).map(|s| s.id).collect();
     for snapshot in snapshots {
         state.snapshots.remove(&(id, snapshot));
     }
-    // `instances_removed` counts all removals, and so numbers the tombstones.
-    add_tombstone(&mut state.tombstones, &mut state.instances_removed, id);
+    // `removed_instance_count` counts all removals, and so numbers the tombstones.
+    add_tombstone(&mut state.instance_tombstones, &mut state.removed_instance_count, id);
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Renames a cluster group in the restrictions of projects and in placement targets.
-pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) {
+pub(super) fn update_group_references(state: &mut ClusterState, name: &GroupName, to: &GroupName) {
     if state.feature_level < LEVEL_10 {
         return;
     }
@@ -39,7 +39,7 @@ pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) 
 }
 
 /// Renames a member in `volatile.evacuate.origin` (`ORIGIN_KEY`) of evacuated instances, and in placement targets.
-pub(super) fn member(state: &mut ClusterState, name: MemberName, to: &MemberName) {
+pub(super) fn update_member_references(state: &mut ClusterState, name: MemberName, to: &MemberName) {
     if state.feature_level >= LEVEL_11 {
         change_instances(state, |instance| {
             rename_in_list(&mut instance.spec.config, ORIGIN_KEY, name.as_str(), to.as_str())
@@ -51,7 +51,12 @@ pub(super) fn member(state: &mut ClusterState, name: MemberName, to: &MemberName
 }
 
 /// Renames a profile in images, and in the configurations that instances get after a move or a failed restore.
-pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, to: &ProfileName) {
+pub(super) fn update_profile_references(
+    state: &mut ClusterState,
+    project: &ProjectName,
+    name: &ProfileName,
+    to: &ProfileName,
+) {
     if state.feature_level < LEVEL_10 {
         return;
     }
@@ -65,7 +70,7 @@ pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &Pr
     }
     change_instances(state, |instance| {
         // The configuration to which the instance reverts if its restore fails.
-        if let Some(former_spec) = &mut instance.pending.former_spec
+        if let Some(former_spec) = &mut instance.pending.spec_before_restore
             && is_affected(&instance.project)
         {
             replace(&mut former_spec.profiles, name, to);
@@ -85,7 +90,7 @@ pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &Pr
 
 /// Renames a network in the restrictions of projects, and in saved configurations. A network can be renamed only if no
 /// instance or profile uses it.
-pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkName) {
+pub(super) fn update_network_references(state: &mut ClusterState, id: &NetworkKey, to: &NetworkName) {
     if state.feature_level < LEVEL_11 {
         return;
     }
@@ -123,7 +128,7 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
 }
 
 /// Renames a network ACL in saved configurations. An ACL can be renamed only if nothing else uses it.
-pub(super) fn acl(state: &mut ClusterState, id: &AclKey, to: &AclName) {
+pub(super) fn update_acl_references(state: &mut ClusterState, id: &AclKey, to: &AclName) {
     let old_state = state.clone();
     change_saved_specs(state, |using_project, spec| {
         if old_state.resolve_network_name(using_project, &id.name) == *id {
@@ -135,7 +140,7 @@ pub(super) fn acl(state: &mut ClusterState, id: &AclKey, to: &AclName) {
 }
 
 /// Renames a storage volume in saved configurations, also in those of instances that no longer use it.
-pub(super) fn volume(state: &mut ClusterState, old_volume: &CustomVolume, new_volume: &CustomVolume) {
+pub(super) fn update_volume_references(state: &mut ClusterState, old_volume: &CustomVolume, new_volume: &CustomVolume) {
     let old_state = state.clone();
     change_saved_specs(state, |using_project, spec| {
         if old_state.volume_project(using_project) == old_volume.project {
@@ -156,7 +161,7 @@ fn change_saved_specs(state: &mut ClusterState, change: impl Fn(&ProjectName, &m
     }
     let old_state = state.clone();
     for instance in old_state.instances.values() {
-        for old_snapshot in old_state.snapshots_of(instance.id) {
+        for old_snapshot in old_state.snapshots_of_instance(instance.id) {
             let mut snapshot = old_snapshot.clone();
             change(&instance.project, &mut snapshot.spec);
             if snapshot.spec != old_snapshot.spec {
@@ -174,7 +179,7 @@ fn change_saved_specs(state: &mut ClusterState, change: impl Fn(&ProjectName, &m
         }
     }
     change_instances(state, |instance| {
-        if let Some(former_spec) = &mut instance.pending.former_spec {
+        if let Some(former_spec) = &mut instance.pending.spec_before_restore {
             change(&instance.project, former_spec);
         }
         if let Placement::Moving(current_move) = &mut instance.placement {
@@ -200,7 +205,7 @@ fn rename_in_list(config: &mut BTreeMap<String, String>, key: &str, name: &str, 
 
 /// Drops the cloud-init instance ID of a renamed instance. The next start generates a new ID, so that the guest applies
 /// its new host name.
-pub(super) fn instance(state: &mut ClusterState, id: InstanceId) {
+pub(super) fn reset_cloud_init_id(state: &mut ClusterState, id: InstanceId) {
     if state.feature_level >= LEVEL_10
         && let Some(mut instance) = state.instances.get_mut(&id)
     {
@@ -210,9 +215,9 @@ pub(super) fn instance(state: &mut ClusterState, id: InstanceId) {
 
 fn replace_placement_target(state: &mut ClusterState, old_target: &Target, new_target: &Target) {
     change_instances(state, |instance| {
-        replace(std::slice::from_mut(&mut instance.target), old_target, new_target);
+        replace(std::slice::from_mut(&mut instance.placement_target), old_target, new_target);
         if let Placement::Moving(current_move) = &mut instance.placement {
-            replace(std::slice::from_mut(&mut current_move.plan.target), old_target, new_target);
+            replace(std::slice::from_mut(&mut current_move.plan.placement_target), old_target, new_target);
         }
     });
 }

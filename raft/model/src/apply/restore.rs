@@ -35,7 +35,7 @@ pub(super) fn begin(
     if let Some(job) = old_instance.content_job_description() {
         return Err(Rejected::Busy(format!("instance {name} {job}")));
     }
-    if state.snapshots_of(id).any(|s| s.stage == Stage::Pending) {
+    if state.snapshots_of_instance(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of instance {name} is being taken")));
     }
     if !old_instance.has_root_volume() {
@@ -47,19 +47,19 @@ pub(super) fn begin(
     // Members of earlier releases do not keep the former configuration.
     let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(old_instance.spec));
     let instance = &mut *find_instance_mut(state, id)?;
-    let run = &mut instance.run;
-    // `run.request` counts the user's requests, and `run.start` those that need a fresh guest.
-    run.request += 1;
-    run.stop = stop;
+    let run = &mut instance.desired_run;
+    // `run.request_number` counts the user's requests, and `run.start_number` those that need a fresh guest.
+    run.request_number += 1;
+    run.stop_mode = stop;
     // The default handling of a VM's memory: a stop discards it, and a start resumes from saved memory.
-    run.memory = Memory::Usual;
-    instance.pending.restore = Some(Restore { snapshot, request: run.request });
-    instance.pending.former_spec = former_spec;
-    instance.pending.restore_failed = None;
+    run.memory_action = Memory::Usual;
+    instance.pending.last_restore = Some(Restore { snapshot, request_number: run.request_number });
+    instance.pending.spec_before_restore = former_spec;
+    instance.pending.restore_failure = None;
     if matches!(run.intent, Intent::Running | Intent::Frozen) {
         run.intent = Intent::Running;
-        run.request += 1;
-        run.start += 1;
+        run.request_number += 1;
+        run.start_number += 1;
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ pub(super) fn begin(
 /// configuration.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str>) -> Outcome {
     let mut instance = find_instance_mut(state, id)?;
-    let (Some(old_spec), Some(failure)) = (instance.pending.former_spec.take(), failure) else { return Ok(()) };
+    let (Some(old_spec), Some(failure)) = (instance.pending.spec_before_restore.take(), failure) else { return Ok(()) };
     if let Some(report) = instance.report.as_mut().filter(|report| report.phase != Phase::Failed) {
         // Nothing is wrong with the instance itself.
         report.reason = None;
@@ -81,6 +81,6 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str
         Ok(()) => failure.to_owned(),
         Err(revert_error) => format!("{failure}; its configuration remains that of the snapshot: {revert_error}"),
     };
-    find_instance_mut(state, id)?.pending.restore_failed = Some(failure);
+    find_instance_mut(state, id)?.pending.restore_failure = Some(failure);
     Ok(())
 }

@@ -6,7 +6,7 @@ use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
 use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
 
-/// Records a request to start, stop, freeze or delete an instance. `run.request` counts such requests, and `run.start`
+/// Records a request to start, stop, freeze or delete an instance. `run.request_number` counts such requests, and `run.start_number`
 /// those that need a newly started guest.
 pub(super) fn set_run(
     state: &mut ClusterState,
@@ -28,7 +28,7 @@ pub(super) fn set_run(
     if let Placement::Moving(current_move) = &instance.placement {
         return Err(current_move.busy_error(&instance.name));
     }
-    if instance.run.intent == Intent::Deleted {
+    if instance.desired_run.intent == Intent::Deleted {
         return match intent {
             Intent::Deleted => {
                 drop(instance);
@@ -57,14 +57,15 @@ pub(super) fn set_run(
         Some(Phase::Stopped | Phase::Failed) => instance.is_settled(),
         Some(Phase::Running | Phase::Frozen) | None => false,
     };
-    let needs_new_guest = intent == Intent::Running && (restart || has_no_guest || instance.run.start == 0);
-    let run = &mut instance.run;
+    let needs_new_guest =
+        intent == Intent::Running && (restart || has_no_guest || instance.desired_run.start_number == 0);
+    let run = &mut instance.desired_run;
     run.intent = intent;
-    run.request += 1;
-    run.start += u64::from(needs_new_guest);
-    run.stop = stop;
+    run.request_number += 1;
+    run.start_number += u64::from(needs_new_guest);
+    run.stop_mode = stop;
     // `Usual` neither saves the VM's memory at its stop, nor deletes saved memory at its start.
-    run.memory = Memory::Usual;
+    run.memory_action = Memory::Usual;
     if intent == Intent::Running {
         instance.last_used_at = requested_at;
     }
@@ -95,7 +96,7 @@ pub(super) fn set_run_and_memory(
     };
     set_run(state, id, intent, false, StopMode::default(), requested_at)?;
     if let Ok(mut instance) = find_instance_mut(state, id) {
-        instance.run.memory = memory;
+        instance.desired_run.memory_action = memory;
         if let Some(config) = config {
             instance.spec.config = config;
         }
@@ -114,35 +115,38 @@ pub(super) fn update_saved_memory_size(state: &mut ClusterState, id: InstanceId)
 /// Stores an owner's report, and ends the creation, copy, rebuild, refresh or restore that it completes.
 pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
     let mut instance = find_at_epoch(state, id, report.epoch)?;
-    if instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost) {
+    if instance.placement.current_move().and_then(Move::stage) == Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("another member is taking over instance {}", instance.name)));
     }
-    if report.request > instance.run.request {
-        return Err(Rejected::Stale(format!("request {} was never made", report.request)));
+    if report.request_number > instance.desired_run.request_number {
+        return Err(Rejected::Stale(format!("request {} was never made", report.request_number)));
     }
     let previous_report = instance.current_report();
     // Reports of one agent may arrive out of order when a reply is lost: an older one never wins.
-    if previous_report
-        .is_some_and(|previous_report| previous_report.request > report.request || previous_report.at > report.at)
-    {
+    if previous_report.is_some_and(|previous_report| {
+        previous_report.request_number > report.request_number || previous_report.at > report.at
+    }) {
         return Ok(());
     }
-    // `made` means that the root volume has been created. Once set, it stays set: an agent that reports a failure may
+    // `is_root_created` means that the root volume has been created. Once set, it stays set: an agent that reports a failure may
     // not have seen its own earlier report yet.
-    let has_root_volume = report.made || previous_report.is_some_and(|previous_report| previous_report.made);
-    let is_newly_created = has_root_volume && !previous_report.is_some_and(|previous_report| previous_report.made);
-    instance.report = Some(Report { made: has_root_volume, ..report.clone() });
+    let has_root_volume =
+        report.is_root_created || previous_report.is_some_and(|previous_report| previous_report.is_root_created);
+    let is_newly_created =
+        has_root_volume && !previous_report.is_some_and(|previous_report| previous_report.is_root_created);
+    instance.report = Some(Report { is_root_created: has_root_volume, ..report.clone() });
     // Once the guest has stopped or restarted, it no longer occupies the resources of its earlier, higher limits.
     quota::release_retained(&mut instance);
-    if !report.phase.runs() && !report.starts_by_itself() {
+    if !report.phase.is_running_or_frozen() && !report.starts_by_itself() {
         super::relocate::handle_guest_exit(&mut instance);
     }
-    // `former_root` is set during a rebuild, and `former_spec` during a restore.
+    // `former_root` is set during a rebuild, and `spec_before_restore` during a restore.
     let is_rebuild_done = has_root_volume && instance.pending.former_root.take().is_some();
     // `None` if no refresh is in progress.
-    let is_refresh_done = instance.pending.refresh.as_ref().map(|refresh| report.request >= refresh.request);
-    let is_restore_done = instance.pending.former_spec.is_some()
-        && instance.pending.restore.is_some_and(|restore| report.request >= restore.request);
+    let is_refresh_done =
+        instance.pending.refresh.as_ref().map(|refresh| report.request_number >= refresh.request_number);
+    let is_restore_done = instance.pending.spec_before_restore.is_some()
+        && instance.pending.last_restore.is_some_and(|restore| report.request_number >= restore.request_number);
     drop(instance);
     if is_newly_created && state.feature_level >= crate::level::LEVEL_10 {
         super::snapshot_group::keep_restored_volumes(state, id);

@@ -78,8 +78,8 @@ impl Change for SnapshotCommand {
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         snapshot_stage::check_invariants(state, violations);
-        // `copies` has the copies of instances that are in progress.
-        for (copy, _) in state.copies.iter() {
+        // `instance_copy_sources` has the copies of instances that are in progress.
+        for (copy, _) in state.instance_copy_sources.iter() {
             if !state.instances.contains_key(copy) {
                 violations.push(format!("copy {copy} is being made, and is not there"));
             }
@@ -145,8 +145,9 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
                 stage: Stage::Pending,
                 size: 0,
             };
-            let is_taken =
-                state.snapshots_of_volume(part.volume).any(|other| other.holds_name() && other.name == *name);
+            let is_taken = state
+                .snapshots_of_volume(part.volume)
+                .any(|other| other.is_ready_or_being_created() && other.name == *name);
             if is_taken && let Some(volume) = state.volumes.get(&part.volume) {
                 let why =
                     format!("storage volume {} has a snapshot {name}: delete it, or choose another name", volume.name);

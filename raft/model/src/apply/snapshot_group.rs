@@ -59,7 +59,7 @@ pub(super) fn propagate_stages(state: &mut ClusterState) {
 /// Returns the stage that the snapshot of a storage volume must change to, or `None` if it stays unchanged.
 fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage> {
     match root_stage {
-        Some(Stage::Pending | Stage::Receiving | Stage::Former) => None,
+        Some(Stage::Pending | Stage::Receiving | Stage::Obsolete) => None,
         Some(Stage::Ready) => (*volume_stage == Stage::Pending).then_some(Stage::Ready),
         // The owner may still be taking the snapshot, and data on disk must always have a record.
         Some(Stage::Deleting) if *volume_stage == Stage::Pending => None,

@@ -9,7 +9,10 @@ use crate::snapshot::{AnySnapshot, Stage};
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId, SnapshotName, VolumeId, volume};
 
 pub(super) fn check_name_free(state: &ClusterState, volume: VolumeId, name: &SnapshotName) -> Outcome {
-    if state.snapshots_of_any(volume).any(|snapshot| snapshot.holds_name() && snapshot.name == *name) {
+    if state
+        .snapshots_of_any_volume(volume)
+        .any(|snapshot| snapshot.is_ready_or_being_created() && snapshot.name == *name)
+    {
         Err(already_exists("snapshot", name))
     } else {
         Ok(())
@@ -63,8 +66,8 @@ fn remove(state: &mut ClusterState, key: Key) {
     if !state.snapshots.remove(&(InstanceId(volume.0), id)) {
         state.volume_snapshots.remove(&(volume, id));
     }
-    // `snapshots_removed` counts all removals, and so numbers the tombstones.
-    add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, id);
+    // `removed_snapshot_count` counts all removals, and so numbers the tombstones.
+    add_tombstone(&mut state.snapshot_tombstones, &mut state.removed_snapshot_count, id);
 }
 
 /// Sets each snapshot of a volume to the stage that `stage_for` returns, oldest first. `None` drops the snapshot's
@@ -74,7 +77,7 @@ pub(super) fn update_stages(
     volume: VolumeId,
     stage_for: impl Fn(SnapshotId, Stage) -> Option<Stage>,
 ) {
-    let changes = state.snapshots_of_any(volume).filter_map(|snapshot| {
+    let changes = state.snapshots_of_any_volume(volume).filter_map(|snapshot| {
         let new_stage = stage_for(snapshot.id, snapshot.stage.clone());
         (new_stage.as_ref() != Some(&snapshot.stage)).then_some(((volume, snapshot.id), new_stage))
     });
@@ -86,10 +89,10 @@ pub(super) fn update_stages(
     }
 }
 
-/// Marks the snapshots that a refresh removes if it succeeds, which frees their names. Their stage becomes `Former`.
+/// Marks the snapshots that a refresh removes if it succeeds, which frees their names. Their stage becomes `Obsolete`.
 pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete_snapshots: &[SnapshotId]) {
     update_stages(state, volume, |id, stage| {
-        Some(if stage == Stage::Ready && obsolete_snapshots.contains(&id) { Stage::Former } else { stage })
+        Some(if stage == Stage::Ready && obsolete_snapshots.contains(&id) { Stage::Obsolete } else { stage })
     });
 }
 
@@ -97,7 +100,7 @@ pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete
 pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded: bool) {
     update_stages(state, volume, |_, stage| match stage {
         Stage::Receiving => has_succeeded.then_some(Stage::Ready),
-        Stage::Former => Some(if has_succeeded { Stage::Deleting } else { Stage::Ready }),
+        Stage::Obsolete => Some(if has_succeeded { Stage::Deleting } else { Stage::Ready }),
         Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting => Some(stage),
     });
 }
@@ -122,12 +125,12 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
             violations.push(format!("snapshot {name} is of a volume that does not exist"));
             continue;
         };
-        if snapshot.holds_name() && !names.insert((volume.id, name)) {
+        if snapshot.is_ready_or_being_created() && !names.insert((volume.id, name)) {
             violations.push(format!("two snapshots of {volume} are called {name}"));
         }
         let is_complete =
             volume.stage() == volume::Stage::Ready && volume.job().is_none_or(|job| job.restored_snapshot().is_some());
-        if is_complete && matches!(snapshot.stage, Stage::Receiving | Stage::Former) {
+        if is_complete && matches!(snapshot.stage, Stage::Receiving | Stage::Obsolete) {
             violations.push(format!("snapshot {name} waits for new content, but {volume} expects none"));
         }
     }

@@ -104,9 +104,9 @@ pub(super) fn remove_stale_interface_keys(
     if state.feature_level < LEVEL_9 {
         return;
     }
-    let current_interfaces = state.interfaces(&new_instance.project, &new_instance.spec);
+    let current_interfaces = state.interface_names(&new_instance.project, &new_instance.spec);
     for removed_interface in
-        old_state.interfaces(&old_instance.project, &old_instance.spec).difference(&current_interfaces)
+        old_state.interface_names(&old_instance.project, &old_instance.spec).difference(&current_interfaces)
     {
         for key in keys::instance::interface_keys(removed_interface) {
             new_instance.spec.config.remove(&key);
@@ -140,7 +140,7 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
         if old_pool != new_pool {
             return Err(invalid("devices", "the root disk's pool cannot be changed by an update: move the instance"));
         }
-        super::volume::check_usable(state, &new_instance, old_instance.may_run())?;
+        super::volume::check_usable(state, &new_instance, old_instance.is_running_or_starting())?;
         remove_stale_interface_keys(state, old_instance, state, &mut new_instance);
         update_instance_addresses(state, &new_instance)?;
         new_spec = new_instance.spec;

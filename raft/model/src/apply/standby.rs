@@ -17,31 +17,31 @@ pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<Nod
         Some(_) | None => return Err(Rejected::Stale(format!("instance {} has another home", instance.name))),
     }
     if nodes.is_empty() {
-        state.standbys.remove(&id);
+        state.standby_members.remove(&id);
     } else {
-        state.standbys.insert(id, nodes.clone());
+        state.standby_members.insert(id, nodes.clone());
     }
     Ok(())
 }
 
 /// Records that a member no longer keeps a standby copy of an instance, for example because it is now the owner.
 pub(super) fn remove_copy(state: &mut ClusterState, id: InstanceId, node: NodeId) {
-    let Some(nodes) = state.standbys.get_mut(&id) else { return };
+    let Some(nodes) = state.standby_members.get_mut(&id) else { return };
     nodes.remove(&node);
     if nodes.is_empty() {
-        state.standbys.remove(&id);
+        state.standby_members.remove(&id);
     }
 }
 
 /// Drops all standby copies of a member that is being removed.
 pub(super) fn remove_copies_on(state: &mut ClusterState, node: NodeId) {
-    for id in state.standbys_on(node).collect::<Vec<_>>() {
+    for id in state.standby_instances_on(node).collect::<Vec<_>>() {
         remove_copy(state, id, node);
     }
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-    for (id, nodes) in state.standbys.iter() {
+    for (id, nodes) in state.standby_members.iter() {
         let owner = state.instances.get(id).and_then(|instance| instance.placement.owner());
         let excludes_owner = owner.is_some_and(|(owner, _)| !nodes.contains(&owner));
         if !excludes_owner || nodes.is_empty() || !nodes.iter().all(|node| state.members.contains_key(node)) {

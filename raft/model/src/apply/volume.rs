@@ -28,11 +28,11 @@ impl Change for VolumeCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             VolumeCommand::Create { volume, snapshots } => create(state, volume, snapshots),
-            VolumeCommand::Update { id, expect, description, config } => {
+            VolumeCommand::Update { id, expected_generation: expect, description, config } => {
                 update(state, *id, *expect, description, config)
             }
             VolumeCommand::Rename { id, name } => rename(state, *id, name),
-            VolumeCommand::Begin { id, work, snapshots, obsolete: obsolete_snapshots } => {
+            VolumeCommand::BeginJob { id, work, snapshots, obsolete_snapshots } => {
                 job::begin(state, *id, work, snapshots, obsolete_snapshots)
             }
             VolumeCommand::Delete { id } => delete(state, *id),
@@ -45,18 +45,18 @@ impl Change for VolumeCommand {
                 super::snapshot_stage::request_deletion(state, (*volume, *id))
             }
             VolumeCommand::Report { id, epoch, report } => report::accept(state, *id, *epoch, report),
-            VolumeCommand::Hand { id, epoch, to } => shared::hand_over(state, *id, *epoch, *to),
+            VolumeCommand::HandOver { id, epoch, to } => shared::hand_over(state, *id, *epoch, *to),
         }
     }
 
     fn feature_level(&self) -> u32 {
         match self {
-            VolumeCommand::Create { volume, .. } => volume.origin.since(),
-            VolumeCommand::Hand { .. } => LEVEL_10,
-            VolumeCommand::Begin { obsolete, .. } if !obsolete.is_empty() => LEVEL_11,
+            VolumeCommand::Create { volume, .. } => volume.origin.required_feature_level(),
+            VolumeCommand::HandOver { .. } => LEVEL_10,
+            VolumeCommand::BeginJob { obsolete_snapshots: obsolete, .. } if !obsolete.is_empty() => LEVEL_11,
             VolumeCommand::Update { .. }
             | VolumeCommand::Rename { .. }
-            | VolumeCommand::Begin { .. }
+            | VolumeCommand::BeginJob { .. }
             | VolumeCommand::Delete { .. }
             | VolumeCommand::AddSnapshot(_)
             | VolumeCommand::UpdateSnapshot { .. }
@@ -77,13 +77,13 @@ impl Change for VolumeCommand {
             VolumeCommand::Update { id, .. } => {
                 state.volumes.get(id).map_or(Scope::Nothing, |volume| Scope::Project(volume.project.clone()))
             }
-            VolumeCommand::Begin { id, .. } => Scope::of_volume_data(state, *id),
+            VolumeCommand::BeginJob { id, .. } => Scope::of_volume_data(state, *id),
             VolumeCommand::AddSnapshot(snapshot) => Scope::of_volume_data(state, snapshot.volume),
             VolumeCommand::Rename { .. }
             | VolumeCommand::Delete { .. }
             | VolumeCommand::UpdateSnapshot { .. }
             | VolumeCommand::DeleteSnapshot { .. }
-            | VolumeCommand::Hand { .. }
+            | VolumeCommand::HandOver { .. }
             | VolumeCommand::Report { .. } => Scope::Nothing,
         }
     }
@@ -93,21 +93,21 @@ impl Change for VolumeCommand {
             section: Section::Volumes,
             object_type: "storage volume",
             collection: COLLECTION,
-            name: volume.path(),
-            removal: Some(VolumeCommand::Delete { id: volume.id }),
+            name: volume.url_suffix(),
+            removal_command: Some(VolumeCommand::Delete { id: volume.id }),
         };
-        // `holds_name`: users see the volume, and its name is taken.
-        state.volumes.values().filter(|v| v.project == *project && v.holds_name()).map(to_object).collect()
+        // `is_not_being_deleted`: users see the volume, and its name is taken.
+        state.volumes.values().filter(|v| v.project == *project && v.is_not_being_deleted()).map(to_object).collect()
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-        let named_volume_count = state.volumes.values().filter(|volume| volume.holds_name()).count();
+        let named_volume_count = state.volumes.values().filter(|volume| volume.is_not_being_deleted()).count();
         if named_volume_count != state.volume_names.len() {
             violations.push("the index of names does not match the storage volumes".into());
         }
         for (id, volume) in state.volumes.iter() {
             let name = &volume.name;
-            if volume.holds_name() && state.volume_names.get(&name_key(volume)) != Some(id) {
+            if volume.is_not_being_deleted() && state.volume_names.get(&name_key(volume)) != Some(id) {
                 violations.push(format!("storage volume {id} is not found by its name {name}"));
             }
             if state.volume_tombstones.contains_key(id) {
@@ -118,7 +118,9 @@ impl Change for VolumeCommand {
             }
             let has_project = state.projects.contains_key(&volume.project);
             // `volume_project` is the project whose volumes a project uses: itself, or the default project.
-            if volume.holds_name() && !(has_project && state.volume_project(&volume.project) == volume.project) {
+            if volume.is_not_being_deleted()
+                && !(has_project && state.volume_project(&volume.project) == volume.project)
+            {
                 violations.push(format!("storage volume {name} is in a project that has none of its own"));
             }
         }
@@ -229,7 +231,9 @@ fn update(
             if shared::would_shrink(old_size, new_size) {
                 return size_error("a file system on shared storage cannot shrink: copy its files to a smaller volume");
             }
-            if let Some(instance) = state.instances_using(&old_volume).find(|instance| instance.may_run()) {
+            if let Some(instance) =
+                state.instances_using(&old_volume).find(|instance| instance.is_running_or_starting())
+            {
                 let name = &instance.name;
                 return size_error(&format!(
                     "a file system on shared storage cannot grow while it is in use: stop {name}"
@@ -296,7 +300,7 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
 /// Marks a volume for removal by its owner. Its name is free from now on.
 fn mark_for_deletion(state: &mut ClusterState, id: VolumeId) {
     // A volume that is already being deleted may share its name with a new one.
-    if let Some(volume) = state.volumes.get_mut(&id).filter(|volume| volume.holds_name()) {
+    if let Some(volume) = state.volumes.get_mut(&id).filter(|volume| volume.is_not_being_deleted()) {
         volume.stage = Stage::Deleting;
         let key = name_key(volume);
         state.volume_names.remove(&key);
@@ -308,14 +312,14 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
     mark_for_deletion(state, id);
     state.volumes.remove(&id);
     state.volume_moves.remove(&id);
-    state.abandoned_volumes.remove(&id);
+    state.abandoned_volume_epochs.remove(&id);
     super::backup::remove_all_records(state, id);
     let snapshots: Vec<_> = state.snapshots_of_volume(id).map(|s| s.id).collect();
     for snapshot in snapshots {
         state.volume_snapshots.remove(&(id, snapshot));
     }
-    // The tombstone remembers the id as deleted. `volumes_removed` counts all removals, and so orders the tombstones.
-    add_tombstone(&mut state.volume_tombstones, &mut state.volumes_removed, id);
+    // The tombstone remembers the id as deleted. `removed_volume_count` counts all removals, and so orders the tombstones.
+    add_tombstone(&mut state.volume_tombstones, &mut state.removed_volume_count, id);
 }
 
 /// Refuses to change which project's volumes a project uses (`features.storage.volumes`) while it has or uses any.
@@ -323,7 +327,7 @@ pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, 
     if (state.volume_project(project) == *project) == crate::volume::has_own_volumes(project, config) {
         return Ok(());
     }
-    let volume = state.volumes.values().find(|v| v.project == *project && v.holds_name());
+    let volume = state.volumes.values().find(|v| v.project == *project && v.is_not_being_deleted());
     let volume_reason = volume.map(|volume| format!("has storage volume {}", volume.name));
     match volume_reason
         .or_else(|| user::describe_user_in_project(state, project).map(|user| format!("uses one in {user}")))

@@ -19,7 +19,7 @@ impl Change for ZoneCommand {
             ZoneCommand::Put { zone, expect } => put(state, zone, *expect),
             ZoneCommand::Remove(name) => {
                 find(state, name)?;
-                if let Some(user) = state.zone_users(name).into_iter().next() {
+                if let Some(user) = state.zone_user_urls(name).into_iter().next() {
                     return Err(Rejected::Taken(format!("network zone {name} is used by {user}")));
                 }
                 state.zones.remove(name);
@@ -66,7 +66,7 @@ impl Change for ZoneCommand {
             object_type: ZONE_TYPE,
             collection: "network-zones",
             name: zone.name.to_string(),
-            removal: Some(ZoneCommand::Remove(zone.name.clone())),
+            removal_command: Some(ZoneCommand::Remove(zone.name.clone())),
         };
         state.zones.values().filter(|zone| zone.project == *project).map(to_object).collect()
     }

@@ -33,20 +33,24 @@ pub enum BackupTargetCommand {
         id: SnapshotId,
         at: Timestamp,
         /// The error message, if the backup failed.
-        failed: Option<String>,
+        #[serde(rename = "failed")]
+        failure: Option<String>,
     },
     /// Records the result of a trial restore.
-    Verified {
+    #[serde(rename = "Verified")]
+    RecordTrialRestore {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
-        verified: Verified,
+        #[serde(rename = "verified")]
+        trial_result: Verified,
         /// From feature level 10: the id of the backup's series.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         series: Option<VolumeId>,
     },
     /// From feature level 11: records what the volume's owner found when it checked its series in the target. `None`
     /// for `contents` means that the series has changed in the target, and makes the owner check it again.
-    Checked {
+    #[serde(rename = "Checked")]
+    RecordContents {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
         volume: VolumeId,

@@ -13,8 +13,13 @@ use crate::{Generation, NodeId, Timestamp};
 pub enum ClusterCommand {
     /// First command of every cluster: sets its keys, its first member, and the default project and profile.
     Init(Box<Init>),
-    /// Sets (`Some`) and unsets (`None`) cluster-wide keys. `expect` is the required generation of the configuration.
-    SetConfig { set: BTreeMap<String, Option<String>>, expect: Option<Generation> },
+    /// Sets (`Some`) and unsets (`None`) cluster-wide keys. `expected_generation` is the required generation of the configuration.
+    SetConfig {
+        #[serde(rename = "set")]
+        changes: BTreeMap<String, Option<String>>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
+    },
     /// All members have announced `level`; commands up to this level may be proposed from now on.
     RaiseFeatureLevel { level: u32 },
     /// Replaces the certificate of the public API and its key. Both are PEM.

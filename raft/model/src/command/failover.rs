@@ -12,22 +12,31 @@ use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailoverCommand {
     /// The leader begins a round of failover decisions. Decisions of earlier rounds are refused from now on.
-    Begin {
+    #[serde(rename = "Begin")]
+    BeginRound {
         round: Round,
         /// Longest lease that the leader will grant, in milliseconds. The first round of a term cannot lower the stored
         /// value, because leases of the former leader may still be running; a later round can.
-        lease_ms: u64,
+        #[serde(rename = "lease_ms")]
+        max_lease_ms: u64,
     },
-    /// Records in `on` whether the owner terminates the guest when the owner's lease ends. Only if it does may another
+    /// Records in `is_guarded` whether the owner terminates the guest when the owner's lease ends. Only if it does may another
     /// member take over the instance automatically.
-    Guard { id: InstanceId, epoch: Epoch, on: bool },
+    #[serde(rename = "Guard")]
+    SetLeaseGuard {
+        id: InstanceId,
+        epoch: Epoch,
+        #[serde(rename = "on")]
+        is_guarded: bool,
+    },
     /// An operator declares that an offline member is powered off.
     Fence {
         node: NodeId,
         at: Timestamp,
         /// From feature level 11: the members to which a confirmed plan moves the instances.
         #[serde(default, skip_serializing_if = "PlannedMembers::is_empty")]
-        planned: PlannedMembers,
+        #[serde(rename = "planned")]
+        planned_members: PlannedMembers,
     },
     /// A member with a standby copy takes over the instance, whose owner is lost. From level 10 on, it takes the
     /// instance's whole group.
@@ -44,7 +53,8 @@ pub enum FailoverCommand {
         id: InstanceId,
         target_epoch: Epoch,
         /// The snapshots that the copies have. All others are lost.
-        snapshots: BTreeSet<SnapshotId>,
+        #[serde(rename = "snapshots")]
+        kept_snapshots: BTreeSet<SnapshotId>,
         at: Timestamp,
     },
 }

@@ -25,13 +25,16 @@ pub enum IdentityCommand {
     },
     /// Replaces a certificate by another one of the same client, which keeps its name and rights.
     ReplaceCertificate {
-        old: Fingerprint,
-        new: Fingerprint,
+        #[serde(rename = "old")]
+        old_fingerprint: Fingerprint,
+        #[serde(rename = "new")]
+        new_fingerprint: Fingerprint,
         /// The new certificate, as PEM.
         certificate: String,
     },
     /// From feature level 11: sets an expiry on tokens that have none, such as those that release 0.1.0 created.
-    LimitTokens {
+    #[serde(rename = "LimitTokens")]
+    SetMissingTokenExpiry {
         expires_at: Timestamp,
     },
 }

@@ -14,11 +14,14 @@ use crate::{Epoch, Generation, InstanceId, InstanceName, NodeId, SnapshotId, Tim
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvacuationStep {
     /// Evacuation state that the step was planned for; the step is refused if the state has changed since.
-    pub expect: Option<Evacuation>,
+    #[serde(rename = "expect")]
+    pub expected_evacuation: Option<Evacuation>,
     /// Evacuation state after the step.
-    pub to: Option<Evacuation>,
+    #[serde(rename = "to")]
+    pub next_evacuation: Option<Evacuation>,
     /// The start or stop request, if any.
-    pub run: Option<(Intent, StopMode)>,
+    #[serde(rename = "run")]
+    pub run_request: Option<(Intent, StopMode)>,
     /// Time of the request.
     pub at: Timestamp,
 }
@@ -41,7 +44,8 @@ pub enum InstanceCommand {
     UpdateSpec {
         id: InstanceId,
         /// Generation that `spec` is based on; `None` for an unconditional change.
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         spec: Box<Spec>,
     },
     Rename {
@@ -53,7 +57,8 @@ pub enum InstanceCommand {
         id: InstanceId,
         intent: Intent,
         restart: bool,
-        stop: StopMode,
+        #[serde(rename = "stop")]
+        stop_mode: StopMode,
         at: Timestamp,
     },
     /// Status report from the owner.
@@ -71,15 +76,17 @@ pub enum InstanceCommand {
         id: InstanceId,
         epoch: Epoch,
         /// The keys to set (`Some`) or remove (`None`).
-        set: BTreeMap<String, Option<String>>,
+        #[serde(rename = "set")]
+        changes: BTreeMap<String, Option<String>>,
     },
-    /// Restores the instance from a snapshot, including its `spec`. A running guest is stopped as `stop` says, and
+    /// Restores the instance from a snapshot, including its `spec`. A running guest is stopped as `stop_mode` says, and
     /// started again afterwards. From level 9, a restore that fails changes nothing.
     Restore {
         id: InstanceId,
         snapshot: SnapshotId,
         spec: Box<Spec>,
-        stop: StopMode,
+        #[serde(rename = "stop")]
+        stop_mode: StopMode,
     },
     /// Moves a stopped instance, renames it, or both. If the target member `to` is `None`, the leader chooses a member
     /// by the placement target in the plan.
@@ -89,7 +96,8 @@ pub enum InstanceCommand {
         plan: Box<MovePlan>,
         /// Generation that the plan is based on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
     },
     /// Assigns the member that the placement controller chose for a move. Here and below, `target_epoch` is the epoch
     /// that the instance will have on the target member.
@@ -128,10 +136,12 @@ pub enum InstanceCommand {
         spec: Box<Spec>,
         /// Whether to delete the instance's snapshots; if not set, it must have none. If the origin is a copy, its
         /// snapshots replace them.
-        snapshots_too: bool,
+        #[serde(rename = "snapshots_too")]
+        deletes_snapshots: bool,
         at: Timestamp,
         /// Generation that `spec` is based on.
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
     },
     /// From feature level 9: a rebuild has failed, for the reason in `report`, and the instance still has its old root
     /// file system.
@@ -152,19 +162,24 @@ pub enum InstanceCommand {
         /// What to copy, including only the snapshots that the instance does not have.
         source: Box<CopyOf>,
         /// Snapshots of the instance that are deleted once it has the new content.
-        obsolete: Vec<SnapshotId>,
+        #[serde(rename = "obsolete")]
+        obsolete_snapshots: Vec<SnapshotId>,
         /// Generation of the instance that the request is based on.
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
     },
     /// From feature level 9: overwrites a stopped instance with content from outside the cluster.
-    Receive {
+    #[serde(rename = "Receive")]
+    RefreshFromExternal {
         id: InstanceId,
         /// Number of this request: one more than the instance's last request.
-        request: u64,
+        #[serde(rename = "request")]
+        request_number: u64,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot>,
         /// Snapshots of the instance that are deleted once it has the new content.
-        obsolete: Vec<SnapshotId>,
+        #[serde(rename = "obsolete")]
+        obsolete_snapshots: Vec<SnapshotId>,
     },
     /// From feature level 9: moves a running instance to another member. The guest is stopped or paused only for the
     /// cutover.
@@ -173,9 +188,11 @@ pub enum InstanceCommand {
         to: Option<NodeId>,
         plan: Box<MovePlan>,
         /// Generation that the plan is based on.
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         /// Time limit for the cutover, in milliseconds; `None` for as short as possible.
-        budget_ms: Option<u64>,
+        #[serde(rename = "budget_ms")]
+        cutover_budget_ms: Option<u64>,
         /// Whether a virtual machine may be shut down and started again if its memory cannot be moved.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_restart: bool,
@@ -197,7 +214,8 @@ pub enum InstanceCommand {
     SetRunAndMemory {
         id: InstanceId,
         intent: Intent,
-        memory: Memory,
+        #[serde(rename = "memory")]
+        memory_action: Memory,
         at: Timestamp,
     },
     /// From feature level 9: `Create`, then `Place`. If the member can no longer accept it, the instance waits for
@@ -213,7 +231,8 @@ pub enum InstanceCommand {
     },
     /// From feature level 10: `Place` if `epoch` is the first one, otherwise `AssignMove`, with the scheduler's
     /// explanation in `why`.
-    Choose {
+    #[serde(rename = "Choose")]
+    ChooseMember {
         id: InstanceId,
         epoch: Epoch,
         node: NodeId,

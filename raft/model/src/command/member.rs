@@ -67,16 +67,19 @@ pub enum MemberCommand {
     },
     RemoveGroup(GroupName),
     /// From feature level 2: orders the evacuation or restore of a member, and marks the member as evacuated or active.
-    Order {
+    #[serde(rename = "Order")]
+    OrderEvacuationOrRestore {
         id: NodeId,
         order: Order,
         /// From feature level 11: the members to which a confirmed plan moves the instances.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        planned: PlannedMembers,
+        #[serde(rename = "planned")]
+        planned_members: PlannedMembers,
     },
     /// From feature level 2: the leader has completed the evacuation or restore that was ordered at the time `at`.
     OrderDone {
         id: NodeId,
-        at: Timestamp,
+        #[serde(rename = "at")]
+        ordered_at: Timestamp,
     },
 }

@@ -11,25 +11,29 @@ use crate::network::balance::{Balancer, Forward};
 use crate::network::peer::Peer;
 use crate::{Generation, InstanceId, NetworkKey, NetworkName, PeerName};
 
-/// `expect` is the state that the object must be in for the command to apply. `listen` is the listen address that
+/// `expect` is the state that the object must be in for the command to apply. `listen_address` is the listen address that
 /// identifies a forward or a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkCommand {
     Add(Network),
     Update {
         name: NetworkKey,
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         description: String,
         config: BTreeMap<String, String>,
     },
-    /// An update after which a bridge spans the cluster. `leased` lists the current DHCP leases; interfaces keep these
+    /// An update after which a bridge spans the cluster. `leased_addresses` lists the current DHCP leases; interfaces keep these
     /// addresses unless they are duplicates.
-    Span {
+    #[serde(rename = "Span")]
+    SpanCluster {
         name: NetworkKey,
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         description: String,
         config: BTreeMap<String, String>,
-        leased: Vec<Allocation>,
+        #[serde(rename = "leased")]
+        leased_addresses: Vec<Allocation>,
     },
     Rename {
         name: NetworkKey,
@@ -54,7 +58,8 @@ pub enum NetworkCommand {
     },
     RemoveForward {
         network: NetworkKey,
-        listen: IpAddr,
+        #[serde(rename = "listen")]
+        listen_address: IpAddr,
     },
     PutBalancer {
         network: NetworkKey,
@@ -63,7 +68,8 @@ pub enum NetworkCommand {
     },
     RemoveBalancer {
         network: NetworkKey,
-        listen: IpAddr,
+        #[serde(rename = "listen")]
+        listen_address: IpAddr,
     },
     PutPeer {
         network: NetworkKey,

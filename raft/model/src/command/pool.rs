@@ -13,7 +13,8 @@ pub enum PoolCommand {
     Update {
         name: PoolName,
         /// The generation that the pool must still have, if the change is conditional.
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         description: String,
         config: BTreeMap<String, String>,
     },

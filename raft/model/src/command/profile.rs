@@ -13,7 +13,8 @@ pub enum ProfileCommand {
         project: ProjectName,
         name: ProfileName,
         /// If set, the command is refused unless the profile still has this generation.
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         description: String,
         config: Config,
         devices: Devices,

@@ -12,7 +12,8 @@ pub enum ProjectCommand {
     Add(Project),
     Update {
         name: ProjectName,
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         description: String,
         config: BTreeMap<String, String>,
     },
@@ -21,11 +22,14 @@ pub enum ProjectCommand {
         to: ProjectName,
     },
     Remove(ProjectName),
-    /// From feature level 10: records that a project has reached its traffic limit. A `crossing` of `None` clears that
+    /// From feature level 10: records that a project has reached its traffic limit. A `excess` of `None` clears that
     /// record when the month is over.
-    SetTraffic {
+    #[serde(rename = "SetTraffic")]
+    SetTrafficExcess {
         name: ProjectName,
-        expect: Generation,
-        crossing: Option<TrafficExcess>,
+        #[serde(rename = "expect")]
+        expected_generation: Generation,
+        #[serde(rename = "crossing")]
+        excess: Option<TrafficExcess>,
     },
 }

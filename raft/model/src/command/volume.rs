@@ -18,7 +18,8 @@ pub enum VolumeCommand {
     },
     Update {
         id: VolumeId,
-        expect: Option<Generation>,
+        #[serde(rename = "expect")]
+        expected_generation: Option<Generation>,
         description: String,
         config: Config,
     },
@@ -28,7 +29,8 @@ pub enum VolumeCommand {
         name: VolumeName,
     },
     /// Begins a job that replaces the content. Refused while another job is in progress.
-    Begin {
+    #[serde(rename = "Begin")]
+    BeginJob {
         id: VolumeId,
         work: Work,
         /// Snapshots that arrive with the content.
@@ -36,7 +38,8 @@ pub enum VolumeCommand {
         /// From feature level 11: snapshots that are deleted if a refresh succeeds. Incoming snapshots may reuse their
         /// names.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        obsolete: Vec<SnapshotId>,
+        #[serde(rename = "obsolete")]
+        obsolete_snapshots: Vec<SnapshotId>,
     },
     /// Requests deletion of the volume with its snapshots.
     Delete {
@@ -64,7 +67,8 @@ pub enum VolumeCommand {
     },
     /// From feature level 10: hands an unused volume in a shared pool over to the member `to`, which becomes its owner.
     /// `epoch` must be the volume's current epoch.
-    Hand {
+    #[serde(rename = "Hand")]
+    HandOver {
         id: VolumeId,
         epoch: Epoch,
         to: NodeId,

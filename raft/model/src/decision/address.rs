@@ -24,7 +24,8 @@ pub fn allocation_commands(state: &ClusterState) -> Vec<NetworkCommand> {
     let mut allocations = Vec::new();
     for port in port::all_logical_ports(state) {
         let choice = choose_port_addresses(state, &port, &mut free_addresses);
-        let current_addresses = port.address.filter(|a| port.network.has_id(&a.network)).map(|a| (a.ipv4, a.ipv6));
+        let current_addresses =
+            port.allocated_addresses.filter(|a| port.network.has_id(&a.network)).map(|a| (a.ipv4, a.ipv6));
         if current_addresses != Some(choice) && (current_addresses.is_some() || choice != (None, None)) {
             let (ipv4, ipv6) = choice;
             let instance = port.instance.id;
@@ -41,7 +42,7 @@ pub fn allocation_commands(state: &ClusterState) -> Vec<NetworkCommand> {
 pub fn describe_missing_address(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
     let instance = state.instances.get(&instance)?;
     let port = port::logical_ports_of(state, instance).into_iter().find(|p| p.device == device)?;
-    let current_addresses = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
+    let current_addresses = port.allocated_addresses.map_or((None, None), |a| (a.ipv4, a.ipv6));
     let describe_missing =
         |family: &str| Some(format!("device {device} has no {family} address of network {} yet", port.network.name));
     match (port.network.subnet4(), port.network.subnet6(), current_addresses) {
@@ -58,9 +59,9 @@ fn choose_port_addresses<'a>(
     free_addresses: &mut BTreeMap<NetworkKey, FreeAddresses<'a>>,
 ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let network = port.network;
-    let current = port.address.filter(|a| network.has_id(&a.network));
-    // `port.fixed` holds the IPv4 and the IPv6 address that the user has set.
-    let ipv4 = match (network.subnet4(), port.fixed.0, current.and_then(|a| a.ipv4)) {
+    let current = port.allocated_addresses.filter(|a| network.has_id(&a.network));
+    // `port.fixed_addresses` holds the IPv4 and the IPv6 address that the user has set.
+    let ipv4 = match (network.subnet4(), port.fixed_addresses.0, current.and_then(|a| a.ipv4)) {
         (None, ..) => None,
         (Some(_), Some(fixed), _) => Some(fixed),
         (Some(subnet), None, Some(current)) if subnet::is_usable4(network, subnet, current) => Some(current),
@@ -68,10 +69,10 @@ fn choose_port_addresses<'a>(
             free_addresses.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet)).take(state)
         }
     };
-    let holder_of = |address: Ipv6Addr| state.address_holders.get(&(network.id(), IpAddr::V6(address)));
+    let holder_of = |address: Ipv6Addr| state.nics_by_address.get(&(network.id(), IpAddr::V6(address)));
     let is_this_port = |(id, device): &(InstanceId, String)| *id == port.instance.id && *device == port.device;
     let ipv6 = network.subnet6().and_then(|subnet| {
-        let candidate = port.fixed.1.or_else(|| eui64(subnet, port.mac?))?;
+        let candidate = port.fixed_addresses.1.or_else(|| eui64(subnet, port.mac?))?;
         holder_of(candidate).is_none_or(is_this_port).then_some(candidate)
     });
     (ipv4, ipv6)
@@ -84,9 +85,9 @@ fn router_commands(state: &ClusterState) -> Vec<NetworkCommand> {
     let mut commands = Vec::new();
     for network in state.networks.values().filter(|n| n.kind == NetworkKind::Ovn) {
         let Some(uplink) = network.uplink().and_then(|name| state.networks.get(&name)) else { continue };
-        let mut router = network.router;
+        let mut router = network.router_address;
         let is_free = |ip: IpAddr, assigned_addresses: &BTreeSet<(NetworkKey, IpAddr)>| {
-            check::free_on_uplink(state, uplink, network, ip).is_ok()
+            check::check_free_on_uplink(state, uplink, network, ip).is_ok()
                 && !assigned_addresses.contains(&(uplink.id(), ip))
         };
         if router.ipv4.is_none_or(|ip| subnet::check_router_address4(uplink, ip).is_err()) {
@@ -103,7 +104,7 @@ fn router_commands(state: &ClusterState) -> Vec<NetworkCommand> {
         if router.ipv6.is_none_or(|ip| subnet::check_router_address6(uplink, ip).is_err()) {
             let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
             let eui64_address =
-                uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
+                uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.ovn_number)));
             let eui64_address = if ranges.is_empty() { eui64_address } else { None };
             let candidates =
                 ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(MAX_TRIES).map(Ipv6Addr::from);
@@ -112,7 +113,7 @@ fn router_commands(state: &ClusterState) -> Vec<NetworkCommand> {
             };
             router.ipv6 = eui64_address.into_iter().chain(candidates).find(is_usable);
         }
-        if router != network.router {
+        if router != network.router_address {
             assigned_addresses.extend(router.ipv4.map(|ip| (uplink.id(), ip.into())));
             assigned_addresses.extend(router.ipv6.map(|ip| (uplink.id(), ip.into())));
             let network = network.id();

@@ -46,7 +46,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
         let node = instance.placement.owner().map(|(node, _)| node);
         let project = Some(instance.project.clone());
         let message = message.join("; ");
-        let is_deferred_change = state.feature_level >= LEVEL_10 && instance.runs() && is_deferred;
+        let is_deferred_change = state.feature_level >= LEVEL_10 && instance.is_running_or_frozen() && is_deferred;
         let kind = if is_deferred_change { Kind::DeferredChange } else { Kind::InstanceFailure };
         problems.insert(Cause { kind, project, entity, node }, message);
     }
@@ -80,7 +80,7 @@ fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, St
 
 fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for project in state.projects.values() {
-        let effect = match traffic::action(project) {
+        let effect = match traffic::over_limit_action(project) {
             None => continue,
             Some("throttle") => ", and its interfaces are throttled",
             Some("suspend") => ", and its network traffic is blocked",
@@ -97,11 +97,11 @@ fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, Strin
 /// Adds a warning for each disk that a member has kept after a failover. It takes up space until a user deletes it.
 fn add_lost_disks(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     let abandoned_volumes =
-        state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.holds_name());
+        state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.is_not_being_deleted());
     for volume in abandoned_volumes {
         let Some(member) = state.members.get(&volume.owner) else { continue };
         let project = Some(volume.project.clone());
-        let entity = format!("/1.0/{COLLECTION}/{}", volume.path());
+        let entity = format!("/1.0/{COLLECTION}/{}", volume.url_suffix());
         let cause = Cause { kind: Kind::LostDisk, project, entity, node: Some(volume.owner) };
         let name = &volume.name;
         let pool = &volume.pool;
@@ -138,8 +138,8 @@ fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<S
 
 /// Adds warnings for failed scheduled backups and failed trial restores.
 fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
-    for ((volume, backup_target), series) in state.series.iter() {
-        let Some(why) = series.last.as_ref().and_then(|run| run.failed.as_ref()) else { continue };
+    for ((volume, backup_target), series) in state.backup_series.iter() {
+        let Some(why) = series.last_attempt.as_ref().and_then(|run| run.failure.as_ref()) else { continue };
         let Some(volume) = state.volume(*volume) else { continue };
         let project = volume.project();
         let entity = volume.path();
@@ -153,27 +153,30 @@ fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, Stri
         let failed_trials = state.failed_trials(backup_target);
         let Some((first_trial, other_trials)) = failed_trials.split_first() else { continue };
         let other_failures: String =
-            other_trials.iter().take(10).map(|trial| format!("; so has that of {}", trial.what)).collect();
-        let Some(why) = &first_trial.failed else { continue };
+            other_trials.iter().take(10).map(|trial| format!("; so has that of {}", trial.restored_name)).collect();
+        let Some(why) = &first_trial.failure else { continue };
         let entity = format!("/1.0/backup-targets/{}", backup_target.name);
         let cause = Cause { kind: Kind::BackupUnusable, project: None, entity, node: None };
-        problems.insert(cause, format!("The trial restore of {} has failed: {why}{other_failures}", first_trial.what));
+        problems.insert(
+            cause,
+            format!("The trial restore of {} has failed: {why}{other_failures}", first_trial.restored_name),
+        );
     }
 }
 
 fn instance_failure(instance: &Instance) -> Option<Reason> {
     match (&instance.placement, instance.current_report()) {
-        (Placement::Unplaced { refused: Some(why) }, _) => Some(why.as_str().into()),
+        (Placement::Unplaced { refusal: Some(why) }, _) => Some(why.as_str().into()),
         // The report of a running guest has a failure reason if part of its configuration could not be applied, but
         // also if the guest refused to stop. The second case is no warning: the user who requested the stop already got
         // the error.
-        (Placement::On { .. }, Some(report)) => match (report.phase, instance.run.intent) {
+        (Placement::On { .. }, Some(report)) => match (report.phase, instance.desired_run.intent) {
             // The guest should be running, as its user or `boot.autostart` requires: see `Report::starts_by_itself`.
             (Phase::Stopped, Intent::Running | Intent::Stopped) => report.reason.clone(),
             (Phase::Stopped, _) | (Phase::Running | Phase::Frozen, Intent::Stopped) => None,
             (Phase::Running | Phase::Frozen | Phase::Failed, _) => report.reason.clone(),
         },
-        (Placement::Unplaced { refused: None } | Placement::On { .. } | Placement::Moving(_), _) => None,
+        (Placement::Unplaced { refusal: None } | Placement::On { .. } | Placement::Moving(_), _) => None,
     }
 }
 

@@ -47,7 +47,7 @@ impl Drive {
     }
 
     /// Whether this is the generated disk with the guest agent.
-    pub fn is_for_agent(&self) -> bool {
+    pub fn is_guest_agent_disk(&self) -> bool {
         self.source == AGENT_SOURCE
     }
 }
@@ -55,20 +55,20 @@ impl Drive {
 // A `Requirement` names the engine ability that a device needs, and the key and error text for engines without it.
 pub(super) const CLOUD_INIT_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
-    key: SOURCE.name(),
-    refusal: "cloud-init:config is for virtual machines: containers get this data without a disk",
+    config_key: SOURCE.name(),
+    advice: "cloud-init:config is for virtual machines: containers get this data without a disk",
 };
 
 pub(super) const AGENT_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
-    key: SOURCE.name(),
-    refusal: "agent:config is for virtual machines: containers need no agent",
+    config_key: SOURCE.name(),
+    advice: "agent:config is for virtual machines: containers need no agent",
 };
 
 pub(super) const DRIVE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
-    key: PATH.name(),
-    refusal: "is missing: it says where a container mounts the source",
+    config_key: PATH.name(),
+    advice: "is missing: it says where a container mounts the source",
 };
 
 pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
@@ -82,7 +82,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
         }
         let pool = parse_value(device_config, &POOL)?;
         let pool = pool.ok_or_else(|| key_error(POOL.name(), "is missing: the root disk lies in a pool"))?;
-        return Ok(Device::Root(Root { pool, size: SIZE.checked(device_config)? }));
+        return Ok(Device::Root(Root { pool, size: SIZE.checked_value(device_config)? }));
     }
     if path.is_some_and(|path| !is_absolute_without_parent(path)) {
         return Err(key_error(PATH.name(), "must be absolute and free of .."));
@@ -111,8 +111,8 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     }
     // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let source = source.to_owned();
-    let readonly = READONLY.checked(device_config).unwrap_or(true);
-    let required = REQUIRED.checked(device_config)?;
+    let readonly = READONLY.checked_value(device_config).unwrap_or(true);
+    let required = REQUIRED.checked_value(device_config)?;
     Ok(match path {
         Some(path) => Device::Mount(Mount { source, path: path.to_owned(), readonly, options, required }),
         None => Device::Drive(Drive { source, readonly, required }),

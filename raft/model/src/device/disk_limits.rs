@@ -11,10 +11,12 @@ use super::Properties;
 pub struct DiskLimits {
     pub read_bytes: Option<u64>,
     /// Number of read requests.
-    pub reads: Option<u64>,
+    #[serde(rename = "reads")]
+    pub read_requests: Option<u64>,
     pub written_bytes: Option<u64>,
     /// Number of write requests.
-    pub writes: Option<u64>,
+    #[serde(rename = "writes")]
+    pub write_requests: Option<u64>,
 }
 
 impl DiskLimits {
@@ -26,11 +28,11 @@ impl DiskLimits {
         let max_rate = LIMITS_MAX.of(device_config);
         let (read_bytes, reads) = split(max_rate.or(LIMITS_READ.of(device_config)));
         let (written_bytes, writes) = split(max_rate.or(LIMITS_WRITE.of(device_config)));
-        DiskLimits { read_bytes, reads, written_bytes, writes }
+        DiskLimits { read_bytes, read_requests: reads, written_bytes, write_requests: writes }
     }
 
     /// Whether there is no limit at all.
-    pub fn is_none(&self) -> bool {
+    pub fn is_unlimited(&self) -> bool {
         *self == DiskLimits::default()
     }
 }
@@ -55,10 +57,13 @@ mod tests {
         let slow = Some(1_000_000);
         let none = DiskLimits::default();
         let apart = [("limits.read", "1MB"), ("limits.write", "500iops")];
-        assert_eq!(read(&apart), DiskLimits { read_bytes: slow, writes: Some(500), ..none });
+        assert_eq!(read(&apart), DiskLimits { read_bytes: slow, write_requests: Some(500), ..none });
         let both = DiskLimits { read_bytes: slow, written_bytes: slow, ..none };
         assert_eq!(read(&[&apart[..], &[("limits.max", "1MB")]].concat()), both);
-        assert!(read(&[]).is_none());
-        assert!(DiskLimits::of(&map(&[("type", "nic"), ("limits.max", "8192")])).is_none(), "bits, of an interface");
+        assert!(read(&[]).is_unlimited());
+        assert!(
+            DiskLimits::of(&map(&[("type", "nic"), ("limits.max", "8192")])).is_unlimited(),
+            "bits, of an interface"
+        );
     }
 }

@@ -16,17 +16,17 @@ pub struct MountOptions {
     pub flags: Vec<MountFlag>,
     /// Whether the mount is ID-mapped, so that files have the same numeric owners in the guest as on the host.
     /// Otherwise, an unprivileged guest sees them as owned by `nobody`.
-    pub shift: bool,
+    pub is_id_mapped: bool,
 }
 
 impl MountOptions {
     /// Reads the options of a disk. Only disks with a mount path other than `/` may have any.
     pub(super) fn parse(device_config: &Properties) -> Result<Self, InvalidKey> {
         let options = MountOptions {
-            propagation: PROPAGATION.checked(device_config)?,
-            is_non_recursive: !RECURSIVE.checked(device_config)?,
-            flags: RAW_MOUNT_OPTIONS.checked(device_config)?.unwrap_or_default(),
-            shift: SHIFT.checked(device_config)?,
+            propagation: PROPAGATION.checked_value(device_config)?,
+            is_non_recursive: !RECURSIVE.checked_value(device_config)?,
+            flags: RAW_MOUNT_OPTIONS.checked_value(device_config)?.unwrap_or_default(),
+            is_id_mapped: SHIFT.checked_value(device_config)?,
         };
         let is_mounted = PATH.text(device_config).is_some_and(|path| path != "/");
         if !is_mounted && let Some(key) = options.first_changed_key() {
@@ -40,7 +40,7 @@ impl MountOptions {
         match self {
             MountOptions { propagation: Some(_), .. } => Some(PROPAGATION.name()),
             MountOptions { is_non_recursive: true, .. } => Some(RECURSIVE.name()),
-            MountOptions { shift: true, .. } => Some(SHIFT.name()),
+            MountOptions { is_id_mapped: true, .. } => Some(SHIFT.name()),
             MountOptions { flags, .. } if !flags.is_empty() => Some(RAW_MOUNT_OPTIONS.name()),
             MountOptions { .. } => None,
         }

@@ -33,11 +33,11 @@ pub struct Nic {
     pub mtu: Option<u32>,
     pub ipv4: Option<Ipv4Addr>,
     pub ipv6: Option<Ipv6Addr>,
-    pub rates: Rates,
+    pub rate_limits: Rates,
     pub filter: Filter,
     /// The VLANs of the interface's bridge port.
     pub vlans: Vlans,
-    pub managed: ManagedSettings,
+    pub managed_settings: ManagedSettings,
 }
 
 impl Nic {
@@ -62,25 +62,27 @@ impl Nic {
     /// Returns the name, the parent and the VLAN ID of the host's VLAN interface that a macvlan or ipvlan interface is
     /// attached to. That VLAN interface is created on demand.
     pub fn shared_vlan(&self) -> Option<(&str, &str, u16)> {
-        let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { link, .. })) = &self.parent else { return None };
+        let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { host_interface: link, .. })) = &self.parent else {
+            return None;
+        };
         Some((link, link.rsplit_once('.')?.0, self.vlans.untagged?))
     }
 
     /// Whether `ipv4.address` is set, either to an address or to `none`.
-    pub fn fixes_ipv4(&self) -> bool {
-        self.ipv4.is_some() || self.filter.no_ipv4
+    pub fn has_ipv4_setting(&self) -> bool {
+        self.ipv4.is_some() || self.filter.is_ipv4_disabled
     }
 
     /// Whether `ipv6.address` is set, either to an address or to `none`.
-    pub fn fixes_ipv6(&self) -> bool {
-        self.ipv6.is_some() || self.filter.no_ipv6
+    pub fn has_ipv6_setting(&self) -> bool {
+        self.ipv6.is_some() || self.filter.is_ipv6_disabled
     }
 
     /// Returns the lowest feature level at which all members know such interfaces.
-    pub(super) fn since(&self) -> u32 {
+    pub(super) fn required_feature_level(&self) -> u32 {
         let needs_level_10 = match self.parent {
             Parent::Network(_) | Parent::Bridge(_) => self.filter.disabled_address_key().is_some(),
-            Parent::PointToPoint | Parent::Routed(_) => self.rates != Rates::default(),
+            Parent::PointToPoint | Parent::Routed(_) => self.rate_limits != Rates::default(),
             Parent::Macvlan(_) => !self.vlans.is_default(),
             Parent::Ipvlan(_) | Parent::Physical(_) => false,
         };
@@ -89,17 +91,17 @@ impl Nic {
         } else if self.filter.overrules_mac() {
             LEVEL_9
         } else {
-            self.parent.since()
+            self.parent.required_feature_level()
         }
     }
 
     /// Returns the engine ability that the interface requires, if not all engines have it.
-    pub(super) fn requirement(&self) -> Option<&'static Requirement> {
-        self.parent.requirement()
+    pub(super) fn engine_requirement(&self) -> Option<&'static Requirement> {
+        self.parent.engine_requirement()
     }
 
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
-        [self.parent.reference()].into_iter().chain(self.managed.acls.iter().map(Reference::Acl)).collect()
+        [self.parent.reference()].into_iter().chain(self.managed_settings.acls.iter().map(Reference::Acl)).collect()
     }
 }
 
@@ -119,15 +121,15 @@ pub struct Rates {
 pub struct Filter {
     /// Whether to drop packets from other MAC addresses, and on logical networks also those from other IP addresses.
     /// `None` means yes on logical networks and no on bridges. IP filtering implies MAC filtering.
-    pub mac: Option<bool>,
+    pub filters_mac: Option<bool>,
     /// Whether to drop packets from IPv4 addresses other than the interface's fixed one. Bridges only.
-    pub ipv4: bool,
+    pub filters_ipv4: bool,
     /// Like `ipv4`, for IPv6.
-    pub ipv6: bool,
+    pub filters_ipv6: bool,
     /// Whether the interface has no IPv4 address (`ipv4.address=none`). This implies `ipv4`.
-    pub no_ipv4: bool,
-    /// Like `no_ipv4`, for IPv6.
-    pub no_ipv6: bool,
+    pub is_ipv4_disabled: bool,
+    /// Like `is_ipv4_disabled`, for IPv6.
+    pub is_ipv6_disabled: bool,
     /// Whether to drop packets to other isolated interfaces of the network.
     pub isolated: bool,
 }
@@ -135,12 +137,14 @@ pub struct Filter {
 impl Filter {
     /// Returns the key of an address that is set to `none`.
     pub fn disabled_address_key(&self) -> Option<&'static str> {
-        self.no_ipv4.then_some(nic::IPV4_ADDRESS.name()).or(self.no_ipv6.then_some(nic::IPV6_ADDRESS.name()))
+        self.is_ipv4_disabled
+            .then_some(nic::IPV4_ADDRESS.name())
+            .or(self.is_ipv6_disabled.then_some(nic::IPV6_ADDRESS.name()))
     }
 
     /// Whether IP filtering forces MAC filtering although `mac` is false. Members of earlier releases refuse that.
     fn overrules_mac(&self) -> bool {
-        self.mac == Some(false) && (self.ipv4 || self.ipv6)
+        self.filters_mac == Some(false) && (self.filters_ipv4 || self.filters_ipv6)
     }
 }
 
@@ -154,13 +158,13 @@ pub struct ManagedSettings {
     /// Access control lists, in addition to those of the network.
     pub acls: Vec<AclName>,
     /// Actions and logging for traffic that no rule matches.
-    pub defaults: Defaults,
+    pub acl_defaults: Defaults,
 }
 
 impl ManagedSettings {
     /// Whether access control lists, or defaults for them, are set.
     pub fn has_acls(&self) -> bool {
-        !self.acls.is_empty() || self.defaults != Defaults::default()
+        !self.acls.is_empty() || self.acl_defaults != Defaults::default()
     }
 }
 
@@ -179,14 +183,14 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     Ok(Device::Nic(Box::new(Nic {
         parent,
         name,
-        mtu: nic::MTU.checked(device_config)?,
+        mtu: nic::MTU.checked_value(device_config)?,
         mac: parse_value(device_config, &nic::HWADDR)?,
-        ipv4: if filter.no_ipv4 { None } else { parse_value(device_config, &nic::IPV4_ADDRESS)? },
-        ipv6: if filter.no_ipv6 { None } else { parse_value(device_config, &nic::IPV6_ADDRESS)? },
-        rates: parse_rates(device_config)?,
+        ipv4: if filter.is_ipv4_disabled { None } else { parse_value(device_config, &nic::IPV4_ADDRESS)? },
+        ipv6: if filter.is_ipv6_disabled { None } else { parse_value(device_config, &nic::IPV6_ADDRESS)? },
+        rate_limits: parse_rates(device_config)?,
         filter,
         vlans: Vlans::parse(device_config, filter)?,
-        managed: parse_managed_settings(device_config)?,
+        managed_settings: parse_managed_settings(device_config)?,
     })))
 }
 
@@ -198,11 +202,11 @@ pub(super) fn legacy_mistake(device: &Device) -> Option<InvalidKey> {
 }
 
 fn parse_rates(device_config: &Properties) -> Result<Rates, InvalidKey> {
-    let max_rate = nic::LIMITS_MAX.checked(device_config)?;
+    let max_rate = nic::LIMITS_MAX.checked_value(device_config)?;
     Ok(Rates {
-        ingress: max_rate.or(nic::LIMITS_INGRESS.checked(device_config)?),
-        egress: max_rate.or(nic::LIMITS_EGRESS.checked(device_config)?),
-        priority: nic::LIMITS_PRIORITY.checked(device_config)?,
+        ingress: max_rate.or(nic::LIMITS_INGRESS.checked_value(device_config)?),
+        egress: max_rate.or(nic::LIMITS_EGRESS.checked_value(device_config)?),
+        priority: nic::LIMITS_PRIORITY.checked_value(device_config)?,
     })
 }
 
@@ -210,12 +214,12 @@ fn parse_filter(device_config: &Properties) -> Result<Filter, InvalidKey> {
     let [no_ipv4, no_ipv6] =
         [nic::IPV4_ADDRESS.text(device_config), nic::IPV6_ADDRESS.text(device_config)].map(|text| text == Some("none"));
     Ok(Filter {
-        mac: nic::SECURITY_MAC_FILTERING.checked(device_config)?,
-        ipv4: nic::SECURITY_IPV4_FILTERING.checked(device_config)? || no_ipv4,
-        no_ipv4,
-        ipv6: nic::SECURITY_IPV6_FILTERING.checked(device_config)? || no_ipv6,
-        no_ipv6,
-        isolated: nic::SECURITY_PORT_ISOLATION.checked(device_config)?,
+        filters_mac: nic::SECURITY_MAC_FILTERING.checked_value(device_config)?,
+        filters_ipv4: nic::SECURITY_IPV4_FILTERING.checked_value(device_config)? || no_ipv4,
+        is_ipv4_disabled: no_ipv4,
+        filters_ipv6: nic::SECURITY_IPV6_FILTERING.checked_value(device_config)? || no_ipv6,
+        is_ipv6_disabled: no_ipv6,
+        isolated: nic::SECURITY_PORT_ISOLATION.checked_value(device_config)?,
     })
 }
 
@@ -234,7 +238,7 @@ fn parse_managed_settings(device_config: &Properties) -> Result<ManagedSettings,
     let (acls, defaults) = acl::parse_assignment(device_config)?;
     Ok(ManagedSettings {
         acls,
-        defaults,
+        acl_defaults: defaults,
         routes: parse_routes(&nic::IPV4_ROUTES, &nic::IPV6_ROUTES)?,
         external_routes: parse_routes(&nic::IPV4_ROUTES_EXTERNAL, &nic::IPV6_ROUTES_EXTERNAL)?,
     })
@@ -267,7 +271,7 @@ mod tests {
     fn filters_are_read() {
         let read =
             parse_filter(&map(&[("security.mac_filtering", "false"), ("security.ipv6_filtering", "yes")])).unwrap();
-        assert_eq!(read, Filter { mac: Some(false), ipv6: true, ..Filter::default() });
+        assert_eq!(read, Filter { filters_mac: Some(false), filters_ipv6: true, ..Filter::default() });
         let key = "security.ipv4_filtering";
         assert_eq!(parse_filter(&map(&[(key, "perhaps")])).unwrap_err().key, key);
     }

@@ -33,7 +33,8 @@ pub struct UsbFilter {
     pub serial: Option<String>,
     pub bus: Option<u16>,
     /// Device number on the bus.
-    pub number: Option<u16>,
+    #[serde(rename = "number")]
+    pub device_number: Option<u16>,
     /// Whether the VM cannot start without it.
     pub required: bool,
 }
@@ -42,33 +43,33 @@ pub struct UsbFilter {
 /// ability to attach block devices of the host as disks.
 pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
     ability: Ability::Drives,
-    key: pci::TYPE.name(),
-    refusal: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
+    config_key: pci::TYPE.name(),
+    advice: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
 };
 
 pub(super) fn parse_pci(device_config: &Properties) -> Result<Device, InvalidKey> {
     let missing_error =
         || key_error(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
-    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(device_config)?.ok_or_else(missing_error)?)))
+    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked_value(device_config)?.ok_or_else(missing_error)?)))
 }
 
 pub(super) fn parse_gpu(device_config: &Properties) -> Result<Device, InvalidKey> {
-    gpu::GPUTYPE.checked(device_config)?;
+    gpu::GPUTYPE.checked_value(device_config)?;
     Ok(Device::Passthrough(Passthrough::Gpu(GpuFilter {
-        address: gpu::PCI.checked(device_config)?,
-        vendor: gpu::VENDORID.checked(device_config)?,
-        product: gpu::PRODUCTID.checked(device_config)?,
+        address: gpu::PCI.checked_value(device_config)?,
+        vendor: gpu::VENDORID.checked_value(device_config)?,
+        product: gpu::PRODUCTID.checked_value(device_config)?,
     })))
 }
 
 pub(super) fn parse_usb(device_config: &Properties) -> Result<Device, InvalidKey> {
     let filter = UsbFilter {
-        vendor: usb::VENDORID.checked(device_config)?,
-        product: usb::PRODUCTID.checked(device_config)?,
-        serial: usb::SERIAL.checked(device_config)?,
-        bus: usb::BUSNUM.checked(device_config)?,
-        number: usb::DEVNUM.checked(device_config)?,
-        required: usb::REQUIRED.checked(device_config)?,
+        vendor: usb::VENDORID.checked_value(device_config)?,
+        product: usb::PRODUCTID.checked_value(device_config)?,
+        serial: usb::SERIAL.checked_value(device_config)?,
+        bus: usb::BUSNUM.checked_value(device_config)?,
+        device_number: usb::DEVNUM.checked_value(device_config)?,
+        required: usb::REQUIRED.checked_value(device_config)?,
     };
     // An empty filter would match every device, including the host's keyboard.
     if filter == (UsbFilter { required: filter.required, ..UsbFilter::default() }) {
@@ -91,7 +92,7 @@ mod tests {
         let usb: &[_] = &[("type", "usb"), ("vendorid", "046d"), ("busnum", "001")];
         for given in [pci, usb, &[("type", "gpu")]] {
             let device = validate(&map(given), None, LEVEL_9).unwrap();
-            assert!(device.check_engine(Engine::Qemu).is_ok() && device.references()[0].is_local());
+            assert!(device.check_engine(Engine::Qemu).is_ok() && device.references()[0].is_member_local());
             assert_eq!(device.check_engine(Engine::Lxc).unwrap_err().key, "type");
             assert!(validate(&map(given), None, 2).is_err(), "{given:?}");
         }

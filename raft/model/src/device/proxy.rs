@@ -20,7 +20,8 @@ pub use endpoint::{Endpoint, Ports, Socket};
 pub struct Proxy {
     /// The side that listens. The other side connects.
     #[serde(default)]
-    pub bind: Side,
+    #[serde(rename = "bind")]
+    pub listening_side: Side,
     pub listen: Endpoint,
     pub connect: Endpoint,
     /// Owner, group and permissions of the socket file, if the proxy listens on one.
@@ -29,9 +30,11 @@ pub struct Proxy {
     pub mode: u32,
     /// User and group under which the proxy connects, if set.
     #[serde(default)]
-    pub connects_as: (Option<u32>, Option<u32>),
+    #[serde(rename = "connects_as")]
+    pub connect_uid_gid: (Option<u32>, Option<u32>),
     /// Whether each connection begins with a PROXY protocol header, which carries the client's address.
-    pub tells_client: bool,
+    #[serde(rename = "tells_client")]
+    pub uses_proxy_protocol: bool,
     /// Whether the member's firewall forwards the packets, instead of a process: see `basalt_model::network::nat`.
     #[serde(default)]
     pub nat: bool,
@@ -50,13 +53,13 @@ impl Proxy {
     /// other depends on its current member.
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
         match self.listen.ports() {
-            Some(ports) if ports.ip.is_unspecified() && self.bind == Side::Member => Vec::new(),
+            Some(ports) if ports.ip.is_unspecified() && self.listening_side == Side::Member => Vec::new(),
             Some(_) | None => vec![Reference::Member],
         }
     }
 
     /// Returns the engine ability that the proxy requires, if not all engines have it.
-    pub(super) fn requirement(&self) -> Option<&'static Requirement> {
+    pub(super) fn engine_requirement(&self) -> Option<&'static Requirement> {
         (!self.nat).then_some(&PROCESS_REQUIREMENT)
     }
 
@@ -73,8 +76,8 @@ const MAX_PORTS: usize = 1000;
 /// A proxy process must enter the guest's namespaces, which is only possible if the guest shares the host's kernel.
 const PROCESS_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Mounts,
-    key: NAT.name(),
-    refusal: "must be true for a virtual machine: only the firewall can reach it",
+    config_key: NAT.name(),
+    advice: "must be true for a virtual machine: only the firewall can reach it",
 };
 
 pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
@@ -83,7 +86,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     if matches!(listen, Endpoint::Udp(_)) != matches!(connect, Endpoint::Udp(_)) {
         return Err(key_error(CONNECT.name(), "must be udp if listen is, and only then"));
     }
-    let nat = NAT.checked(device_config)?;
+    let nat = NAT.checked_value(device_config)?;
     if nat {
         check_nat(device_config, &listen, &connect)?;
     }
@@ -95,19 +98,19 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     if !is_file && let Some((key, _)) = first_file_setting {
         return Err(key_error(key, "is only for a socket that is a file, as in listen=unix:/run/web.sock"));
     }
-    let uses_proxy_protocol = PROXY_PROTOCOL.checked(device_config)?;
+    let uses_proxy_protocol = PROXY_PROTOCOL.checked_value(device_config)?;
     if uses_proxy_protocol && !matches!(connect, Endpoint::Tcp(_)) {
         return Err(key_error(PROXY_PROTOCOL.name(), "is only for connections to tcp"));
     }
     Ok(Device::Proxy(Proxy {
-        bind: if BIND.checked(device_config)? == "host" { Side::Member } else { Side::Instance },
+        listening_side: if BIND.checked_value(device_config)? == "host" { Side::Member } else { Side::Instance },
         listen,
         connect,
-        uid: UID.checked(device_config)?,
-        gid: GID.checked(device_config)?,
-        mode: MODE.checked(device_config)?,
-        connects_as: (SECURITY_UID.checked(device_config)?, SECURITY_GID.checked(device_config)?),
-        tells_client: uses_proxy_protocol,
+        uid: UID.checked_value(device_config)?,
+        gid: GID.checked_value(device_config)?,
+        mode: MODE.checked_value(device_config)?,
+        connect_uid_gid: (SECURITY_UID.checked_value(device_config)?, SECURITY_GID.checked_value(device_config)?),
+        uses_proxy_protocol,
         nat,
     }))
 }
@@ -129,11 +132,11 @@ fn check_nat(device_config: &Properties, listen: &Endpoint, connect: &Endpoint) 
     if listen_ip.is_ipv4() != connect_ip.is_ipv4() {
         return Err(key_error(CONNECT.name(), format!("must be of the same family as {listen_ip} with nat=true")));
     }
-    if BIND.checked(device_config)? != "host" {
+    if BIND.checked_value(device_config)? != "host" {
         return Err(key_error(BIND.name(), "must be host with nat=true"));
     }
     let ineffective_keys = [
-        PROXY_PROTOCOL.checked(device_config)?.then_some(PROXY_PROTOCOL.name()),
+        PROXY_PROTOCOL.checked_value(device_config)?.then_some(PROXY_PROTOCOL.name()),
         SECURITY_UID.text(device_config).map(|_| SECURITY_UID.name()),
         SECURITY_GID.text(device_config).map(|_| SECURITY_GID.name()),
     ];

@@ -42,7 +42,7 @@ impl fmt::Display for Reference<'_> {
 
 impl Reference<'_> {
     /// Whether it is a resource of one member that the cluster does not manage.
-    pub fn is_local(&self) -> bool {
+    pub fn is_member_local(&self) -> bool {
         match self {
             Reference::Pool(_) | Reference::Volume(..) | Reference::Network(_) | Reference::Acl(_) => false,
             Reference::Bridge(_)

@@ -53,7 +53,7 @@ fn reads_each_type() {
         kind: FileKind::Character,
         source: "/dev/ttyS0".into(),
         path: "/dev/ttyS0".into(),
-        number: None,
+        major_minor: None,
         uid: 0,
         gid: 20,
         mode: 0o660,
@@ -64,7 +64,7 @@ fn reads_each_type() {
         kind: FileKind::Block,
         source: "/dev/x".into(),
         path: "/dev/x".into(),
-        number: Some((8, 16)),
+        major_minor: Some((8, 16)),
         gid: 0,
         mode: 0o600,
         ..serial
@@ -74,14 +74,14 @@ fn reads_each_type() {
         Device::Unix(disk)
     );
     let proxy = Proxy {
-        bind: Side::Member,
+        listening_side: Side::Member,
         listen: "tcp:[::]:80".parse().unwrap(),
         connect: "tcp:127.0.0.1:8080".parse().unwrap(),
         uid: 0,
         gid: 0,
         mode: 0o644,
-        connects_as: (None, None),
-        tells_client: false,
+        connect_uid_gid: (None, None),
+        uses_proxy_protocol: false,
         nat: false,
     };
     assert_eq!(read(PROXY), Device::Proxy(proxy));
@@ -126,7 +126,7 @@ fn lists_what_it_refers_to() {
         .map(|listen| [("type", "proxy"), ("listen", listen), ("connect", "tcp:127.0.0.1:80")]);
     let reported = |pairs| {
         let device = parse(&map(pairs)).unwrap();
-        device.references().iter().map(|r| (r.to_string(), r.is_local())).collect::<Vec<_>>()
+        device.references().iter().map(|r| (r.to_string(), r.is_member_local())).collect::<Vec<_>>()
     };
     assert_eq!(reported(ROOT), [("storage pool default".to_owned(), false)]);
     assert_eq!(reported(MOUNT), [("path /srv".to_owned(), true)]);
@@ -168,7 +168,7 @@ fn devices_wait_until_all_members_know_them() {
         (TPM, LEVEL_9),
     ] {
         let device = map(pairs);
-        assert_eq!(since(&BTreeMap::from([("d".to_owned(), device.clone())])), level, "{pairs:?}");
+        assert_eq!(required_feature_level(&BTreeMap::from([("d".to_owned(), device.clone())])), level, "{pairs:?}");
         assert!(validate(&device, level).is_ok(), "{pairs:?}");
         assert!(level == 0 || validate(&device, level - 1).is_err(), "{pairs:?}");
     }
@@ -177,9 +177,9 @@ fn devices_wait_until_all_members_know_them() {
 /// The release that announces level 2 requires it for these keys, and proposes accordingly.
 #[test]
 fn keys_of_level_2() {
-    for entry in keys::nic::TABLE.iter().filter(|entry| entry.since <= 2) {
+    for entry in keys::nic::TABLE.iter().filter(|entry| entry.since_level <= 2) {
         let new = ["limits.", "security.", "ipv4.routes", "ipv6.routes"].iter().any(|p| entry.name.starts_with(p));
-        assert_eq!(entry.since, if new { 2 } else { 0 }, "{}", entry.name);
+        assert_eq!(entry.since_level, if new { 2 } else { 0 }, "{}", entry.name);
     }
 }
 
@@ -276,7 +276,7 @@ fn settings_of_older_processes_are_read() {
 #[test]
 fn either_side_of_a_container_listens() {
     let side = |word| match parse(&map(&[PROXY, &[("bind", word)]].concat())) {
-        Ok(Device::Proxy(proxy)) => Some(proxy.bind),
+        Ok(Device::Proxy(proxy)) => Some(proxy.listening_side),
         Ok(_) | Err(_) => None,
     };
     assert_eq!((side(""), side("host")), (Some(Side::Member), Some(Side::Member)));
@@ -384,7 +384,7 @@ fn hardware_for_old_systems_waits_until_all_members_know_it() {
         let device = map(&[base, &[("io.bus", bus)]].concat());
         assert_eq!(validate(&device, 2).unwrap_err().key, "io.bus");
         assert!(validate(&device, LEVEL_9).is_ok());
-        assert_eq!(since(&[("a".to_owned(), device)].into()), LEVEL_9);
+        assert_eq!(required_feature_level(&[("a".to_owned(), device)].into()), LEVEL_9);
     }
 }
 
@@ -405,7 +405,10 @@ fn new_kinds_of_interfaces_wait_until_all_members_know_them() {
 #[test]
 fn routed_interfaces_lead_out_unless_configured_otherwise() {
     let Device::Nic(nic) = parse(&map(ROUTED)).unwrap() else { panic!("it is an interface") };
-    assert_eq!(nic.parent, Parent::Routed(Routed { parent: None, ipv4_gateway: true, ipv6_gateway: false }));
+    assert_eq!(
+        nic.parent,
+        Parent::Routed(Routed { parent: None, is_ipv4_default_route: true, is_ipv6_default_route: false })
+    );
     let key = |base: &[(&str, &str)], more: (&str, &str)| parse(&map(&[base, &[more]].concat())).unwrap_err().key;
     assert_eq!(key(MACVLAN, ("limits.max", "1Gbit")), "limits.max");
     assert_eq!(key(ROUTED, ("ipv4.address", "none")), "ipv4.address");

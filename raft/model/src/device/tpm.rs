@@ -7,4 +7,4 @@ use super::Requirement;
 
 /// A TPM needs an engine that emulates hardware. Those are the same engines that can attach drives.
 pub(super) const TPM_REQUIREMENT: Requirement =
-    Requirement { ability: Ability::Drives, key: TYPE.name(), refusal: "only virtual machines can have a TPM" };
+    Requirement { ability: Ability::Drives, config_key: TYPE.name(), advice: "only virtual machines can have a TPM" };

@@ -16,7 +16,7 @@ pub struct DeviceFile {
     /// Where the container sees the file.
     pub path: String,
     /// Major and minor number; `None` for those of the source.
-    pub number: Option<(u32, u32)>,
+    pub major_minor: Option<(u32, u32)>,
     /// Owner, as a user ID inside the container.
     pub uid: u32,
     pub gid: u32,
@@ -34,8 +34,8 @@ pub enum FileKind {
 
 pub(super) const DEVICE_FILE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Mounts,
-    key: TYPE.name(),
-    refusal: "virtual machines cannot use device files of the host: a disk without path can be a block device",
+    config_key: TYPE.name(),
+    advice: "virtual machines cannot use device files of the host: a disk without path can be a block device",
 };
 
 pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device, InvalidKey> {
@@ -46,7 +46,7 @@ pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device
             return Err(key_error(SOURCE.name(), "is missing: it is the path of the device, such as /dev/ttyS0"));
         }
     };
-    let number = match (MAJOR.checked(device_config)?, MINOR.checked(device_config)?) {
+    let number = match (MAJOR.checked_value(device_config)?, MINOR.checked_value(device_config)?) {
         (Some(major), Some(minor)) => Some((major, minor)),
         (None, None) => None,
         (Some(_), None) => return Err(key_error(MINOR.name(), "is missing: it goes with major")),
@@ -63,10 +63,10 @@ pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device
         kind,
         source: source.to_owned(),
         path: path.to_owned(),
-        number,
-        uid: UID.checked(device_config)?,
-        gid: GID.checked(device_config)?,
-        mode: MODE.checked(device_config)?,
-        required: REQUIRED.checked(device_config)?,
+        major_minor: number,
+        uid: UID.checked_value(device_config)?,
+        gid: GID.checked_value(device_config)?,
+        mode: MODE.checked_value(device_config)?,
+        required: REQUIRED.checked_value(device_config)?,
     }))
 }

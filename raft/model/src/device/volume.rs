@@ -38,13 +38,13 @@ pub(super) fn parse(
     if subpath.split('/').any(|part| part == "..") {
         return Err(key_error(SOURCE.name(), "must be free of .."));
     }
-    if options.shift {
+    if options.is_id_mapped {
         return Err(key_error(
             SHIFT.name(),
             "is for folders of the member: all containers see the same owners in a volume",
         ));
     }
-    if RECURSIVE.text(device_config).is_some() && RECURSIVE.checked(device_config)? {
+    if RECURSIVE.text(device_config).is_some() && RECURSIVE.checked_value(device_config)? {
         return Err(key_error(RECURSIVE.name(), "is for folders of the member: nothing is mounted below a volume"));
     }
     Ok(Device::Volume(VolumeDisk {
@@ -52,8 +52,8 @@ pub(super) fn parse(
         volume: VolumeName::new(name).map_err(|e| key_error(SOURCE.name(), e))?,
         subpath: subpath.trim_matches('/').to_owned(),
         path: path.map(str::to_owned),
-        readonly: READONLY.checked(device_config)?,
-        required: REQUIRED.checked(device_config)?,
+        readonly: READONLY.checked_value(device_config)?,
+        required: REQUIRED.checked_value(device_config)?,
         options,
     }))
 }

@@ -36,12 +36,12 @@ impl ClusterState {
     }
 
     /// Returns an image with this fingerprint from any project: the files are the same for all.
-    pub fn image_with(&self, fingerprint: &Fingerprint) -> Option<&Image> {
+    pub fn image_with_fingerprint(&self, fingerprint: &Fingerprint) -> Option<&Image> {
         self.images.values().find(|image| image.fingerprint == *fingerprint)
     }
 
     /// Returns the fingerprints of all images in all projects. Files with any other fingerprint are unused.
-    pub fn fingerprints(&self) -> BTreeSet<&Fingerprint> {
+    pub fn image_fingerprints(&self) -> BTreeSet<&Fingerprint> {
         self.images.keys().map(|key| &key.name).collect()
     }
 }

@@ -27,7 +27,7 @@ impl Changes {
     }
 
     /// Returns the instances that changed since the log `earlier`; `None` if the log does not reach back that far.
-    pub(super) fn since(&self, earlier: &Changes) -> Option<BTreeSet<InstanceId>> {
+    pub(super) fn ids_changed_since(&self, earlier: &Changes) -> Option<BTreeSet<InstanceId>> {
         // Later versions of the state share this list node. Its address cannot be reused while `earlier` is alive.
         let last_seen_entry = earlier.newer.first()?;
         let mut changed_ids = BTreeSet::new();
@@ -53,24 +53,24 @@ mod tests {
     #[test]
     fn only_versions_of_the_same_state_can_be_compared() {
         let mut state = Changes::default();
-        assert_eq!(state.since(&Changes::default()), None);
+        assert_eq!(state.ids_changed_since(&Changes::default()), None);
         state.add(id(1));
         let earlier = state.clone();
-        assert_eq!(state.since(&earlier), Some(BTreeSet::new()));
+        assert_eq!(state.ids_changed_since(&earlier), Some(BTreeSet::new()));
         let mut other = Changes::default();
         for number in [2, 1, 2] {
             state.add(id(number));
             other.add(id(number));
         }
-        assert_eq!(state.since(&earlier), Some([id(1), id(2)].into()));
-        assert_eq!(other.since(&earlier), None);
+        assert_eq!(state.ids_changed_since(&earlier), Some([id(1), id(2)].into()));
+        assert_eq!(other.ids_changed_since(&earlier), None);
         for number in 0..MIN_KEPT_CHANGES {
             state.add(id(number));
         }
-        assert_eq!(state.since(&earlier).map(|changed| changed.len()), Some(MIN_KEPT_CHANGES));
+        assert_eq!(state.ids_changed_since(&earlier).map(|changed| changed.len()), Some(MIN_KEPT_CHANGES));
         for number in 0..MIN_KEPT_CHANGES {
             state.add(id(number));
         }
-        assert_eq!(state.since(&earlier), None);
+        assert_eq!(state.ids_changed_since(&earlier), None);
     }
 }

@@ -16,14 +16,16 @@ pub struct FormerRoot {
     /// The source of its initial content, such as an image.
     pub origin: Origin,
     /// Config keys that describe its image.
-    pub image: Config,
+    #[serde(rename = "image")]
+    pub image_config: Config,
 }
 
 impl Instance {
     /// Whether a new root file system replaces the one left by an earlier epoch.
     pub fn replaces_root(&self) -> bool {
-        // `pending.rebuild` is the epoch under which the root file system is rebuilt.
-        self.pending.rebuild.is_some() && self.pending.rebuild == self.placement.owner().map(|(_, epoch)| epoch)
+        // `pending.rebuild_epoch` is the epoch under which the root file system is rebuilt.
+        self.pending.rebuild_epoch.is_some()
+            && self.pending.rebuild_epoch == self.placement.owner().map(|(_, epoch)| epoch)
     }
 
     /// Whether the new root file system is being created. Anything written to the old one now will be lost.
@@ -51,13 +53,13 @@ impl FormerRoot {
     pub(crate) fn of(spec: &Spec, epoch: Epoch) -> Self {
         let architecture = spec.architecture.clone();
         let origin = spec.origin.clone();
-        FormerRoot { epoch, architecture, origin, image: spec.image_config() }
+        FormerRoot { epoch, architecture, origin, image_config: spec.image_config() }
     }
 
     /// Restores the image keys, architecture and origin of this root file system in `spec`. Other changes that a user
     /// made during the rebuild are kept.
     pub(crate) fn restore_description(self, spec: &mut Spec) {
-        spec.set_image_config(self.image);
+        spec.set_image_config(self.image_config);
         spec.architecture = self.architecture;
         spec.origin = self.origin;
     }

@@ -33,7 +33,8 @@ pub struct Live {
     pub stage: LiveStage,
     /// How long the last changes may take to copy, in milliseconds; `None` for as short as possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub budget_ms: Option<u64>,
+    #[serde(rename = "budget_ms")]
+    pub cutover_budget_ms: Option<u64>,
     /// Whether a virtual machine may be shut down and started again if its memory cannot be moved.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_restart: bool,
@@ -81,7 +82,7 @@ impl LiveStage {
 impl Instance {
     /// Whether the guest can keep running while the instance is moved to another member.
     pub fn can_move_live(&self) -> bool {
-        let is_running = self.run.intent == Intent::Running && self.phase() == Some(Phase::Running);
+        let is_running = self.desired_run.intent == Intent::Running && self.phase() == Some(Phase::Running);
         is_running && self.is_settled()
     }
 }
@@ -89,7 +90,7 @@ impl Instance {
 impl ClusterState {
     /// Whether the instance is a VM that its user has paused, and that can be moved with its memory.
     pub fn can_move_paused(&self, instance: &Instance) -> bool {
-        let is_paused = instance.run.intent == Intent::Frozen && instance.phase() == Some(Phase::Frozen);
+        let is_paused = instance.desired_run.intent == Intent::Frozen && instance.phase() == Some(Phase::Frozen);
         is_paused
             && instance.is_settled()
             && instance.spec.kind == Kind::VirtualMachine
@@ -105,6 +106,6 @@ impl ClusterState {
 impl Live {
     /// Returns a live migration in its first stage.
     pub fn new(budget_ms: Option<u64>, may_restart: bool) -> Self {
-        Live { stage: LiveStage::Copying, budget_ms, may_restart }
+        Live { stage: LiveStage::Copying, cutover_budget_ms: budget_ms, may_restart }
     }
 }

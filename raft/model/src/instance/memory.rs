@@ -15,7 +15,8 @@ pub enum Memory {
     /// The memory is saved when the VM stops.
     Save,
     /// Saved memory is deleted when the VM starts.
-    Forget,
+    #[serde(rename = "Forget")]
+    DiscardSaved,
 }
 
 impl Memory {
@@ -26,14 +27,14 @@ impl Memory {
 
 impl Spec {
     /// Returns the id of the saved memory that belongs to the disk with this configuration, if any.
-    pub fn saved_memory(&self) -> Option<Uuid> {
+    pub fn saved_memory_id(&self) -> Option<Uuid> {
         VOLATILE_LAST_STATE_MEMORY.of(&self.config)
     }
 
     /// Returns the config keys that describe the saved memory, to be set on a copy of this disk.
     pub fn saved_memory_keys(&self) -> impl Iterator<Item = (String, String)> {
         let keys =
-            self.saved_memory().map(|_| [VOLATILE_LAST_STATE_MEMORY.name(), VOLATILE_LAST_STATE_MEMORY_SIZE.name()]);
+            self.saved_memory_id().map(|_| [VOLATILE_LAST_STATE_MEMORY.name(), VOLATILE_LAST_STATE_MEMORY_SIZE.name()]);
         keys.into_iter().flatten().filter_map(|key| Some((key.to_owned(), self.config.get(key)?.clone())))
     }
 }

@@ -26,31 +26,33 @@ pub enum Cause {
 pub struct Placed {
     pub cause: Cause,
     /// The previous owner.
-    pub from: Option<NodeId>,
+    #[serde(rename = "from")]
+    pub previous_owner: Option<NodeId>,
     /// The scheduler's explanation, if it gave one. It may include the load of members.
     pub why: String,
 }
 
 impl Placed {
     pub(crate) fn at_creation(instance: &Instance, why: &str) -> Box<Self> {
-        let cause = if matches!(instance.target, Target::Member(_)) { Cause::Target } else { Cause::Creation };
-        Box::new(Placed { cause, from: None, why: why.to_owned() })
+        let cause =
+            if matches!(instance.placement_target, Target::Member(_)) { Cause::Target } else { Cause::Creation };
+        Box::new(Placed { cause, previous_owner: None, why: why.to_owned() })
     }
 
     pub(crate) fn after_move(instance: &Instance, current_move: &Move) -> Box<Self> {
         // The leader's reason for choosing the destination, if it gave one.
-        let explanation = &instance.pending.chosen;
+        let explanation = &instance.pending.move_target_explanation;
         let cause = match instance.pending.evacuation.as_ref().map(|evacuation| evacuation.stage) {
             // `Lost` means that the guest was lost with its former owner.
             _ if current_move.stage() == Some(LiveStage::Lost) => Cause::Failover,
             Some(Stage::Leaving { .. }) => Cause::Evacuation,
             Some(Stage::Returning) => Cause::Return,
-            _ if matches!(current_move.plan.target, Target::Member(_)) => Cause::Target,
+            _ if matches!(current_move.plan.placement_target, Target::Member(_)) => Cause::Target,
             // In a user's move, the leader chooses the destination later. Only a rebalancing move starts with one.
             _ if explanation.is_none() && current_move.live.is_some() => Cause::Rebalancing,
             _ => Cause::Move,
         };
         let why = if cause == Cause::Failover { String::new() } else { explanation.clone().unwrap_or_default() };
-        Box::new(Placed { cause, from: Some(current_move.from), why })
+        Box::new(Placed { cause, previous_owner: Some(current_move.from), why })
     }
 }

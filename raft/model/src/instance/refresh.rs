@@ -11,10 +11,12 @@ pub struct Refresh {
     /// external source.
     pub source: Option<CopyOf>,
     /// Config keys that describe the image of the new content.
-    pub image: Config,
+    #[serde(rename = "image")]
+    pub image_config: Config,
     /// Number of the request for this refresh. The refresh ends when the instance's owner has reported the result of
     /// that request.
-    pub request: u64,
+    #[serde(rename = "request")]
+    pub request_number: u64,
 }
 
 impl Instance {

@@ -18,7 +18,7 @@ pub enum Phase {
 
 impl Phase {
     /// Whether there is a guest, frozen or not.
-    pub fn runs(self) -> bool {
+    pub fn is_running_or_frozen(self) -> bool {
         matches!(self, Phase::Running | Phase::Frozen)
     }
 }
@@ -32,9 +32,11 @@ pub struct Report {
     pub phase: Phase,
     /// Whether the root file system exists. Once it has existed it is never created again: lost data is reported as
     /// lost.
-    pub made: bool,
+    #[serde(rename = "made")]
+    pub is_root_created: bool,
     /// Last request that was executed, or that failed permanently.
-    pub request: u64,
+    #[serde(rename = "request")]
+    pub request_number: u64,
     /// Why the request failed, or what has gone wrong since.
     pub reason: Option<Reason>,
     /// Time of the report.
@@ -53,8 +55,8 @@ impl Report {
     }
 
     /// Returns the lowest feature level at which all members can store the report.
-    pub(crate) fn since(&self) -> u32 {
-        self.reason.as_ref().map_or(1, Reason::since)
+    pub(crate) fn required_feature_level(&self) -> u32 {
+        self.reason.as_ref().map_or(1, Reason::required_feature_level)
     }
 
     /// Whether the guest is down, but its owner will start it without a request. The owner does so by retrying if a

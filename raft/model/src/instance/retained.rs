@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retained {
     /// In bytes.
-    pub memory: u64,
+    #[serde(rename = "memory")]
+    pub memory_bytes: u64,
     pub cpus: u64,
-    /// The instance's count of starts (`Run::start`) when the guest was started.
-    pub start: u64,
+    /// The instance's count of starts (`Run::start_number`) when the guest was started.
+    #[serde(rename = "start")]
+    pub start_number: u64,
 }

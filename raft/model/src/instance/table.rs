@@ -31,7 +31,7 @@ struct Index {
     /// Instances by owner, and by the member that they are moving to.
     by_member: Table<(NodeId, InstanceId), ()>,
     /// Instances that have no owner, are moving, or are part of an evacuation.
-    unsettled: Table<InstanceId, ()>,
+    needing_controller: Table<InstanceId, ()>,
     by_address: Table<(Address, InstanceId), ()>,
 }
 
@@ -41,17 +41,17 @@ struct Entries {
     owner: Option<NodeId>,
     /// The member that the instance is moving to, unless that is its owner.
     target: Option<NodeId>,
-    unsettled: bool,
+    needs_controller: bool,
     addresses: Vec<Address>,
 }
 
 impl Entries {
     fn of(instance: &Instance) -> Self {
         let owner = instance.placement.owner().map(|(node, _)| node);
-        let target = instance.placement.moving().and_then(|m| m.to).filter(|to| Some(*to) != owner);
+        let target = instance.placement.current_move().and_then(|m| m.to).filter(|to| Some(*to) != owner);
         let is_placed = matches!(instance.placement, Placement::On { .. });
         let unsettled = !is_placed || instance.pending.evacuation.is_some();
-        Entries { owner, target, unsettled, addresses: in_spec(&instance.spec) }
+        Entries { owner, target, needs_controller: unsettled, addresses: in_spec(&instance.spec) }
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -72,8 +72,8 @@ impl Index {
         for node in entries.members() {
             self.by_member.insert((node, id), ());
         }
-        if entries.unsettled {
-            self.unsettled.insert(id, ());
+        if entries.needs_controller {
+            self.needing_controller.insert(id, ());
         }
         for address in &entries.addresses {
             self.by_address.insert((*address, id), ());
@@ -84,7 +84,7 @@ impl Index {
         for node in entries.members() {
             self.by_member.remove(&(node, id));
         }
-        self.unsettled.remove(&id);
+        self.needing_controller.remove(&id);
         for address in &entries.addresses {
             self.by_address.remove(&(*address, id));
         }
@@ -123,18 +123,18 @@ impl Instances {
     /// Returns the instances that have changed since `earlier`, an older version of this table; `None` if that is
     /// unknown.
     pub fn changed_since(&self, earlier: &Instances) -> Option<BTreeSet<InstanceId>> {
-        self.changes.since(&earlier.changes)
+        self.changes.ids_changed_since(&earlier.changes)
     }
 
     /// Returns the instances owned by `node` and those moving there, ordered by id.
-    pub fn concerning(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
+    pub fn on_or_moving_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         let key_range = (node, InstanceId(Uuid::nil()))..=(node, InstanceId(Uuid::max()));
         self.index.by_member.range(key_range).filter_map(|((_, id), ())| self.rows.get(id))
     }
 
     /// Returns the instances that a controller may have to act on: without an owner, moving, or being evacuated.
-    pub fn unsettled(&self) -> impl Iterator<Item = &Instance> {
-        self.index.unsettled.keys().filter_map(|id| self.rows.get(id))
+    pub fn needing_controller(&self) -> impl Iterator<Item = &Instance> {
+        self.index.needing_controller.keys().filter_map(|id| self.rows.get(id))
     }
 
     /// Whether an instance has this hardware address, fixed in its own spec or generated.

@@ -34,8 +34,8 @@ pub fn max_voters(state: &ClusterState) -> usize {
 
 /// Whether at least three members may vote, so that a majority remains after the loss of any one.
 pub fn has_three_voters(state: &ClusterState) -> bool {
-    // An `awaited` member was admitted, but has never responded.
-    let joined_members = || state.members.values().filter(|member| !member.awaited);
+    // An `awaits_first_contact` member was admitted, but has never responded.
+    let joined_members = || state.members.values().filter(|member| !member.awaits_first_contact);
     match joined_members().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
         0 => joined_members().count() >= 3,
         eligible_count => eligible_count == 3,
@@ -48,11 +48,11 @@ pub struct Group {
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
     /// The target voters of a change that is in progress (joint consensus).
-    pub joint_target: Option<BTreeSet<u64>>,
+    pub joint_target_voters: Option<BTreeSet<u64>>,
     /// Members whose removal was requested: others must take over their votes.
-    pub removing: BTreeSet<u64>,
+    pub pending_removals: BTreeSet<u64>,
     /// Spare members that need entries which the log no longer has.
-    pub lagging: BTreeSet<u64>,
+    pub lagging_spares: BTreeSet<u64>,
 }
 
 impl Group {
@@ -76,7 +76,7 @@ pub enum Change {
 /// Returns the next change that brings `group` closer to the desired membership, if any. `is_caught_up` tells whether a
 /// member's log is up to date.
 pub fn plan(state: &ClusterState, group: &Group, leader: u64, is_caught_up: impl Fn(u64) -> bool) -> Option<Change> {
-    if let Some(voters) = &group.joint_target {
+    if let Some(voters) = &group.joint_target_voters {
         return Some(Change::SetVoters(voters.clone()));
     }
     if !state.is_initialised() {
@@ -102,7 +102,7 @@ pub fn plan(state: &ClusterState, group: &Group, leader: u64, is_caught_up: impl
         let is_ready = has_quorum && desired_voters.difference(&group.voters).all(|id| is_caught_up(*id));
         return is_ready.then_some(Change::SetVoters(desired_voters));
     }
-    let is_former_member = |id: &u64| !state.members.contains_key(&NodeId(*id)) && !group.removing.contains(id);
+    let is_former_member = |id: &u64| !state.members.contains_key(&NodeId(*id)) && !group.pending_removals.contains(id);
     let should_leave = |id: &u64| is_former_member(id) || spare_ids.contains(id) && is_caught_up(*id);
     let leaving_learners: BTreeSet<u64> = group.learners.iter().copied().filter(should_leave).collect();
     (!leaving_learners.is_empty()).then_some(Change::RemoveLearners(leaving_learners))
@@ -128,11 +128,11 @@ fn spare_members(state: &ClusterState, group: &Group, voters: &BTreeSet<u64>, le
         let Some(best_index) = (0..candidates.len()).min_by_key(|index| cost(candidates[*index])) else { break };
         *learners_per_domain.entry(&candidates.swap_remove(best_index).failure_domain).or_default() += 1;
     }
-    candidates.iter().map(|m| m.id.0).filter(|id| !group.lagging.contains(id)).collect()
+    candidates.iter().map(|m| m.id.0).filter(|id| !group.lagging_spares.contains(id)).collect()
 }
 
 fn wanted_voters(state: &ClusterState, group: &Group, leader: u64) -> BTreeSet<u64> {
-    let is_staying = |m: &&Member| !group.removing.contains(&m.id.0);
+    let is_staying = |m: &&Member| !group.pending_removals.contains(&m.id.0);
     let is_eligible = |m: &&Member| !m.roles.contains(&Role::DatabaseClient);
     let members = || state.members.values();
     // If no eligible member remains, an ineligible voter is better than no quorum.
@@ -149,7 +149,7 @@ fn is_healthy(state: &ClusterState, id: u64, leader: u64) -> bool {
 /// Whether a member is online. A member that was admitted but has never responded may not exist, and must not count for
 /// a quorum.
 pub fn is_confirmed_online(member: &Member) -> bool {
-    member.health == Health::Online && !member.awaited
+    member.health == Health::Online && !member.awaits_first_contact
 }
 
 fn choose_voters<'a>(

@@ -54,7 +54,8 @@ pub struct ForwardPort {
 /// An address of the uplink whose traffic is forwarded to addresses inside the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forward {
-    pub listen: IpAddr,
+    #[serde(rename = "listen")]
+    pub listen_address: IpAddr,
     pub description: String,
     /// `target_address` for traffic that no port entry matches; `user.*`.
     pub config: BTreeMap<String, String>,
@@ -83,7 +84,8 @@ pub struct BalancerPort {
 /// An address of the uplink whose traffic is distributed over addresses inside the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
-    pub listen: IpAddr,
+    #[serde(rename = "listen")]
+    pub listen_address: IpAddr,
     pub description: String,
     /// `healthcheck` and its timings; `user.*`.
     pub config: BTreeMap<String, String>,
@@ -99,9 +101,9 @@ pub type PortMapping = (Transport, u16, Vec<(IpAddr, u16)>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HealthCheck {
     /// Seconds between checks.
-    pub interval: u32,
+    pub interval_secs: u32,
     /// Seconds until a check counts as failed.
-    pub timeout: u32,
+    pub timeout_secs: u32,
     /// Number of consecutive successes after which a backend counts as healthy.
     pub success_count: u32,
     /// Number of consecutive failures after which a backend counts as unhealthy.
@@ -166,8 +168,8 @@ impl Balancer {
     pub fn health_check(&self) -> Option<HealthCheck> {
         let read_u32 = |key: &Key<u64>| u32::try_from(key.of(&self.config)).unwrap_or(u32::MAX);
         balancer::HEALTHCHECK.of(&self.config).then(|| HealthCheck {
-            interval: read_u32(&balancer::HEALTHCHECK_INTERVAL),
-            timeout: read_u32(&balancer::HEALTHCHECK_TIMEOUT),
+            interval_secs: read_u32(&balancer::HEALTHCHECK_INTERVAL),
+            timeout_secs: read_u32(&balancer::HEALTHCHECK_TIMEOUT),
             success_count: read_u32(&balancer::HEALTHCHECK_SUCCESS_COUNT),
             failure_count: read_u32(&balancer::HEALTHCHECK_FAILURE_COUNT),
         })
@@ -228,12 +230,12 @@ pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result
     if let Some(text) = forward.config.get(keys::forward::TARGET_ADDRESS.name()) {
         let key = "config.target_address";
         let target = text.parse().map_err(|_| field_error(key, format!("{text:?} is not an address")))?;
-        check_target_address(network, forward.listen, target, key)?;
+        check_target_address(network, forward.listen_address, target, key)?;
     }
     let mut used_ports = BTreeSet::new();
     for (index, port) in forward.ports.iter().enumerate() {
         let field_path = |name: &str| format!("ports[{index}].{name}");
-        check_target_address(network, forward.listen, port.target_address, &field_path("target_address"))?;
+        check_target_address(network, forward.listen_address, port.target_address, &field_path("target_address"))?;
         let pairs = port_pairs(&port.listen_port, "").map_err(|why| field_error(field_path("listen_port"), why))?;
         port_pairs(&port.listen_port, &port.target_port).map_err(|why| field_error(field_path("target_port"), why))?;
         if let Some((duplicate_port, _)) =
@@ -260,7 +262,7 @@ pub fn check_balancer(network: &Network, balancer: &Balancer, level: u32) -> Res
         if backend.name.is_empty() || !names.insert(backend.name.as_str()) {
             return Err(field_error(field_path("name"), format!("{:?} is empty, or there twice", backend.name)));
         }
-        check_target_address(network, balancer.listen, backend.target_address, &field_path("target_address"))?;
+        check_target_address(network, balancer.listen_address, backend.target_address, &field_path("target_address"))?;
         if !backend.target_port.is_empty() {
             parse_ports(&backend.target_port).map_err(|why| field_error(field_path("target_port"), why))?;
         }

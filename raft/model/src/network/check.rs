@@ -29,9 +29,15 @@ pub(crate) const OVN_ONLY_REASON: &str =
 
 /// Checks that the router of `network` can have this address on the uplink: no other router has it, and no network
 /// listens on it. An error names the current holder.
-pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network, ip: IpAddr) -> Result<(), String> {
-    let has_address =
-        |n: &&Network| n.router.ipv4.map(IpAddr::V4) == Some(ip) || n.router.ipv6.map(IpAddr::V6) == Some(ip);
+pub fn check_free_on_uplink(
+    state: &ClusterState,
+    uplink: &Network,
+    network: &Network,
+    ip: IpAddr,
+) -> Result<(), String> {
+    let has_address = |n: &&Network| {
+        n.router_address.ipv4.map(IpAddr::V4) == Some(ip) || n.router_address.ipv6.map(IpAddr::V6) == Some(ip)
+    };
     let id = uplink.id();
     let shares_uplink = |n: &&Network| !n.is_same_network(network) && n.uplink().as_ref() == Some(&id);
     let other_networks: Vec<&Network> = state.networks.values().filter(shares_uplink).collect();
@@ -45,7 +51,7 @@ pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network,
 }
 
 /// Checks a network by itself and against all others. An error names the key and the conflicting object.
-pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
+pub(crate) fn check_network(state: &ClusterState, network: &Network) -> Outcome {
     for (key, value) in network.config.iter().filter(|(_, value)| !value.is_empty()) {
         // Bridges are exempt: a rule that was added later must not invalidate existing ones.
         if network.kind != NetworkKind::Bridge

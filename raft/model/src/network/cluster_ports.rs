@@ -25,7 +25,7 @@ pub struct ClusterPort {
     pub transport: Transport,
     pub port: u16,
     /// Description of the service that uses the port, such as `the API of member node1`.
-    pub user: String,
+    pub service_description: String,
 }
 
 impl ClusterPort {
@@ -42,7 +42,14 @@ impl ClusterPort {
 
 impl fmt::Display for ClusterPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} port {} of {} is used by {}", self.transport.as_str(), self.port, self.host, self.user)
+        write!(
+            f,
+            "{} port {} of {} is used by {}",
+            self.transport.as_str(),
+            self.port,
+            self.host,
+            self.service_description
+        )
     }
 }
 
@@ -54,7 +61,7 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     if !northbound.is_empty() {
         tunnel_ports.insert(GENEVE_PORT);
     }
-    for tunnel in state.networks.values().flat_map(|network| tunnel::of(network).into_values()) {
+    for tunnel in state.networks.values().flat_map(|network| tunnel::tunnels_of(network).into_values()) {
         if let tunnel::Protocol::Vxlan { port, .. } = tunnel.protocol {
             tunnel_ports.insert(port);
         }
@@ -67,7 +74,12 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     {
         for port in OVN_DATABASE_PORTS.into_iter().chain([configured_port]) {
             let user = "the databases of OVN".to_owned();
-            ports.push(ClusterPort { host: host.to_owned(), transport: Transport::Tcp, port, user });
+            ports.push(ClusterPort {
+                host: host.to_owned(),
+                transport: Transport::Tcp,
+                port,
+                service_description: user,
+            });
         }
     }
     ports
@@ -77,7 +89,7 @@ fn ports_of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<Cluster
     let mut ports = Vec::new();
     let mut add_port = |host: &str, transport, port, purpose: &str| {
         let user = format!("{purpose} of member {}", member.name);
-        ports.push(ClusterPort { host: host.to_owned(), transport, port, user });
+        ports.push(ClusterPort { host: host.to_owned(), transport, port, service_description: user });
     };
     let mut hosts = BTreeSet::new();
     let announcement = &member.announced;

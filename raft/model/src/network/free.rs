@@ -31,8 +31,9 @@ impl<'a> FreeAddresses<'a> {
         };
         let mut ranges: Vec<(u32, u32)> = ranges.into_iter().map(|(first, last)| (first.into(), last.into())).collect();
         ranges.sort_unstable();
-        // `network.given` is the address that the network assigned last.
-        let first_candidate = network.given.map_or(0, |last_assigned| u32::from(last_assigned).saturating_add(1));
+        // `network.last_allocated_ipv4` is the address that the network assigned last.
+        let first_candidate =
+            network.last_allocated_ipv4.map_or(0, |last_assigned| u32::from(last_assigned).saturating_add(1));
         let after_last_assigned =
             ranges.clone().into_iter().flat_map(move |(first, last)| first.max(first_candidate)..=last);
         let all_addresses = ranges.into_iter().flat_map(|(first, last)| first..=last);
@@ -49,7 +50,7 @@ impl<'a> FreeAddresses<'a> {
         let network = self.network;
         let subnet = self.subnet;
         let returned_addresses = &mut self.returned_addresses;
-        let is_held = |ip: Ipv4Addr| state.address_holders.contains_key(&(network.id(), IpAddr::V4(ip)));
+        let is_held = |ip: Ipv4Addr| state.nics_by_address.contains_key(&(network.id(), IpAddr::V4(ip)));
         let mut candidates = self.candidates.by_ref().map(Ipv4Addr::from);
         candidates
             .find(|ip| subnet::is_usable4(network, subnet, *ip) && !is_held(*ip) && returned_addresses.insert(*ip))

@@ -32,7 +32,7 @@ pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr)
     }
     let networks_on_uplink = state.networks.values().filter(|n| n.uplink().as_ref() == Some(&id));
     for other in networks_on_uplink {
-        let router_addresses = [other.router.ipv4.map(IpAddr::V4), other.router.ipv6.map(IpAddr::V6)];
+        let router_addresses = [other.router_address.ipv4.map(IpAddr::V4), other.router_address.ipv6.map(IpAddr::V6)];
         if router_addresses.contains(&Some(ip)) {
             return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
         }
@@ -46,7 +46,7 @@ pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr)
     }
     for instance in state.instances.values() {
         for port in port::logical_ports_of(state, instance) {
-            if port.logical.external_routes.iter().any(|net| net.contains(&ip)) {
+            if port.managed_settings.external_routes.iter().any(|net| net.contains(&ip)) {
                 let device = &port.device;
                 let instance = &instance.name;
                 return Err(if network.project.is_default() || port.network.project == network.project {
@@ -85,7 +85,7 @@ fn is_in_subnet(network: &Network, ip: IpAddr) -> bool {
 
 /// Checks that the listen address and ports of a bridge's forward are unused elsewhere. An error names the holder.
 pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
-    let ip = forward.listen;
+    let ip = forward.listen_address;
     for other in state.networks.values().filter(|other| !other.is_same_network(network)) {
         let name = other.describe_for(network);
         let is_for_routers = match ip {
@@ -172,7 +172,8 @@ mod tests {
                 target_address: listen,
             };
             let config = testing::map(rest);
-            let forward = Forward { listen, description, config, ports: vec![port], generation: Generation(1) };
+            let forward =
+                Forward { listen_address: listen, description, config, ports: vec![port], generation: Generation(1) };
             check_free_for_bridge(&state, &network, &forward)
         };
         let rest = [("target_address", "10.0.0.9")];

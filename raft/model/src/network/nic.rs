@@ -62,7 +62,7 @@ pub(crate) fn check_on_network(
         return key_error(key, "none only works on bridges: use a network without such addresses".into());
     }
     check_fixed_addresses(network, device.ipv4, device.ipv6)?;
-    let settings = &device.managed;
+    let settings = &device.managed_settings;
     if let Some(missing_acl) =
         settings.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
     {
@@ -151,13 +151,13 @@ fn check_bridged(
         check_keys_unset(&ACL_KEYS, device_config, "only works on managed networks")?;
     }
     let key_error = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
-    // In a subnet of up to /64, the IPv6 address is derived from the MAC address. `fixes_ipv4` and `fixes_ipv6` tell
+    // In a subnet of up to /64, the IPv6 address is derived from the MAC address. `has_ipv4_setting` and `has_ipv6_setting` tell
     // whether the device sets its address, or disables it with `none`.
     let has_derived_ipv6 = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
-    if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) {
+    if filter.filters_ipv4 && !device.has_ipv4_setting() && !network.is_some_and(Network::assigns_ipv4) {
         return key_error(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");
     }
-    if filter.ipv6 && !device.fixes_ipv6() && !has_derived_ipv6 {
+    if filter.filters_ipv6 && !device.has_ipv6_setting() && !has_derived_ipv6 {
         return key_error(
             nic::SECURITY_IPV6_FILTERING.name(),
             "needs ipv6.address, or a network with an IPv6 subnet of up to /64",
@@ -169,7 +169,7 @@ fn check_bridged(
 /// Checks the ACLs of an interface on a bridge. Rules identify the interface by its addresses, so these must not
 /// change.
 fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
-    let Nic { filter, managed: settings, .. } = device;
+    let Nic { filter, managed_settings: settings, .. } = device;
     let acl_error = |why: String| Err(InvalidKey { key: ACL_KEYS[0].into(), why });
     if !settings.has_acls() {
         return Ok(());
@@ -183,13 +183,13 @@ fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> R
         }
     }
     let has_derived_ipv6 = network.subnet6().is_none_or(|net| net.prefix_len() <= 64);
-    if filter.mac == Some(false) {
+    if filter.filters_mac == Some(false) {
         return acl_error("needs security.mac_filtering".into());
     }
-    if network.subnet4().is_some() && !device.fixes_ipv4() && !network.assigns_ipv4() {
+    if network.subnet4().is_some() && !device.has_ipv4_setting() && !network.assigns_ipv4() {
         return acl_error("needs ipv4.address, on a bridge".into());
     }
-    if !device.fixes_ipv6() && !has_derived_ipv6 {
+    if !device.has_ipv6_setting() && !has_derived_ipv6 {
         return acl_error("needs ipv6.address, on a bridge with this subnet".into());
     }
     Ok(())

@@ -23,27 +23,27 @@ pub struct Port<'a> {
     /// The MAC address; `None` until one is generated.
     pub mac: Option<Mac>,
     /// Addresses set by the user.
-    pub fixed: (Option<Ipv4Addr>, Option<Ipv6Addr>),
-    pub rates: Rates,
+    pub fixed_addresses: (Option<Ipv4Addr>, Option<Ipv6Addr>),
+    pub rate_limits: Rates,
     pub filter: Filter,
     /// Routes and access control lists of the interface.
-    pub logical: ManagedSettings,
+    pub managed_settings: ManagedSettings,
     /// Allocated addresses.
-    pub address: Option<&'a NicAddress>,
+    pub allocated_addresses: Option<&'a NicAddress>,
 }
 
 impl Port<'_> {
     /// Returns the port's name in the northbound database and on the integration bridge.
     pub fn name(&self) -> String {
-        super::port_name(self.network.number, self.instance.id, &self.device)
+        super::port_name(self.network.ovn_number, self.instance.id, &self.device)
     }
 
     /// Returns the port's addresses. On a bridge, an IPv6 address that is not fixed follows from the hardware address,
     /// and is not stored.
     pub fn addresses(&self) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
-        let (ipv4, ipv6) = self.address.map_or((None, None), |address| (address.ipv4, address.ipv6));
+        let (ipv4, ipv6) = self.allocated_addresses.map_or((None, None), |address| (address.ipv4, address.ipv6));
         let is_derived =
-            self.network.spans_cluster() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
+            self.network.spans_cluster() && !self.filter.is_ipv6_disabled && bridge::IPV6_DHCP.of(&self.network.config);
         if !is_derived {
             return (ipv4, ipv6);
         }
@@ -110,7 +110,7 @@ fn all_ports_on(state: &ClusterState, network_filter: NetworkFilter) -> Vec<Port
     if !state.networks.values().any(network_filter) {
         return ports;
     }
-    let is_placed = |i: &&Instance| i.placement.owner().is_some() && i.run.intent != Intent::Deleted;
+    let is_placed = |i: &&Instance| i.placement.owner().is_some() && i.desired_run.intent != Intent::Deleted;
     for instance in state.instances.values().filter(is_placed) {
         let profile_devices =
             devices_by_profiles.entry((&instance.project, &instance.spec.profiles)).or_insert_with(|| {
@@ -153,10 +153,10 @@ fn build_port<'a>(
         is_primary: is_primary(instance, name, nic),
         network,
         mac: instance.spec.mac(name, nic.mac),
-        fixed: (nic.ipv4.filter(fits4), nic.ipv6.filter(fits6)),
-        rates: state.enforced_rates(&instance.project, nic.rates),
+        fixed_addresses: (nic.ipv4.filter(fits4), nic.ipv6.filter(fits6)),
+        rate_limits: state.enforced_rates(&instance.project, nic.rate_limits),
         filter: nic.filter,
-        logical: nic.managed.clone(),
-        address: state.addresses.get(&(instance.id, name.to_owned())),
+        managed_settings: nic.managed_settings.clone(),
+        allocated_addresses: state.nic_addresses.get(&(instance.id, name.to_owned())),
     })
 }

@@ -18,7 +18,7 @@ pub const PORT: u16 = 8444;
 pub const CLUSTER_SCOPE: &str = "cluster";
 
 /// Returns the bytes that a tunnel from this address adds to each packet.
-pub fn overhead(address: IpAddr) -> u32 {
+pub fn tunnel_overhead_bytes(address: IpAddr) -> u32 {
     if address.is_ipv4() { 50 } else { 70 }
 }
 
@@ -45,7 +45,7 @@ pub(super) fn check(network: &Network) -> Outcome {
         return Ok(());
     }
     let keys = [bridge::BRIDGE_EXTERNAL_INTERFACES.name(), bridge::IPV4_OVN_RANGES.name()];
-    let describe_tunnel = || (!super::tunnel::of(network).is_empty()).then_some("a tunnel");
+    let describe_tunnel = || (!super::tunnel::tunnels_of(network).is_empty()).then_some("a tunnel");
     match keys.into_iter().find(|key| network.config_value(key).is_some()).or_else(describe_tunnel) {
         Some(conflict) => Err(invalid(
             bridge::BRIDGE_SCOPE.name(),

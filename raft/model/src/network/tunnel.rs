@@ -16,9 +16,9 @@ use crate::rejected::{Outcome, invalid};
 pub struct Tunnel {
     pub protocol: Protocol,
     /// Source address of its packets. Only the member that has this address has the tunnel.
-    pub local: Option<IpAddr>,
+    pub local_address: Option<IpAddr>,
     /// The host at the other end, or the multicast group of all ends.
-    pub remote: IpAddr,
+    pub remote_address: IpAddr,
     /// TTL of its packets.
     pub ttl: u8,
 }
@@ -52,7 +52,7 @@ const COMMON_KEYS: [&Family; 4] =
 type Config = BTreeMap<String, String>;
 
 /// Returns the tunnels of a bridge by interface name, except those that are still missing a key.
-pub fn of(network: &Network) -> BTreeMap<String, Tunnel> {
+pub fn tunnels_of(network: &Network) -> BTreeMap<String, Tunnel> {
     let read_if_complete = |keys: TunnelKeys<'_>| Some((interface_name(network, keys.name), keys.read().ok()?));
     keys_by_tunnel(&network.config).filter_map(read_if_complete).collect()
 }
@@ -128,7 +128,7 @@ impl TunnelKeys<'_> {
             (None, Protocol::Vxlan { .. }, Some(IpAddr::V4(_)) | None) => DEFAULT_GROUP,
         };
         let ttl = self.get(&bridge::TUNNEL_TTL).unwrap_or(if remote.is_multicast() { 1 } else { UNICAST_TTL });
-        Ok(Tunnel { protocol, local, remote, ttl })
+        Ok(Tunnel { protocol, local_address: local, remote_address: remote, ttl })
     }
 
     fn check_name(&self, network: &Network) -> Outcome {
@@ -136,7 +136,7 @@ impl TunnelKeys<'_> {
         match NetworkName::new(interface_name(network, self.name)) {
             Ok(_) if self.name.contains('.') => name_error(format!("the name {:?} has a dot in it", self.name)),
             Ok(_) => Ok(()),
-            Err(e) => name_error(format!("the tunnel's interface {:?} {}", e.given, e.why)),
+            Err(e) => name_error(format!("the tunnel's interface {:?} {}", e.rejected_text, e.why)),
         }
     }
 
@@ -213,12 +213,18 @@ mod tests {
             let interface = interface.map(|name| NetworkName::new(name).unwrap());
             Protocol::Vxlan { id, port, interface }
         };
-        let gre = Tunnel { protocol: Protocol::Gre, local: Some(ip("192.0.2.1")), remote: ip("192.0.2.2"), ttl: 64 };
-        let group = Tunnel { protocol: vxlan(1, 8472, None), local: None, remote: ip("239.0.0.1"), ttl: 1 };
+        let gre = Tunnel {
+            protocol: Protocol::Gre,
+            local_address: Some(ip("192.0.2.1")),
+            remote_address: ip("192.0.2.2"),
+            ttl: 64,
+        };
+        let group =
+            Tunnel { protocol: vxlan(1, 8472, None), local_address: None, remote_address: ip("239.0.0.1"), ttl: 1 };
         let protocol = vxlan(7, 4789, Some("eth1"));
-        let single = Tunnel { protocol, local: None, remote: ip("2001:db8::2"), ttl: 9 };
+        let single = Tunnel { protocol, local_address: None, remote_address: ip("2001:db8::2"), ttl: 9 };
         let all = [("lab-a", gre), ("lab-b", group), ("lab-c", single)];
-        assert_eq!(of(&lab), BTreeMap::from(all.map(|(name, tunnel)| (name.to_owned(), tunnel))));
+        assert_eq!(tunnels_of(&lab), BTreeMap::from(all.map(|(name, tunnel)| (name.to_owned(), tunnel))));
         assert_eq!((check(&lab), incomplete_warnings(&lab.config)), (Ok(()), Vec::new()));
     }
 
@@ -230,7 +236,7 @@ mod tests {
             (&[("tunnel.a.protocol", "vxlan"), ("tunnel.a.local", "2001:db8::1")], "tunnel.a.group"),
         ] {
             let lab = bridge(config);
-            assert_eq!((check(&lab), of(&lab)), (Ok(()), BTreeMap::new()), "{config:?}");
+            assert_eq!((check(&lab), tunnels_of(&lab)), (Ok(()), BTreeMap::new()), "{config:?}");
             assert_eq!(incomplete_warnings(&lab.config), [format!("there is no tunnel a yet: set {lacks}")]);
         }
     }

@@ -76,7 +76,7 @@ impl Zone {
         for (key, value) in self.config.iter().filter(|(_, value)| !value.is_empty()) {
             match parse_peer_key(key) {
                 Some((name, PeerField::Address)) => peers.entry(name.into()).or_default().address = value.parse().ok(),
-                Some((name, PeerField::Key)) => peers.entry(name.into()).or_default().key = entry::base64(value),
+                Some((name, PeerField::Key)) => peers.entry(name.into()).or_default().key = entry::decode_base64(value),
                 None => {}
             }
         }
@@ -132,7 +132,7 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
                 value.parse::<IpAddr>().map(drop).map_err(|_| format!("{value:?} is not an address"))
             }
             // Leave the secret out of the message, which is logged and sent to the client.
-            Some((name, PeerField::Key)) => match entry::base64(value) {
+            Some((name, PeerField::Key)) => match entry::decode_base64(value) {
                 Some(secret) if !secret.is_empty() => check_name_length(zone, &format!("{}_{name}", zone.name)),
                 Some(_) | None => Err("is not a secret in base64".to_owned()),
             },
@@ -208,7 +208,7 @@ impl ClusterState {
     }
 
     /// Returns the URLs of the networks that use a zone.
-    pub fn zone_users(&self, zone: &ZoneName) -> Vec<String> {
+    pub fn zone_user_urls(&self, zone: &ZoneName) -> Vec<String> {
         let uses_zone = |network: &&Network| {
             let reverse_zones = [true, false].into_iter().filter_map(|is_ipv4| network.reverse_zone(is_ipv4));
             network.forward_zones().into_iter().chain(reverse_zones).any(|name| name == *zone)

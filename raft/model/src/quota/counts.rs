@@ -19,7 +19,9 @@ pub fn missing_count_limits(project: &Project) -> Vec<Resource> {
     }
     [(Resource::Snapshots, RESTRICTED_SNAPSHOTS), (Resource::Backups, RESTRICTED_BACKUPS)]
         .into_iter()
-        .filter(|(resource, key)| !restriction::blocks(project, key) && !project.config.contains_key(&resource.key()))
+        .filter(|(resource, key)| {
+            !restriction::blocks(project, key) && !project.config.contains_key(&resource.limit_key())
+        })
         .map(|(resource, _)| resource)
         .collect()
 }
@@ -32,7 +34,7 @@ pub fn add_count_limits(state: &ClusterState, project: &mut Project) -> bool {
         let default_limit =
             if *resource == Resource::Snapshots { DEFAULT_SNAPSHOT_LIMIT } else { DEFAULT_BACKUP_LIMIT };
         let limit = default_limit.max(2 * usage(state, project, resource).used);
-        project.config.insert(resource.key(), limit.to_string());
+        project.config.insert(resource.limit_key(), limit.to_string());
     }
     !missing_limits.is_empty()
 }

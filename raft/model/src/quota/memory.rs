@@ -46,12 +46,12 @@ pub(crate) fn record_size(state: &ClusterState, instance: &Instance, config: &mu
 
 /// Returns the instance's configuration with the size of saved memory corrected, or `None` if it needs no change. The
 /// size is missing if the host saved the memory without a request, and obsolete if the memory is gone.
-pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Config> {
+pub(crate) fn config_with_corrected_size(state: &ClusterState, instance: &Instance) -> Option<Config> {
     let config = &instance.spec.config;
-    let has_memory = instance.spec.saved_memory().is_some();
+    let has_memory = instance.spec.saved_memory_id().is_some();
     let is_missing = has_memory && SIZE.of(config).is_none();
     // Until the latest request is settled, the save of an earlier one may still be running.
-    let is_obsolete = !has_memory && instance.is_settled() && instance.run.memory != Memory::Save;
+    let is_obsolete = !has_memory && instance.is_settled() && instance.desired_run.memory_action != Memory::Save;
     let needs_change =
         state.feature_level >= LEVEL_10 && (is_missing || is_obsolete && config.contains_key(SIZE.name()));
     let mut config = needs_change.then(|| config.clone())?;
@@ -64,7 +64,7 @@ pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Con
 
 /// Returns the maximum number of bytes of memory that may be saved. `request_spec` is the spec of the instance or of
 /// its new snapshot; it is `None` if the host saves the memory without a request.
-pub fn save_limit(state: &ClusterState, instance: &Instance, request_spec: Option<&Spec>) -> Option<u64> {
+pub fn max_saved_bytes(state: &ClusterState, instance: &Instance, request_spec: Option<&Spec>) -> Option<u64> {
     request_spec
         .and_then(|spec| SIZE.of(&spec.config))
         .or_else(|| configured_state_size(state, instance, &instance.spec))
@@ -78,11 +78,12 @@ pub(super) fn saved_bytes(state: &ClusterState, instance: &Instance) -> u64 {
     let memory_size = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared_size(state, instance, spec));
     // The id and the size of the saved memory of each snapshot.
     let snapshot_memories = || {
-        let snapshots = state.snapshots_of(instance.id).filter(|snapshot| snapshot.holds_name());
-        snapshots.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, memory_size(&snapshot.spec))))
+        let snapshots =
+            state.snapshots_of_instance(instance.id).filter(|snapshot| snapshot.is_ready_or_being_created());
+        snapshots.filter_map(|snapshot| Some((snapshot.spec.saved_memory_id()?, memory_size(&snapshot.spec))))
     };
-    let instance_bytes = match instance.spec.saved_memory() {
-        _ if instance.run.memory == Memory::Save => memory_size(&instance.spec),
+    let instance_bytes = match instance.spec.saved_memory_id() {
+        _ if instance.desired_run.memory_action == Memory::Save => memory_size(&instance.spec),
         // Memory that is shared with a snapshot counts once, so that it never causes a restore to be refused.
         Some(memory_id) => {
             let shared_bytes = snapshot_memories().filter(|(id, _)| *id == memory_id).map(|(_, size)| size).max();

@@ -7,8 +7,8 @@ use crate::project::Project;
 
 /// Returns how much of a resource the guest of an instance retains.
 pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
-    match instance.pending.retained {
-        Some(retained) if *resource == Resource::Memory => retained.memory,
+    match instance.pending.retained_resources {
+        Some(retained) if *resource == Resource::Memory => retained.memory_bytes,
         Some(retained) if *resource == Resource::Cpu => retained.cpus,
         Some(_) | None => 0,
     }
@@ -21,7 +21,7 @@ pub(crate) fn newly_retained(old_state: &ClusterState, state: &ClusterState, ins
     }
     // After a failed request, the guest may still be running.
     let may_have_guest =
-        |old_instance: &&Instance| old_instance.may_run() || old_instance.phase() == Some(Phase::Failed);
+        |old_instance: &&Instance| old_instance.is_running_or_starting() || old_instance.phase() == Some(Phase::Failed);
     let old_instance = old_state.instances.get(&instance.id).filter(may_have_guest)?;
     let is_lowered = |resource: &Resource| {
         declared_amount(state, instance, resource) < declared_amount(old_state, old_instance, resource)
@@ -32,9 +32,9 @@ pub(crate) fn newly_retained(old_state: &ClusterState, state: &ClusterState, ins
     let peak_amount =
         |resource: &Resource| declared_amount(old_state, old_instance, resource).max(amount(old_instance, resource));
     Some(Retained {
-        memory: peak_amount(&Resource::Memory),
+        memory_bytes: peak_amount(&Resource::Memory),
         cpus: peak_amount(&Resource::Cpu),
-        start: old_instance.run.start,
+        start_number: old_instance.desired_run.start_number,
     })
 }
 
@@ -48,19 +48,20 @@ fn declared_amount(state: &ClusterState, instance: &Instance, resource: &Resourc
 
 /// Clears the retained resources, once the owner reports that the guest has stopped or was restarted.
 pub(crate) fn release_retained(instance: &mut Instance) {
-    let Some(retained) = instance.pending.retained else { return };
-    let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.may_run();
+    let Some(retained) = instance.pending.retained_resources else { return };
+    let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.is_running_or_starting();
     let has_succeeded =
         instance.is_settled() && instance.current_report().is_some_and(|report| report.reason.is_none());
-    // `start` counts the requests that need a fresh guest: starts and restarts.
-    let was_replaced = instance.run.start > retained.start && instance.runs() && has_succeeded;
+    // `start_number` counts the requests that need a fresh guest: starts and restarts.
+    let was_replaced =
+        instance.desired_run.start_number > retained.start_number && instance.is_running_or_frozen() && has_succeeded;
     if has_stopped || was_replaced {
-        instance.pending.retained = None;
+        instance.pending.retained_resources = None;
     }
 }
 
 /// Returns the end of the refusal for an exceeded limit, if a restart would make room.
-pub(super) fn advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
+pub(super) fn restart_advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
     let retains_more = |instance: &&Instance| amount(instance, resource) > declared_amount(state, instance, resource);
     let name = &instances(state, &project.name).find(retains_more)?.name;
     Some(format!(", counting what {name} had before its limit was lowered: restart or stop it"))

@@ -41,7 +41,7 @@ pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName)
 
 /// Returns the volume that this one replaces at the end of a move.
 pub(super) fn predecessor<'a>(state: &'a ClusterState, volume: &CustomVolume) -> Option<&'a CustomVolume> {
-    volume.copy_source().filter(|copy| copy.moves).and_then(|copy| state.volumes.get(&copy.source))
+    volume.copy_source().filter(|copy| copy.replaces_source).and_then(|copy| state.volumes.get(&copy.source))
 }
 
 /// Returns the bytes of a project's images. Each counts once: the number of replicas is the administrator's choice.
@@ -55,15 +55,17 @@ pub(super) fn image_bytes(state: &ClusterState, project: &ProjectName) -> u64 {
 
 /// Returns the number of snapshots. Those of a volume that moves within the project count once.
 pub(super) fn snapshot_count(state: &ClusterState, project: &ProjectName) -> u64 {
-    let instance_snapshots = instances(state, project).flat_map(|instance| state.snapshots_of(instance.id));
+    let instance_snapshots = instances(state, project).flat_map(|instance| state.snapshots_of_instance(instance.id));
     let volume_snapshots = counted_volumes(state, project, &Resource::Disk)
         .filter(|volume| predecessor(state, volume).is_none_or(|source| source.project != *project))
         .flat_map(|volume| state.snapshots_of_volume(volume.id));
-    (instance_snapshots.filter(|s| s.holds_name()).count() + volume_snapshots.filter(|s| s.holds_name()).count()) as u64
+    (instance_snapshots.filter(|s| s.is_ready_or_being_created()).count()
+        + volume_snapshots.filter(|s| s.is_ready_or_being_created()).count()) as u64
 }
 
 /// Returns the number of backups, except those that exist only until they are in a backup target.
 pub(super) fn backup_count(state: &ClusterState, project: &ProjectName) -> u64 {
     let backups = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
-    backups.filter(|backup| backup.stage.holds_name() && !state.is_in_transit_to_target(backup)).count() as u64
+    backups.filter(|backup| backup.stage.is_ready_or_being_created() && !state.is_in_transit_to_target(backup)).count()
+        as u64
 }

@@ -33,7 +33,7 @@ fn escapes_quota(project: &Project, pool: &Pool) -> bool {
 
 /// Returns a pool that the project has to use instead of this one, at feature level 10.
 fn required_alternative_pool<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> Option<&'a PoolName> {
-    let is_set = |resource: Resource| project.config.contains_key(&resource.key());
+    let is_set = |resource: Resource| project.config.contains_key(&resource.limit_key());
     let is_forbidden = state.feature_level >= LEVEL_10
         && !pool.kind.enforces_file_system_size()
         && restriction::is_restricted(project)
@@ -69,8 +69,8 @@ pub(super) fn check(old_state: &ClusterState, state: &ClusterState, project: &Pr
             Some(other) => format!("pool {}", other.name),
             None => "a ZFS or Btrfs pool".to_owned(),
         };
-        let pool_key = Resource::DiskIn(pool.name.clone()).key();
-        let key = if project.config.contains_key(&pool_key) { pool_key } else { Resource::Disk.key() };
+        let pool_key = Resource::DiskIn(pool.name.clone()).limit_key();
+        let key = if project.config.contains_key(&pool_key) { pool_key } else { Resource::Disk.limit_key() };
         let why = format!(
             "pool {} consists of plain directories, and cannot enforce the size of {description}: use {alternative}, or leave \
              project {:?} without this limit",
@@ -95,13 +95,13 @@ fn check_at_level_10(old_state: &ClusterState, state: &ClusterState, project: &P
         if let Some(alternative) = alternatives.get(pool)
             && !old_file_systems.contains_key(&volume_and_pool)
         {
-            let key = Resource::DiskIn(pool.clone()).key();
+            let key = Resource::DiskIn(pool.clone()).limit_key();
             let why = format!(
                 "pool {pool} consists of plain directories, and may not enforce the size of {description}: use pool {alternative}, or \
                  allow this one by setting {key} on project {:?}",
                 project.name.as_str()
             );
-            return Err(invalid(&Resource::Disk.key(), why));
+            return Err(invalid(&Resource::Disk.limit_key(), why));
         }
     }
     Ok(())
@@ -112,7 +112,7 @@ fn file_systems(state: &ClusterState, project: &Project) -> BTreeMap<(VolumeId, 
     let mut descriptions = BTreeMap::new();
     for instance in state.instances.values().filter(|instance| instance.spec.kind == Kind::Container) {
         let planned_spec =
-            instance.placement.moving().map(|current_move| (&current_move.plan.project, &current_move.plan.spec));
+            instance.placement.current_move().map(|current_move| (&current_move.plan.project, &current_move.plan.spec));
         let specs = planned_spec.into_iter().chain([(&instance.project, &instance.spec)]);
         for pool in specs
             .filter(|(spec_project, _)| **spec_project == project.name)

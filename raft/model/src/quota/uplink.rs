@@ -27,10 +27,10 @@ pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name:
             routes.iter().filter(|route| route.addr().is_ipv4() == is_ipv4).map(route_address_count).sum::<u64>()
         };
         if is_on_uplink(state, project, nic, uplink) {
-            used += count_per_attachment + count_route_addresses(&nic.managed.routes);
+            used += count_per_attachment + count_route_addresses(&nic.managed_settings.routes);
         } else if state.network_of_nic(project, nic).filter(uses_uplink).is_some() {
             // The interface is on a logical network, and its external routes are taken from the uplink's routes.
-            used += count_route_addresses(&nic.managed.external_routes);
+            used += count_route_addresses(&nic.managed_settings.external_routes);
         }
     }
     used
@@ -44,7 +44,7 @@ fn is_on_uplink(state: &ClusterState, project: &ProjectName, nic: &Nic, uplink: 
         }
         Parent::PointToPoint => None,
         Parent::Bridge(parent) | Parent::Macvlan(parent) | Parent::Physical(parent) => Some(parent),
-        Parent::Ipvlan(ipvlan) => Some(&ipvlan.link),
+        Parent::Ipvlan(ipvlan) => Some(&ipvlan.host_interface),
         Parent::Routed(routed) => routed.parent.as_ref(),
     };
     parent.is_some_and(|parent| parent == uplink.name.as_str() || uplink.config_value(PARENT.name()) == Some(parent))

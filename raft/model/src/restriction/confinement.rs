@@ -82,7 +82,7 @@ pub fn of(state: &ClusterState, name: &ProjectName) -> Option<Confinement> {
 }
 
 /// Whether an administrator has given this address on a bridge to a project.
-pub fn is_assigned(state: &ClusterState, project: &ProjectName, bridge: &Network, address: IpAddr) -> bool {
+pub fn is_address_assigned(state: &ClusterState, project: &ProjectName, bridge: &Network, address: IpAddr) -> bool {
     let entries =
         state.projects.get(project).and_then(|record| allow_list(record, project::RESTRICTED_NETWORKS_SUBNETS.name()));
     let mut subnets = entries.into_iter().flatten().filter_map(parse_uplink_subnet);
@@ -153,7 +153,7 @@ pub fn router_listeners(state: &ClusterState) -> BTreeSet<IpAddr> {
 }
 
 /// Returns the ports that members publish: the web console, and the forwards of bridges. They do not overlap.
-pub fn services(state: &ClusterState) -> Vec<Service> {
+pub fn published_services(state: &ClusterState) -> Vec<Service> {
     let mut ranges: BTreeMap<(IpAddr, Transport), Vec<(u16, u16)>> = BTreeMap::new();
     for member in state.members.values() {
         let Some(web) = web_address(member) else { continue };
@@ -165,11 +165,11 @@ pub fn services(state: &ClusterState) -> Vec<Service> {
     let bridges = state.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
     for forward in bridges.flat_map(|network| network.forwards.values()) {
         for (transport, port, ..) in forward.port_mappings() {
-            ranges.entry((forward.listen, transport)).or_default().push((port, port));
+            ranges.entry((forward.listen_address, transport)).or_default().push((port, port));
         }
         if forward.default_target().is_some() {
             for transport in [Transport::Tcp, Transport::Udp] {
-                ranges.entry((forward.listen, transport)).or_default().push((0, u16::MAX));
+                ranges.entry((forward.listen_address, transport)).or_default().push((0, u16::MAX));
             }
         }
     }

@@ -18,21 +18,22 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
         Some(device) => device.references(),
         None => Vec::new(),
     };
-    // `is_local`: a resource of one member that the cluster does not manage.
-    let is_managed = parsed_device.is_some() && !references.iter().any(Reference::is_local);
+    // `is_member_local`: a resource of one member that the cluster does not manage.
+    let is_managed = parsed_device.is_some() && !references.iter().any(Reference::is_member_local);
     match effective_value(project, &key) {
         "allow" => {}
         "managed" if is_managed => {}
         _ => return Err(key),
     }
-    // `bind` is the side that listens, and the other side connects. A proxy that connects on the host can reach any
+    // `listening_side` is the side that listens, and the other side connects. A proxy that connects on the host can reach any
     // server there, including Basalt's administrative socket.
-    let connects_on_host = matches!(&parsed_device, Some(Device::Proxy(proxy)) if proxy.bind == Side::Instance);
+    let connects_on_host =
+        matches!(&parsed_device, Some(Device::Proxy(proxy)) if proxy.listening_side == Side::Instance);
     if connects_on_host && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
-    // With `shift`, files have the same numeric owners in the guest as on the host.
-    if matches!(&parsed_device, Some(Device::Mount(mount)) if mount.options.shift)
+    // With `is_id_mapped`, files have the same numeric owners in the guest as on the host.
+    if matches!(&parsed_device, Some(Device::Mount(mount)) if mount.options.is_id_mapped)
         && let Some(key) = restriction_on_host_owners(project)
     {
         return Err(key.into());

@@ -11,7 +11,7 @@ use crate::{ClusterState, ProjectName};
 
 impl ClusterState {
     /// Returns the keys in the expanded configuration of a container that its project forbids, each with the reason.
-    pub fn forbidden_escapes(&self, name: &ProjectName, config: &Config) -> Vec<(&'static str, String)> {
+    pub fn forbidden_container_keys(&self, name: &ProjectName, config: &Config) -> Vec<(&'static str, String)> {
         let lowlevel_key = project::RESTRICTED_CONTAINERS_LOWLEVEL;
         let Some(record) = self.projects.get(name).filter(|record| blocks(record, &lowlevel_key)) else {
             return Vec::new();

@@ -63,7 +63,7 @@ fn networks_in_use(state: &ClusterState, project: &Project) -> BTreeSet<String> 
             names.extend(networks(&instance.spec.devices));
         }
         if let Some(current_move) =
-            instance.placement.moving().filter(|current_move| current_move.plan.project == project.name)
+            instance.placement.current_move().filter(|current_move| current_move.plan.project == project.name)
         {
             names.extend(networks(&state.configured_devices(&project.name, &current_move.plan.spec)));
         }

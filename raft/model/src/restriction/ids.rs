@@ -26,8 +26,8 @@ pub(super) fn check_idmap_exemption(
             IdKind::User => (project::RESTRICTED_IDMAP_UID, &users, "users"),
             IdKind::Group => (project::RESTRICTED_IDMAP_GID, &groups, "groups"),
         };
-        let first = ids.host;
-        let last = ids.host + ids.count - 1;
+        let first = ids.first_host_id;
+        let last = ids.first_host_id + ids.count - 1;
         let has_all = |range: &RangeInclusive<u32>| range.contains(&first) && range.contains(&last);
         if allowed_ranges.iter().flatten().any(has_all) {
             continue;

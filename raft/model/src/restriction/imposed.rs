@@ -54,7 +54,7 @@ impl ClusterState {
             devices.values_mut().for_each(|device_config| rule(self, project, device_config));
         }
         // There is an action only while the project is over its traffic limit.
-        if traffic::action(project) == Some("throttle") {
+        if traffic::over_limit_action(project) == Some("throttle") {
             let rate = LIMITS_TRAFFIC_RATE.text(&project.config).unwrap_or(LIMITS_TRAFFIC_RATE.entry.default);
             let is_metered_nic = |device_config: &&mut Config| is_metered(device_config) == Some(true);
             devices.values_mut().filter(is_metered_nic).for_each(|device_config| cap_nic(device_config, rate));
@@ -118,7 +118,7 @@ fn cannot_limit_io(state: &ClusterState, instance: &Instance, device: &device::D
 fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> bool {
     let has_unknown_addresses = |network: &Network| network.subnet4().is_some() && !network.assigns_ipv4();
     let has_ipv4 = || state.network_of_nic(&project.name, nic).is_none_or(has_unknown_addresses);
-    nic.filter.ipv4 && !nic.fixes_ipv4() && has_ipv4()
+    nic.filter.filters_ipv4 && !nic.has_ipv4_setting() && has_ipv4()
 }
 
 fn limit_disk(_: &ClusterState, project: &Project, device_config: &mut Config) {

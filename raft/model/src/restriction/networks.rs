@@ -90,7 +90,7 @@ fn external_routes<'a>(state: &'a ClusterState, project: &'a Project) -> impl It
     let ports = instances.flat_map(move |instance| port::logical_ports_of(state, instance));
     ports.filter(move |port| port.network.project == project.name).flat_map(|port| {
         let network = port.network;
-        port.logical.external_routes.into_iter().map(move |subnet| (network, subnet))
+        port.managed_settings.external_routes.into_iter().map(move |subnet| (network, subnet))
     })
 }
 
@@ -135,7 +135,7 @@ mod tests {
     fn networks_use_the_subnets_that_are_listed() {
         let listen = "198.51.100.9".parse().unwrap();
         let forward = Forward {
-            listen,
+            listen_address: listen,
             description: String::new(),
             config: map(&[]),
             ports: Vec::new(),

@@ -45,12 +45,12 @@ impl ClusterState {
                     "storage volume {name} is also used by instance {other_instance}: detach it from one of them"
                 ));
             }
-            self.name_conflict(target?, volume)
+            self.volume_name_conflict(target?, volume)
         })
     }
 
     /// Returns a refusal if the member already has another volume of the same name.
-    pub fn name_conflict(&self, node: NodeId, volume: &CustomVolume) -> Option<String> {
+    pub fn volume_name_conflict(&self, node: NodeId, volume: &CustomVolume) -> Option<String> {
         let member = &self.members.get(&node)?.name;
         if !self.has_volume_of_same_name(node, volume) {
             return None;
@@ -72,7 +72,7 @@ impl ClusterState {
         // epoch.
         let (instance, epoch) = self.volume_moves.get(&id)?;
         let instance = self.instances.get(instance)?;
-        let current_move = instance.placement.moving()?;
+        let current_move = instance.placement.current_move()?;
         (current_move.target_epoch == *epoch && current_move.to != Some(current_move.from)).then_some(instance)
     }
 
@@ -84,7 +84,7 @@ impl ClusterState {
     }
 
     /// Whether a volume is placed on a member, or in transit to it.
-    pub fn volume_concerns(&self, node: NodeId, id: VolumeId) -> bool {
+    pub fn is_volume_on_or_moving_to(&self, node: NodeId, id: VolumeId) -> bool {
         self.volumes.get(&id).is_some_and(|volume| volume.owner == node) || self.is_arriving(node, id)
     }
 

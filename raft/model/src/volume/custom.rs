@@ -61,7 +61,7 @@ impl CustomVolume {
     }
 
     /// Whether users see the volume, and its name is taken.
-    pub fn holds_name(&self) -> bool {
+    pub fn is_not_being_deleted(&self) -> bool {
         match self.stage {
             Stage::Pending | Stage::Ready | Stage::Failed { .. } => true,
             Stage::Deleting => false,
@@ -83,17 +83,17 @@ impl CustomVolume {
 
     /// Whether this volume will replace another volume, which remains in use until this one is complete.
     pub fn is_move_target(&self) -> bool {
-        // `moves`: the copy replaces its source, which is deleted afterwards.
-        self.copy_source().is_some_and(|copy| copy.moves)
+        // `replaces_source`: the copy replaces its source, which is deleted afterwards.
+        self.copy_source().is_some_and(|copy| copy.replaces_source)
     }
 
     /// Returns the URL of the volume.
     pub fn url(&self) -> String {
-        format!("/1.0/{COLLECTION}/{}{}", self.path(), self.project.query_suffix())
+        format!("/1.0/{COLLECTION}/{}{}", self.url_suffix(), self.project.query_suffix())
     }
 
     /// Returns the end of the volume's URL, below the storage pools.
-    pub(crate) fn path(&self) -> String {
+    pub(crate) fn url_suffix(&self) -> String {
         format!("{}/volumes/custom/{}", self.pool, self.name.url_encoded())
     }
 }
@@ -113,7 +113,7 @@ pub enum Origin {
 
 impl Origin {
     /// Returns the lowest feature level at which all members know such an origin.
-    pub(crate) fn since(&self) -> u32 {
+    pub(crate) fn required_feature_level(&self) -> u32 {
         match self {
             Origin::Empty | Origin::Copy(_) | Origin::External | Origin::Recovered | Origin::Abandoned => LEVEL_9,
         }

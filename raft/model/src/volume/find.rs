@@ -25,7 +25,7 @@ fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
 
 /// Whether the instance is on the member of the volume, is moving there, or can be placed there.
 fn can_reach(instance: &Instance, volume: &CustomVolume) -> bool {
-    matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.concerns(volume.owner)
+    matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.is_on_or_moving_to(volume.owner)
 }
 
 impl ClusterState {
@@ -74,8 +74,8 @@ impl ClusterState {
         }
         // A tombstone records a deleted instance or volume. A leftover is an instance that was deleted while its member
         // was fenced. A lost volume has a tombstone, but only because its member was removed by force.
-        let is_deleted = self.tombstones.contains_key(&instance)
-            || self.leftovers.contains_key(&instance)
+        let is_deleted = self.instance_tombstones.contains_key(&instance)
+            || self.leftover_root_disks.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);
         // A standby copy may be removed if its original may, whichever member made the copy.
         let may_remove_original = |node: &NodeId| self.may_remove_volume_data(id.original(*node), Epoch::default());
@@ -92,12 +92,14 @@ impl ClusterState {
     /// Returns why no guest may use a volume now: its content is about to be replaced, or to move away. The agent
     /// delays the start of a guest until that is over.
     pub fn volume_busy_reason(&self, volume: &CustomVolume) -> Option<&'static str> {
-        let move_reason = || self.copies_of(volume.id).any(|(_, copy)| copy.moves).then_some("is being moved");
+        let move_reason = || {
+            self.copies_in_progress_from(volume.id).any(|(_, copy)| copy.replaces_source).then_some("is being moved")
+        };
         volume.job.work.as_ref().map(Work::busy_description).or_else(move_reason)
     }
 
     /// Returns the volumes that are being copied from this one.
-    pub(crate) fn copies_of(&self, id: VolumeId) -> impl Iterator<Item = (&CustomVolume, &CopyOf)> {
+    pub(crate) fn copies_in_progress_from(&self, id: VolumeId) -> impl Iterator<Item = (&CustomVolume, &CopyOf)> {
         let copies = self.volumes.values().filter_map(|volume| Some((volume, volume.copy_source()?)));
         copies.filter(move |(_, copy)| copy.source == id)
     }
@@ -126,7 +128,7 @@ impl ClusterState {
 
     /// Returns the URLs of the instances and profiles that use a storage volume. An instance that has the device
     /// through a profile is listed only if the name resolves to another volume in the profile's project.
-    pub fn volume_users(&self, id: VolumeId) -> Vec<String> {
+    pub fn volume_user_urls(&self, id: VolumeId) -> Vec<String> {
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
             return Vec::new();
         };

@@ -19,7 +19,7 @@ pub struct InstanceGroup<'a> {
 
 impl<'a> InstanceGroup<'a> {
     /// Returns a group that consists of one instance, without its volumes.
-    pub fn alone(instance: &'a Instance) -> Self {
+    pub fn single_without_volumes(instance: &'a Instance) -> Self {
         InstanceGroup { instances: vec![instance], volumes: Vec::new() }
     }
 
@@ -52,18 +52,18 @@ impl ClusterState {
     }
 
     /// Returns the group of an instance. Below feature level 10, the group is the instance alone.
-    pub fn group_of<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
-        self.group_among(instance, |_| true)
+    pub fn instance_group_of<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
+        self.instance_group_among(instance, |_| true)
     }
 
     /// Returns the group of an instance, limited to the other instances for which `is_included` returns true.
-    pub(crate) fn group_among<'a>(
+    pub(crate) fn instance_group_among<'a>(
         &'a self,
         instance: &'a Instance,
         is_included: impl Fn(&Instance) -> bool,
     ) -> InstanceGroup<'a> {
         if self.feature_level < LEVEL_10 || self.volumes.is_empty() {
-            return InstanceGroup::alone(instance);
+            return InstanceGroup::single_without_volumes(instance);
         }
         let mut instances = BTreeMap::from([(instance.id, instance)]);
         let mut volumes = BTreeMap::new();
@@ -87,7 +87,7 @@ impl ClusterState {
 
     /// Returns the instances and volumes that the move of an instance commits together, including that instance.
     pub fn moving_group<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
-        let other_instances = instance.pending.moves_with.iter().filter_map(|id| self.instances.get(id));
+        let other_instances = instance.pending.instances_moving_along.iter().filter_map(|id| self.instances.get(id));
         let mut instances: Vec<&Instance> = other_instances.chain([instance]).collect();
         instances.sort_by_key(|instance| instance.id);
         let mut volumes: Vec<&CustomVolume> = instances.iter().flat_map(|i| self.volumes_moving_with(i.id)).collect();

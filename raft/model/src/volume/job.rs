@@ -40,11 +40,14 @@ impl Work {
 pub struct CopyOf {
     pub source: VolumeId,
     /// Snapshot to copy; `None` copies the source as it is when the copy is made.
-    pub point: Option<SnapshotId>,
+    #[serde(rename = "point")]
+    pub source_snapshot: Option<SnapshotId>,
     /// Snapshots to include, oldest first: the id in the source, and the id in the copy.
-    pub snapshots: Vec<(SnapshotId, SnapshotId)>,
+    #[serde(rename = "snapshots")]
+    pub snapshot_id_pairs: Vec<(SnapshotId, SnapshotId)>,
     /// Whether the copy replaces its source, which is deleted afterwards.
-    pub moves: bool,
+    #[serde(rename = "moves")]
+    pub replaces_source: bool,
 }
 
 /// The latest job of a custom volume, as it is stored.
@@ -56,7 +59,8 @@ pub struct JobRecord {
     /// `None` once the job has ended.
     pub work: Option<Work>,
     /// Why the last job failed, if it did.
-    pub failed: Option<String>,
+    #[serde(rename = "failed")]
+    pub failure: Option<String>,
 }
 
 impl JobRecord {
@@ -68,14 +72,20 @@ impl JobRecord {
 
 impl From<&instance::CopyOf> for CopyOf {
     fn from(copy: &instance::CopyOf) -> Self {
-        CopyOf { source: copy.source.into(), point: copy.point, snapshots: copy.snapshots.clone(), moves: false }
+        CopyOf {
+            source: copy.source.into(),
+            source_snapshot: copy.source_snapshot,
+            snapshot_id_pairs: copy.snapshot_id_pairs.clone(),
+            replaces_source: false,
+        }
     }
 }
 
 impl CopyOf {
     /// Whether the copy reads this snapshot of its source.
     pub(crate) fn reads_snapshot(&self, snapshot: SnapshotId) -> bool {
-        self.point == Some(snapshot) || self.snapshots.iter().any(|(source_id, _)| *source_id == snapshot)
+        self.source_snapshot == Some(snapshot)
+            || self.snapshot_id_pairs.iter().any(|(source_id, _)| *source_id == snapshot)
     }
 }
 
@@ -94,10 +104,10 @@ impl Instance {
     pub fn job(&self) -> Option<Job> {
         let Some(refresh) = &self.pending.refresh else {
             let restore = self.pending_restore()?;
-            return Some(Job { number: restore.request, work: Work::Restore(restore.snapshot) });
+            return Some(Job { number: restore.request_number, work: Work::Restore(restore.snapshot) });
         };
         let work = refresh.source.as_ref().map_or(Work::Receive, |copy| Work::Refresh(Box::new(copy.into())));
-        Some(Job { number: refresh.request, work })
+        Some(Job { number: refresh.request_number, work })
     }
 }
 
@@ -114,12 +124,12 @@ impl<'a> Volume<'a> {
     pub fn job_failure(self, number: u64) -> Option<&'a str> {
         match self.record {
             Record::Root(Instance { pending, .. })
-                if pending.restore.is_some_and(|restore| restore.request == number) =>
+                if pending.last_restore.is_some_and(|restore| restore.request_number == number) =>
             {
-                pending.restore_failed.as_deref()
+                pending.restore_failure.as_deref()
             }
-            Record::Root(instance) => instance.pending.refresh_failed.as_deref(),
-            Record::Custom(volume) if volume.job.number == number => volume.job.failed.as_deref(),
+            Record::Root(instance) => instance.pending.refresh_failure.as_deref(),
+            Record::Custom(volume) if volume.job.number == number => volume.job.failure.as_deref(),
             Record::Custom(_) => None,
         }
     }

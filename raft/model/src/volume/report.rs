@@ -12,14 +12,23 @@ pub enum Report {
     Ready,
     /// The volume could not be created.
     Failed { reason: String },
-    /// The job with this number has ended. If it failed, `failed` is the reason and the volume is unchanged.
-    Ended { job: u64, failed: Option<String> },
+    /// The job with this number has ended. If it failed, `failure` is the reason and the volume is unchanged.
+    #[serde(rename = "Ended")]
+    JobEnded {
+        #[serde(rename = "job")]
+        job_number: u64,
+        #[serde(rename = "failed")]
+        failure: Option<String>,
+    },
     /// The volume was removed, with its snapshots.
     Gone,
     /// The snapshot was taken. `size` is in bytes.
-    Taken { snapshot: SnapshotId, size: u64 },
+    #[serde(rename = "Taken")]
+    SnapshotTaken { snapshot: SnapshotId, size: u64 },
     /// The snapshot could not be taken.
-    NotTaken { snapshot: SnapshotId, reason: String },
+    #[serde(rename = "NotTaken")]
+    SnapshotFailed { snapshot: SnapshotId, reason: String },
     /// The snapshot was removed.
-    Removed(SnapshotId),
+    #[serde(rename = "Removed")]
+    SnapshotRemoved(SnapshotId),
 }

@@ -14,7 +14,7 @@ pub enum Custody {
     /// Claim the volume under this epoch, and use it.
     Hold(Epoch),
     /// Open the volume while its holder still has it, for a live migration to this epoch.
-    Join(Epoch),
+    OpenForMigration(Epoch),
     /// Destroy any data up to this epoch: the volume is being created, or has left the pool.
     Discard(Epoch),
     /// Destroy the volume: the user is deleting it.
@@ -44,7 +44,8 @@ impl ClusterState {
 
     /// Whether any member could take over an instance with its group, because all their volumes are shared.
     pub fn has_only_shared_volumes(&self, instance: &Instance) -> bool {
-        self.is_shared_volume(instance.id) && self.group_of(instance).volume_ids().all(|id| self.is_shared_volume(id))
+        self.is_shared_volume(instance.id)
+            && self.instance_group_of(instance).volume_ids().all(|id| self.is_shared_volume(id))
     }
 
     /// Whether a group has both shared and local volumes. After a failover, the two kinds would hold data from
@@ -56,15 +57,15 @@ impl ClusterState {
 
     /// Returns an instance that uses a shared volume and is on its holder or moving there, and so prevents a change of
     /// holder.
-    pub fn user_on_holder<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
-        self.instances_using(volume).find(|user| user.placement.concerns(volume.owner))
+    pub fn user_pinning_shared_volume<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
+        self.instances_using(volume).find(|user| user.placement.is_on_or_moving_to(volume.owner))
     }
 
     /// Returns what a member may do with the data of a volume in a shared pool.
     pub fn custody(&self, node: NodeId, pool: &PoolName, id: VolumeId) -> Custody {
         let Some(volume) = self.volume(id) else {
-            // `leftovers` are the root disks of instances that were deleted while their member was fenced.
-            if self.leftovers.get(&InstanceId(id.0)) == Some(&(node, pool.clone())) {
+            // `leftover_root_disks` are the root disks of instances that were deleted while their member was fenced.
+            if self.leftover_root_disks.get(&InstanceId(id.0)) == Some(&(node, pool.clone())) {
                 return Custody::Delete;
             }
             return if self.may_remove_volume_data(id, Epoch::default()) {
@@ -76,7 +77,7 @@ impl ClusterState {
         let instance_move = volume
             .instance()
             .or_else(|| self.instance_moving_volume(id))
-            .and_then(|moving_instance| moving_instance.placement.moving());
+            .and_then(|moving_instance| moving_instance.placement.current_move());
         // Attached volumes keep their pools.
         let instance_move =
             instance_move.filter(|m| volume.instance().is_none() || self.planned_pool(m).as_ref() == Some(pool));
@@ -93,7 +94,7 @@ impl ClusterState {
         match (volume.owner().filter(|(holder, _)| *holder == node), incoming_move) {
             (Some((_, epoch)), _) => holder_custody(volume, epoch),
             (None, Some(instance_move)) if volume.content() != Content::Files && keeps_memory(instance_move) => {
-                Custody::Join(instance_move.target_epoch)
+                Custody::OpenForMigration(instance_move.target_epoch)
             }
             (None, _) => Custody::None,
         }
@@ -106,13 +107,13 @@ impl ClusterState {
 }
 
 /// Returns the access of the member that holds the volume under `epoch`. A rebuild can leave the root volume with an
-/// older epoch: `former_root` is the root that a rebuild in progress will replace, and `kept_root` is the epoch of the
+/// older epoch: `former_root` is the root that a rebuild in progress will replace, and `kept_root_epoch` is the epoch of the
 /// root after a failed rebuild.
 fn holder_custody(volume: Volume<'_>, epoch: Epoch) -> Custody {
     let pending = volume.instance().map(|instance| &instance.pending);
     match (volume.stage(), pending.and_then(|pending| pending.former_root.as_ref())) {
         (Stage::Deleting, _) => Custody::Delete,
-        (Stage::Ready, _) => Custody::Hold(pending.and_then(|pending| pending.kept_root).unwrap_or(epoch)),
+        (Stage::Ready, _) => Custody::Hold(pending.and_then(|pending| pending.kept_root_epoch).unwrap_or(epoch)),
         (Stage::Pending | Stage::Failed { .. }, Some(former_root)) => Custody::Hold(former_root.epoch),
         (Stage::Pending | Stage::Failed { .. }, None) => Custody::Discard(epoch),
     }

@@ -20,7 +20,13 @@ fn span(keys: &[(&str, &str)], leased: &[(&str, &str)]) -> Command {
         ipv6: None,
     };
     let leased = leased.iter().map(lease).collect();
-    Command::Network(NetworkCommand::Span { name, expect: None, description: String::new(), config, leased })
+    Command::Network(NetworkCommand::SpanCluster {
+        name,
+        expected_generation: None,
+        description: String::new(),
+        config,
+        leased_addresses: leased,
+    })
 }
 
 pub(super) fn world() -> World {
@@ -31,7 +37,7 @@ pub(super) fn world() -> World {
 }
 
 fn address(world: &World, name: &str) -> String {
-    let held = world.0.addresses.get(&(testing::instance(name).id, "eth0".to_owned()));
+    let held = world.0.nic_addresses.get(&(testing::instance(name).id, "eth0".to_owned()));
     held.and_then(|held| held.ipv4).map(|ip| ip.to_string()).unwrap_or_default()
 }
 
@@ -60,7 +66,7 @@ fn an_interface_has_its_address_from_its_creation() {
     world.ok(span(&[("ipv4.address", "10.8.0.1/24")], &[]));
     assert!(["fixed", "a", "b"].iter().all(|name| address(&world, name).starts_with("10.8.0.")));
     world.ok(span(&[("bridge.scope", "member")], &[]));
-    assert!(world.0.addresses.is_empty());
+    assert!(world.0.nic_addresses.is_empty());
 }
 
 #[test]
@@ -90,7 +96,9 @@ fn the_usual_filter_of_restricted_projects_covers_assigned_addresses() {
     let guest = instance("a", nic(&[]));
     let filters = |world: &World| {
         let devices = world.0.parsed_devices(&project, &guest.spec);
-        devices.iter().find_map(|(_, device)| device.nic().map(|nic| (nic.filter.ipv4, nic.filter.ipv6)))
+        devices
+            .iter()
+            .find_map(|(_, device)| device.nic().map(|nic| (nic.filter.filters_ipv4, nic.filter.filters_ipv6)))
     };
     assert_eq!(filters(&world), Some((false, false)));
     world.ok(span(&[], &[]));

@@ -29,12 +29,12 @@ pub(crate) fn command(state: &ClusterState, op: Op, now: u64) -> Command {
             at,
         }))),
         1 => Command::Cluster(ClusterCommand::SetConfig {
-            set: [
+            changes: [
                 ("user.x".to_owned(), (a % 2 == 0).then(|| a.to_string())),
                 (NORTHBOUND_KEY.to_owned(), (c % 4 != 0).then(|| "unix:/nb".to_owned())),
             ]
             .into(),
-            expect: expect(b),
+            expected_generation: expect(b),
         }),
         2 if b % 4 == 0 => {
             Command::Cluster(ClusterCommand::SetApiCertificate { certificate: a.to_string(), key: c.to_string() })

@@ -36,33 +36,36 @@ pub(crate) fn any_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, now: 
 
 /// Mostly about an instance with standby copies, and as the leader or the new owner would currently propose it.
 fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) -> FailoverCommand {
-    let kept = state.instances.values().filter(|i| state.standbys.contains_key(&i.id)).nth(usize::from(a % 2));
+    let kept = state.instances.values().filter(|i| state.standby_members.contains_key(&i.id)).nth(usize::from(a % 2));
     let id = kept.map_or(instance_id(state, a), |i| i.id);
     let owner = kept.and_then(|i| i.placement.owner());
     let epoch = if e % 8 == 0 { Epoch(u64::from(d % 4)) } else { owner.map_or(Epoch(0), |(_, epoch)| epoch) };
     let any_round = Round { term: u64::from(c % 3), number: u64::from(d % 3) };
     let round = if e % 16 == 1 { any_round } else { state.failover.round };
     match kind % KINDS {
-        0 => FailoverCommand::Begin {
+        0 => FailoverCommand::BeginRound {
             round: Round { number: round.number + u64::from(b % 2), ..round },
-            lease_ms: u64::from(c) * 100,
+            max_lease_ms: u64::from(c) * 100,
         },
-        1 | 2 => FailoverCommand::Guard { id, epoch, on: b % 4 != 0 },
-        3 => {
-            FailoverCommand::Fence { node: owner.map_or(node(b), |(owner, _)| owner), at, planned: Default::default() }
-        }
+        1 | 2 => FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: b % 4 != 0 },
+        3 => FailoverCommand::Fence {
+            node: owner.map_or(node(b), |(owner, _)| owner),
+            at,
+            planned_members: Default::default(),
+        },
         4..=6 => {
-            let keeper = state.standbys_of(id).nth(usize::from(b % 2));
+            let keeper = state.standby_members_of(id).nth(usize::from(b % 2));
             FailoverCommand::TakeOver { id, epoch, to: keeper.unwrap_or(node(c)), round }
         }
         _ => {
             let lost = state.instances.values().find_map(|i| {
-                let moving = i.placement.moving().filter(|moving| moving.stage() == Some(LiveStage::Lost))?;
+                let moving = i.placement.current_move().filter(|moving| moving.stage() == Some(LiveStage::Lost))?;
                 Some((i.id, moving.target_epoch))
             });
             let (id, target_epoch) = lost.filter(|_| e % 8 != 0).unwrap_or((id, epoch));
-            let snapshots = state.snapshots_of(id).map(|snapshot| snapshot.id).skip(usize::from(b % 2)).collect();
-            FailoverCommand::Complete { id, target_epoch, snapshots, at }
+            let snapshots =
+                state.snapshots_of_instance(id).map(|snapshot| snapshot.id).skip(usize::from(b % 2)).collect();
+            FailoverCommand::Complete { id, target_epoch, kept_snapshots: snapshots, at }
         }
     }
 }

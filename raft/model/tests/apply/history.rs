@@ -18,8 +18,8 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn check(&mut self, before: &ClusterState, after: &ClusterState) -> Result<(), TestCaseError> {
-        prop_assert!(after.next_node >= self.next_node, "the counter of members went backwards");
-        self.next_node = after.next_node;
+        prop_assert!(after.next_node_id >= self.next_node, "the counter of members went backwards");
+        self.next_node = after.next_node_id;
         for id in after.members.keys().filter(|id| !before.members.contains_key(*id)) {
             prop_assert!(self.ids.insert(*id, Timestamp(1)).is_none(), "member id {id} was used twice");
         }
@@ -34,17 +34,19 @@ impl History {
                 prop_assert!(self.gone.insert(*id), "instance {id} was gone before");
                 continue;
             };
-            prop_assert!(new.generation >= old.generation && new.run.request >= old.run.request);
-            prop_assert!(new.run.start >= old.run.start);
+            prop_assert!(
+                new.generation >= old.generation && new.desired_run.request_number >= old.desired_run.request_number
+            );
+            prop_assert!(new.desired_run.start_number >= old.desired_run.start_number);
             if let Some((node, epoch)) = old.placement.owner() {
                 let (new_node, new_epoch) = new.placement.owner().expect("a home is never lost");
                 prop_assert!(new_epoch > epoch || (new_epoch, new_node) == (epoch, node), "moved under one epoch");
             }
-            if old.run.intent == Intent::Deleted {
-                prop_assert_eq!(new.run.intent, Intent::Deleted);
+            if old.desired_run.intent == Intent::Deleted {
+                prop_assert_eq!(new.desired_run.intent, Intent::Deleted);
             }
             if let (Some(was), Some(is)) = (old.current_report(), new.current_report()) {
-                prop_assert!((is.request, is.at) >= (was.request, was.at), "an older report has won");
+                prop_assert!((is.request_number, is.at) >= (was.request_number, was.at), "an older report has won");
             }
         }
         self.check_volumes(before, after)
@@ -67,7 +69,10 @@ impl History {
                 );
             }
             prop_assert!(new.generation >= old.generation && new.job.number >= old.job.number);
-            prop_assert!(old.holds_name() || !new.holds_name(), "storage volume {id} was to be deleted");
+            prop_assert!(
+                old.is_not_being_deleted() || !new.is_not_being_deleted(),
+                "storage volume {id} was to be deleted"
+            );
         }
         Ok(())
     }

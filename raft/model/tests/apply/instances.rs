@@ -18,7 +18,7 @@ pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], 
     let held = state.instances.get(&id);
     let present = held.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
     let epoch = if e % 5 == 0 { Epoch(u64::from(d % 3)) } else { present };
-    let request = held.map_or(0, |i| i.run.request);
+    let request = held.map_or(0, |i| i.desired_run.request_number);
     match kind {
         31 if b % 2 == 0 => InstanceCommand::Create(Box::new(copy(state, fields))),
         21 | 31 => InstanceCommand::Create(Box::new(instance(state, fields))),
@@ -28,13 +28,13 @@ pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], 
             epoch: if e % 5 == 0 { Epoch(u64::from(d % 3)) } else { Epoch(1) },
         },
         23 => InstanceCommand::RefusePlacement { id, reason: "no room".into() },
-        24 => InstanceCommand::UpdateSpec { id, expect: expect(b), spec: Box::new(spec(c, d)) },
+        24 => InstanceCommand::UpdateSpec { id, expected_generation: expect(b), spec: Box::new(spec(c, d)) },
         25 => InstanceCommand::Rename { id, name: instance_name(b) },
         26 | 29 => InstanceCommand::SetRun {
             id,
             intent: *pick(&[Intent::Running, Intent::Stopped, Intent::Frozen, Intent::Deleted], b),
             restart: c % 4 == 0,
-            stop: StopMode::default(),
+            stop_mode: StopMode::default(),
             at,
         },
         27 => InstanceCommand::Report {
@@ -43,8 +43,8 @@ pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], 
                 epoch,
                 generation: Generation(1),
                 phase: *pick(&[Phase::Stopped, Phase::Running, Phase::Frozen, Phase::Failed], b),
-                made: c % 4 != 0,
-                request: if d % 4 == 0 { u64::from(d / 4 % 4) } else { request },
+                is_root_created: c % 4 != 0,
+                request_number: if d % 4 == 0 { u64::from(d / 4 % 4) } else { request },
                 reason: None,
                 at: if c % 8 == 1 { Timestamp(u64::from(c)) } else { at },
             },
@@ -53,7 +53,7 @@ pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], 
         _ => InstanceCommand::SetVolatile {
             id,
             epoch,
-            set: [
+            changes: [
                 ("volatile.eth0.hwaddr".to_owned(), (c % 2 == 0).then(|| "x".to_owned())),
                 ("user.x".to_owned(), None),
             ]
@@ -70,7 +70,7 @@ pub(crate) fn snapshot_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: 
     let present = held.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
     let epoch = if e % 5 == 0 { Epoch(u64::from(d % 3)) } else { present };
     let name = SnapshotName::new(*pick(&["s0", "s1", "s2"], c)).unwrap();
-    let there = state.snapshots_of(instance).nth(usize::from(b % 3)).map(|s| s.id);
+    let there = state.snapshots_of_instance(instance).nth(usize::from(b % 3)).map(|s| s.id);
     // Now and then one that this instance has or had, but never one of another: ids are drawn at random.
     let again = (instance.0.as_u128() << 64) + u128::from(b % 4);
     let fresh = SnapshotId(Uuid::from_u128(if e % 16 == 0 { again } else { u128::from(at.0) << 8 }));
@@ -86,7 +86,8 @@ pub(crate) fn snapshot_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: 
         _ => {
             let spec = held.map_or_else(|| spec(c, d), |i| i.spec.clone());
             let stop = StopMode::default();
-            let restore = InstanceCommand::Restore { id: instance, snapshot: id, spec: Box::new(spec), stop };
+            let restore =
+                InstanceCommand::Restore { id: instance, snapshot: id, spec: Box::new(spec), stop_mode: stop };
             return Command::Instance(restore);
         }
     })
@@ -94,39 +95,66 @@ pub(crate) fn snapshot_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: 
 
 /// Moves of instances that are made, by the book three times of four.
 pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 5], at: Timestamp) -> InstanceCommand {
-    let on_its_way = state.instances.values().find(|i| i.placement.moving().is_some());
+    let on_its_way = state.instances.values().find(|i| i.placement.current_move().is_some());
     let made = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(a % 2));
     let chosen = if kind == 57 { made } else { on_its_way.or(made) };
     let id = chosen.map_or(instance_id(state, a), |i| i.id);
-    let target_epoch = chosen.and_then(|i| i.placement.moving()).map_or(Epoch(u64::from(d % 4)), |m| m.target_epoch);
+    let target_epoch =
+        chosen.and_then(|i| i.placement.current_move()).map_or(Epoch(u64::from(d % 4)), |m| m.target_epoch);
     let target_epoch = if e % 4 == 0 { Epoch(u64::from(d % 4)) } else { target_epoch };
     match kind {
         57 if d % 4 == 1 => {
             let expect = chosen.and_then(|i| i.pending.evacuation.clone()).filter(|_| e % 8 != 0);
             let stage = *pick(
-                &[Stage::Leaving { from: node(c), moves: c % 2 == 0 }, Stage::Returning, Stage::Arrived, Stage::Idle],
+                &[
+                    Stage::Leaving { from: node(c), moves_away: c % 2 == 0 },
+                    Stage::Returning,
+                    Stage::Arrived,
+                    Stage::Idle,
+                ],
                 b,
             );
-            let order = state.members.values().find_map(|m| m.order).map_or(at, |order| order.at);
-            let evacuation =
-                Evacuation { origin: node(b), target: Target::Any, starts: a % 2 == 0, stage, order, failed: None };
+            let order = state.members.values().find_map(|m| m.evacuation_order).map_or(at, |order| order.ordered_at);
+            let evacuation = Evacuation {
+                origin_member: node(b),
+                original_placement_target: Target::Any,
+                starts_afterwards: a % 2 == 0,
+                stage,
+                ordered_at: order,
+                failure: None,
+            };
             let to = (c % 3 != 0).then_some(evacuation);
             let run = (a % 3 == 0).then(|| (*pick(&[Intent::Stopped, Intent::Running], b), StopMode::default()));
-            InstanceCommand::Evacuate { id, step: Box::new(EvacuationStep { expect, to, run, at }) }
+            InstanceCommand::Evacuate {
+                id,
+                step: Box::new(EvacuationStep {
+                    expected_evacuation: expect,
+                    next_evacuation: to,
+                    run_request: run,
+                    at,
+                }),
+            }
         }
         57 => {
             let plan = Box::new(MovePlan {
-                target: Target::Any,
+                placement_target: Target::Any,
                 project: if c % 4 == 0 { project(c / 4) } else { chosen.map_or(project(c), |i| i.project.clone()) },
                 name: if d % 4 == 0 { instance_name(d) } else { chosen.map_or(instance_name(d), |i| i.name.clone()) },
                 spec: if e % 4 == 0 { spec(c, d) } else { chosen.map_or(spec(c, d), |i| i.spec.clone()) },
             });
             let to = (b % 3 != 0).then(|| node(b / 3));
             let expect = (a % 8 == 0).then_some(Generation(1));
-            if chosen.is_some_and(Instance::runs) {
-                InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: c > b }
+            if chosen.is_some_and(Instance::is_running_or_frozen) {
+                InstanceCommand::MoveRunning {
+                    id,
+                    to,
+                    plan,
+                    expected_generation: expect,
+                    cutover_budget_ms: None,
+                    may_restart: c > b,
+                }
             } else {
-                InstanceCommand::Move { id, to, plan, expect }
+                InstanceCommand::Move { id, to, plan, expected_generation: expect }
             }
         }
         58 if b % 2 == 0 => InstanceCommand::AssignMove { id, target_epoch, node: node(c) },
@@ -146,14 +174,14 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
 /// An owner reports that a rebuild has failed: mostly one in progress, and under its epoch.
 fn abort_rebuild(state: &ClusterState, id: InstanceId, [c, e]: [u8; 2], at: Timestamp) -> InstanceCommand {
     let found = state.instances.values().find(|i| i.pending.former_root.is_some()).or(state.instances.get(&id));
-    let (id, request) = found.map_or((id, 0), |i| (i.id, i.run.request));
+    let (id, request) = found.map_or((id, 0), |i| (i.id, i.desired_run.request_number));
     let epoch = found.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
     let report = Report {
         epoch: if e % 8 == 0 { Epoch(1) } else { epoch },
         generation: Generation(1),
         phase: Phase::Failed,
-        made: false,
-        request: if c % 8 == 0 { u64::from(c / 8) } else { request },
+        is_root_created: false,
+        request_number: if c % 8 == 0 { u64::from(c / 8) } else { request },
         reason: Some("full".into()),
         at,
     };
@@ -167,28 +195,39 @@ pub(crate) fn rebuild(state: &ClusterState, id: InstanceId, [b, c, d, e]: [u8; 4
     wanted.origin = match source.filter(|_| b % 16 == 1) {
         Some(source) => {
             let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
-            let snapshots = state.snapshots_of(source.id).filter(|s| s.is_ready()).enumerate();
+            let snapshots = state.snapshots_of_instance(source.id).filter(|s| s.is_ready()).enumerate();
             let snapshots = snapshots.map(|(n, s)| (s.id, fresh(n))).collect();
-            Origin::Copy(Box::new(CopyOf { source: source.id, point: None, snapshots }))
+            Origin::Copy(Box::new(CopyOf { source: source.id, source_snapshot: None, snapshot_id_pairs: snapshots }))
         }
         None if c % 2 == 0 => Origin::Image(fingerprint(c)),
         None => Origin::Empty,
     };
-    InstanceCommand::Rebuild { id, spec: Box::new(wanted), snapshots_too: c % 4 != 0, at, expect: None }
+    InstanceCommand::Rebuild {
+        id,
+        spec: Box::new(wanted),
+        deletes_snapshots: c % 4 != 0,
+        at,
+        expected_generation: None,
+    }
 }
 
 /// The same commands, but what was to replace a root file system refreshes it, and fails as often.
 pub(crate) fn refreshing(state: &ClusterState, op: Op, now: u64) -> Command {
     let [_, _, _, c, d, _] = op;
     match command(state, op, now) {
-        Command::Instance(InstanceCommand::Rebuild { id, at, expect, .. }) => {
+        Command::Instance(InstanceCommand::Rebuild { id, at, expected_generation: expect, .. }) => {
             let source = state.instances.values().find(|i| i.has_root_volume() && i.id != id).map_or(id, |i| i.id);
             let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
-            let ready = state.snapshots_of(source).filter(|s| s.is_ready() && c % 4 != 0).enumerate();
+            let ready = state.snapshots_of_instance(source).filter(|s| s.is_ready() && c % 4 != 0).enumerate();
             let snapshots = ready.map(|(n, s)| (s.id, fresh(n))).collect();
-            let obsolete = state.snapshots_of(id).filter(|_| d % 4 != 0).map(|s| s.id).collect();
-            let source = Box::new(CopyOf { source, point: None, snapshots });
-            Command::Instance(InstanceCommand::Refresh { id, source, obsolete, expect })
+            let obsolete = state.snapshots_of_instance(id).filter(|_| d % 4 != 0).map(|s| s.id).collect();
+            let source = Box::new(CopyOf { source, source_snapshot: None, snapshot_id_pairs: snapshots });
+            Command::Instance(InstanceCommand::Refresh {
+                id,
+                source,
+                obsolete_snapshots: obsolete,
+                expected_generation: expect,
+            })
         }
         Command::Instance(InstanceCommand::AbortRebuild { id, report }) => {
             Command::Instance(InstanceCommand::Report { id, report })

@@ -20,7 +20,7 @@ pub(crate) fn member_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
                 Some(Grant::Join(name)) if c % 8 != 0 => name.clone(),
                 Some(Grant::Join(_) | Grant::Trust { .. }) | None => member_name(c),
             };
-            let id = if d % 8 == 0 { node(d) } else { NodeId(state.next_node) };
+            let id = if d % 8 == 0 { node(d) } else { NodeId(state.next_node_id) };
             MemberCommand::Join {
                 token: token.map_or(token_id(a), |t| t.id),
                 secret_hash: token.map_or(fingerprint(a), |t| t.secret_hash.clone()),
@@ -39,12 +39,17 @@ pub(crate) fn member_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
         },
         6 => MemberCommand::Rename { id, name: member_name(b) },
         7 if d % 2 == 0 => {
-            let task = if b % 3 == 0 { Task::Evacuate(*pick(&[Mode::Own, Mode::Force], c)) } else { Task::Restore };
-            MemberCommand::Order { id, order: Order { task, at }, planned: Default::default() }
+            let task =
+                if b % 3 == 0 { Task::Evacuate(*pick(&[Mode::PerInstance, Mode::Force], c)) } else { Task::Restore };
+            MemberCommand::OrderEvacuationOrRestore {
+                id,
+                order: Order { task, ordered_at: at },
+                planned_members: Default::default(),
+            }
         }
         8 if d % 4 == 0 => {
-            let held = state.members.get(&id).and_then(|m| m.order);
-            MemberCommand::OrderDone { id, at: held.map_or(at, |order| order.at) }
+            let held = state.members.get(&id).and_then(|m| m.evacuation_order);
+            MemberCommand::OrderDone { id, ordered_at: held.map_or(at, |order| order.ordered_at) }
         }
         7 => MemberCommand::SetDuty { id, duty: if b % 3 == 0 { Duty::Evacuated } else { Duty::Active } },
         8 => MemberCommand::SetHealth {
@@ -95,9 +100,11 @@ pub(crate) fn identity_command(kind: u8, [a, b, c, d]: [u8; 4], at: Timestamp) -
         },
         17 => IdentityCommand::AddCertificate(certificate),
         18 if b % 2 == 0 => IdentityCommand::UpdateCertificate(certificate),
-        18 if b % 4 == 1 => {
-            IdentityCommand::ReplaceCertificate { old: fingerprint(a), new: fingerprint(c), certificate: "new".into() }
-        }
+        18 if b % 4 == 1 => IdentityCommand::ReplaceCertificate {
+            old_fingerprint: fingerprint(a),
+            new_fingerprint: fingerprint(c),
+            certificate: "new".into(),
+        },
         18 => IdentityCommand::RemoveCertificate(fingerprint(a)),
         _ => IdentityCommand::DropExpired { at },
     }

@@ -57,9 +57,12 @@ pub(crate) fn network_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [
         62 if b % 2 == 0 => {
             NetworkCommand::Add(Network { config: uplink(c), ..Network::new(name("up0"), NetworkKind::Physical) })
         }
-        62 => {
-            NetworkCommand::Update { name: InProject::in_default(name("up0")), expect, description, config: uplink(c) }
-        }
+        62 => NetworkCommand::Update {
+            name: InProject::in_default(name("up0")),
+            expected_generation: expect,
+            description,
+            config: uplink(c),
+        },
         63 => {
             let InProject { project, name } = net;
             let mut config = logical(c);
@@ -68,7 +71,7 @@ pub(crate) fn network_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [
             }
             NetworkCommand::Add(Network { project, config, ..Network::new(name, NetworkKind::Ovn) })
         }
-        64 => NetworkCommand::Update { name: net, expect, description, config: logical(c) },
+        64 => NetworkCommand::Update { name: net, expected_generation: expect, description, config: logical(c) },
         65 if b % 8 == 0 => NetworkCommand::AllocateUplink { network: net, ipv4: ip(d).parse().ok(), ipv6: None },
         66 if b % 8 == 0 => NetworkCommand::Allocate {
             addresses: vec![Allocation {
@@ -114,7 +117,7 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
     Command::Network(match kind {
         68 if d % 4 == 3 => {
             let (network, listen) = some(|n| n.forwards.keys().next().copied()).unwrap_or((network, listen));
-            NetworkCommand::RemoveForward { network, listen }
+            NetworkCommand::RemoveForward { network, listen_address: listen }
         }
         68 => {
             let listen_port = port;
@@ -126,12 +129,12 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
                 target_port,
                 target_address: target,
             }];
-            let forward = Box::new(Forward { listen, description, config, ports, generation });
+            let forward = Box::new(Forward { listen_address: listen, description, config, ports, generation });
             NetworkCommand::PutForward { network, forward, expect }
         }
         69 if d % 4 == 3 => {
             let (network, listen) = some(|n| n.balancers.keys().next().copied()).unwrap_or((network, listen));
-            NetworkCommand::RemoveBalancer { network, listen }
+            NetworkCommand::RemoveBalancer { network, listen_address: listen }
         }
         69 => {
             let name = "b".to_owned();
@@ -139,7 +142,8 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
             let backends = vec![Backend { name, description: String::new(), target_port, target_address: target }];
             let target_backend = vec![pick(&["b", "b", "c"], c).to_string()];
             let ports = vec![BalancerPort { description: String::new(), protocol, listen_port: port, target_backend }];
-            let balancer = Box::new(Balancer { listen, description, config, backends, ports, generation });
+            let balancer =
+                Box::new(Balancer { listen_address: listen, description, config, backends, ports, generation });
             NetworkCommand::PutBalancer { network, balancer, expect }
         }
         70 if d % 4 >= 2 => {
@@ -169,7 +173,7 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
                 icmp_code: String::new(),
             };
             let InProject { project, name } = acl(a);
-            let acl = Box::new(Acl { project, ingress: vec![rule], number: 77, generation, ..Acl::new(name) });
+            let acl = Box::new(Acl { project, ingress: vec![rule], ovn_number: 77, generation, ..Acl::new(name) });
             return Command::Acl(AclCommand::Put { acl, expect });
         }
     })
@@ -181,7 +185,7 @@ pub(crate) fn set_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 
         78 => {
             let address = |by: u8| pick(&["192.0.2.9", "2001:db8::/32", "x"], by).to_string();
             let InProject { project, name } = name(a);
-            let mut set = AddressSet { project, number: 77, ..AddressSet::new(name) };
+            let mut set = AddressSet { project, ovn_number: 77, ..AddressSet::new(name) };
             set.addresses = [address(b), address(c)].into_iter().take(1 + usize::from(e % 4 == 3)).collect();
             let expect = if d % 2 == 0 { Expect::Absent } else { Expect::Present(expect(e)) };
             AddressSetCommand::Put { set: Box::new(set), expect }

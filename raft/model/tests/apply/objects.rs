@@ -43,7 +43,7 @@ pub(crate) fn image_command(state: &ClusterState, kind: u8, [a, b, c]: [u8; 3]) 
             cached: c % 2 == 0,
             auto_update: false,
             update_source: None,
-            tenant: None,
+            tenant_project: None,
             profiles: None,
         })),
         33 if c % 4 == 0 => ImageCommand::Expire { image, unused_since: Timestamp(u64::from(b)) },
@@ -75,7 +75,7 @@ pub(crate) fn profile_command(kind: u8, [a, b, c, d, e]: [u8; 5]) -> ProfileComm
         40 => ProfileCommand::Update {
             project,
             name,
-            expect: expect(e),
+            expected_generation: expect(e),
             description: String::new(),
             config: config(c),
             devices: devices(d),
@@ -117,11 +117,11 @@ pub(crate) fn other_command(kind: u8, [a, b, c, d]: [u8; 4]) -> Command {
             config: bounds(d),
             created_at: Timestamp(1),
             generation: Generation(9),
-            over_traffic: None,
+            traffic_excess: None,
         })),
         43 => Command::Project(ProjectCommand::Update {
             name: project(a),
-            expect: expect(c),
+            expected_generation: expect(c),
             description: "x".into(),
             config: bounds(d),
         }),
@@ -130,7 +130,7 @@ pub(crate) fn other_command(kind: u8, [a, b, c, d]: [u8; 4]) -> Command {
         45 => Command::Network(NetworkCommand::Add(Network {
             config: subnet,
             generation: Generation(9),
-            number: 77,
+            ovn_number: 77,
             ..Network::new(network(a), NetworkKind::Bridge)
         })),
         46 => {
@@ -141,7 +141,7 @@ pub(crate) fn other_command(kind: u8, [a, b, c, d]: [u8; 4]) -> Command {
             let name = InProject::in_default(network(a));
             let expect = expect(b);
             let description = String::new();
-            Command::Network(NetworkCommand::Update { name, expect, description, config })
+            Command::Network(NetworkCommand::Update { name, expected_generation: expect, description, config })
         }
         47 if b % 2 == 0 => Command::Network(NetworkCommand::Remove(InProject::in_default(network(a)))),
         47 => Command::Network(NetworkCommand::Rename { name: InProject::in_default(network(a)), to: network(c) }),
@@ -151,21 +151,25 @@ pub(crate) fn other_command(kind: u8, [a, b, c, d]: [u8; 4]) -> Command {
             description: String::new(),
             config: BTreeMap::new(),
             member_config: if b % 4 == 0 { [(node(c), BTreeMap::new())].into() } else { BTreeMap::new() },
-            status: if b % 4 == 1 { [(node(c), PoolStatus::Ready { total: 1 })].into() } else { BTreeMap::new() },
+            status: if b % 4 == 1 { [(node(c), PoolStatus::Ready { total_bytes: 1 })].into() } else { BTreeMap::new() },
             generation: Generation(9),
         })),
         49 if d % 4 == 0 => Command::Pool(PoolCommand::Remove(pool(a))),
         49 => Command::Pool(PoolCommand::Status {
             name: pool(a),
             node: node(b),
-            status: if c % 2 == 0 { PoolStatus::Ready { total: 1 } } else { PoolStatus::Failed { reason: "x".into() } },
+            status: if c % 2 == 0 {
+                PoolStatus::Ready { total_bytes: 1 }
+            } else {
+                PoolStatus::Failed { reason: "x".into() }
+            },
         }),
         _ if d % 2 == 0 => {
             Command::Pool(PoolCommand::SetMemberConfig { name: pool(a), node: node(b), config: BTreeMap::new() })
         }
         _ => Command::Pool(PoolCommand::Update {
             name: pool(a),
-            expect: expect(b),
+            expected_generation: expect(b),
             description: String::new(),
             config: BTreeMap::new(),
         }),

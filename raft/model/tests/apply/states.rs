@@ -38,13 +38,13 @@ pub(crate) fn inhabited() -> ClusterState {
     let mut fresh = instance(&state, [0, 0, 0, 1, 2]);
     let id = fresh.id;
     let snapshot = SnapshotId(Uuid::from_u128(1));
-    fresh.run = Run::stopped();
+    fresh.desired_run = Run::stopped();
     let report = Report {
         epoch: Epoch(1),
         generation: Generation(1),
         phase: Phase::Stopped,
-        made: true,
-        request: 0,
+        is_root_created: true,
+        request_number: 0,
         reason: None,
         at: Timestamp(1),
     };
@@ -67,7 +67,7 @@ pub(crate) fn inhabited() -> ClusterState {
 pub(crate) fn paired() -> ClusterState {
     let mut state = ClusterState { feature_level: LEVEL_9, ..inhabited() };
     let first = state.instances.values().next().unwrap().clone();
-    let second = Instance { run: Run::stopped(), ..instance(&state, [1, 0, 1, 1, 2]) };
+    let second = Instance { desired_run: Run::stopped(), ..instance(&state, [1, 0, 1, 1, 2]) };
     let id = second.id;
     let report = first.report.unwrap();
     for command in [
@@ -87,7 +87,7 @@ pub(crate) fn watched() -> ClusterState {
         let id = NodeId(u64::from(number));
         state.members.insert(id, member(id, member_name(number), number));
     }
-    state.next_node = 4;
+    state.next_node_id = 4;
     let id = *state.instances.keys().next().unwrap();
     let keep = InstanceCommand::SetStandbys { id, nodes: [NodeId(2)].into() };
     state.apply(&Command::Instance(keep)).unwrap();
@@ -103,7 +103,7 @@ pub(crate) fn divided(feature: &str) -> ClusterState {
         config: device(&[(feature, "true")]),
         created_at: Timestamp(1),
         generation: Generation(1),
-        over_traffic: None,
+        traffic_excess: None,
     });
     state.apply(&Command::Project(add)).unwrap();
     state
@@ -118,7 +118,7 @@ pub(crate) fn stocked() -> ClusterState {
     let update = ProfileCommand::Update {
         project: project(2),
         name: profile(0),
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: BTreeMap::new(),
         devices: devices(2),
@@ -132,7 +132,7 @@ pub(crate) fn supplied() -> ClusterState {
     let mut state = ClusterState { feature_level: LEVEL_9, ..inhabited() };
     let second = NodeId(2);
     state.members.insert(second, member(second, member_name(2), 1));
-    state.next_node = 3;
+    state.next_node_id = 3;
     for op in [[0, 0, 0, 0, 1, 1], [9, 0, 1, 0, 0, 1], [0, 1, 12, 2, 1, 1], [9, 1, 1, 0, 0, 1]] {
         let command = any_command(&state, op, 1);
         state.apply(&command).unwrap();

@@ -45,7 +45,7 @@ pub(crate) fn instance_id(state: &ClusterState, by: u8) -> InstanceId {
     let id = |life: u128| InstanceId(Uuid::from_u128(life * 6 + u128::from(by % 6)));
     match by {
         250.. => id(0),
-        _ => (0..).map(id).find(|id| !state.tombstones.contains_key(id)).expect("there are always more"),
+        _ => (0..).map(id).find(|id| !state.instance_tombstones.contains_key(id)).expect("there are always more"),
     }
 }
 
@@ -144,14 +144,14 @@ pub(crate) fn member(id: NodeId, name: MemberName, by: u8) -> Member {
     Member {
         id,
         name,
-        certificate: fingerprint(by),
+        certificate_fingerprint: fingerprint(by),
         certificate_pem: String::new(),
         joined_at: Timestamp(1),
-        redeemed: None,
-        awaited: false,
+        join_secret_hash: None,
+        awaits_first_contact: false,
         duty: Duty::Active,
-        order: None,
-        planned: Default::default(),
+        evacuation_order: None,
+        planned_members: Default::default(),
         health: Health::Online,
         failure_domain: "default".into(),
         description: String::new(),
@@ -168,7 +168,7 @@ pub(crate) fn announcement(address: u64, feature_level: u32) -> Announcement {
         cluster_address: format!("10.0.0.{address}:8444"),
         feature_level,
         cpus: 4,
-        memory: 8 << 30,
+        memory_bytes: 8 << 30,
         ..Announcement::default()
     }
 }
@@ -183,12 +183,12 @@ pub(crate) fn instance(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> Instan
         last_used_at: Timestamp::NEVER,
         generation: Generation(7),
         spec: spec(d, e),
-        target: match e % 8 {
+        placement_target: match e % 8 {
             0 => Target::Member(member_name(d)),
             1 => Target::Group(group(d)),
             _ => Target::Any,
         },
-        run: Run { intent, request: 9, start: 9, ..Run::stopped() },
+        desired_run: Run { intent, request_number: 9, start_number: 9, ..Run::stopped() },
         placement: Placement::On { node: node(a), epoch: Epoch(9) },
         report: None,
         pending: Default::default(),
@@ -200,16 +200,17 @@ pub(crate) fn copy(state: &ClusterState, fields: [u8; 5]) -> Instance {
     let mut copy = instance(state, fields);
     let made = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(fields[1] / 2 % 3));
     let Some(source) = made else { return copy };
-    let ready = state.snapshots_of(source.id).filter(|s| s.is_ready() || fields[2] % 8 == 0);
+    let ready = state.snapshots_of_instance(source.id).filter(|s| s.is_ready() || fields[2] % 8 == 0);
     let fresh = |s: &basalt_model::snapshot::Snapshot| {
         SnapshotId(Uuid::from_u128(s.id.0.as_u128() ^ copy.id.0.as_u128() << 64))
     };
     let snapshots: Vec<_> = ready.map(|s| (s.id, fresh(s))).collect();
     let point = snapshots.first().map(|(old, _)| *old).filter(|_| fields[3] % 2 == 0);
     copy.spec = source.spec.clone();
-    copy.spec.origin = Origin::Copy(Box::new(CopyOf { source: source.id, point, snapshots }));
+    copy.spec.origin =
+        Origin::Copy(Box::new(CopyOf { source: source.id, source_snapshot: point, snapshot_id_pairs: snapshots }));
     copy.project = source.project.clone();
-    copy.target = Target::Any;
+    copy.placement_target = Target::Any;
     copy
 }
 

@@ -79,7 +79,7 @@ fn volume(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> CustomVolume {
         created_at: Timestamp(1),
         generation: Generation(9),
         stage: Stage::Ready,
-        job: JobRecord { number: 9, work: None, failed: None },
+        job: JobRecord { number: 9, work: None, failure: None },
     }
 }
 
@@ -107,7 +107,11 @@ fn copy(
     let incoming = incoming.map(|(number, (_, new))| snapshot(to, *new, &format!("c{}-{number}", at.0), at)).collect();
     let point = snapshots.first().map(|(old, _)| *old).filter(|_| c % 4 == 1);
     let id = source.id;
-    Some((source, CopyOf { source: id, point, snapshots, moves: b % 2 == 0 }, incoming))
+    Some((
+        source,
+        CopyOf { source: id, source_snapshot: point, snapshot_id_pairs: snapshots, replaces_source: b % 2 == 0 },
+        incoming,
+    ))
 }
 
 fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) -> VolumeCommand {
@@ -131,14 +135,16 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
             }
         }
         3 => VolumeCommand::Rename { id, name: name(c) },
-        4 => VolumeCommand::Update { id, expect: expect(b), description: c.to_string(), config: config(d) },
+        4 => {
+            VolumeCommand::Update { id, expected_generation: expect(b), description: c.to_string(), config: config(d) }
+        }
         5 => {
             let (work, snapshots) = match (b % 3, copy(state, id, [c, 1, d], at)) {
                 (0, Some((_, copy, snapshots))) => (Work::Refresh(Box::new(copy)), snapshots),
                 (1, _) => (Work::Receive, vec![snapshot(id, fresh(at, 0), &format!("r{}", at.0), at)]),
                 (_, _) => (Work::Restore(taken), Vec::new()),
             };
-            VolumeCommand::Begin { id, work, snapshots, obsolete: Vec::new() }
+            VolumeCommand::BeginJob { id, work, snapshots, obsolete_snapshots: Vec::new() }
         }
         6 => VolumeCommand::Delete { id },
         7 => {
@@ -169,22 +175,22 @@ fn report(state: &ClusterState, held: Option<&CustomVolume>, taken: SnapshotId, 
         (Stage::Pending, _) if c % 8 == 1 => Some(Report::Failed { reason: reason() }),
         (Stage::Pending, _) => Some(Report::Ready),
         (Stage::Deleting, _) => Some(Report::Gone),
-        (_, Some(_)) => Some(Report::Ended { job, failed: (c % 4 == 1).then(reason) }),
+        (_, Some(_)) => Some(Report::JobEnded { job_number: job, failure: (c % 4 == 1).then(reason) }),
         (_, None) => state.snapshots_of_volume(volume.id).find_map(|snapshot| match snapshot.stage {
-            Taken::Pending if c % 4 == 1 => Some(Report::NotTaken { snapshot: snapshot.id, reason: reason() }),
-            Taken::Pending => Some(Report::Taken { snapshot: snapshot.id, size: 1 }),
-            Taken::Deleting => Some(Report::Removed(snapshot.id)),
+            Taken::Pending if c % 4 == 1 => Some(Report::SnapshotFailed { snapshot: snapshot.id, reason: reason() }),
+            Taken::Pending => Some(Report::SnapshotTaken { snapshot: snapshot.id, size: 1 }),
+            Taken::Deleting => Some(Report::SnapshotRemoved(snapshot.id)),
             _ => None,
         }),
     });
     let any = [
         Report::Ready,
         Report::Failed { reason: reason() },
-        Report::Ended { job: u64::from(c % 3), failed: None },
+        Report::JobEnded { job_number: u64::from(c % 3), failure: None },
         Report::Gone,
-        Report::Taken { snapshot: taken, size: 1 },
-        Report::NotTaken { snapshot: taken, reason: reason() },
-        Report::Removed(taken),
+        Report::SnapshotTaken { snapshot: taken, size: 1 },
+        Report::SnapshotFailed { snapshot: taken, reason: reason() },
+        Report::SnapshotRemoved(taken),
     ];
     due.filter(|_| b % 4 != 0).unwrap_or_else(|| pick(&any, c).clone())
 }
@@ -220,7 +226,11 @@ fn user_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) 
             0 => drop(spec.devices.remove("data")),
             _ => drop(spec.devices.insert("data".into(), properties)),
         }
-        return Command::Instance(InstanceCommand::UpdateSpec { id: found.id, expect: None, spec: Box::new(spec) });
+        return Command::Instance(InstanceCommand::UpdateSpec {
+            id: found.id,
+            expected_generation: None,
+            spec: Box::new(spec),
+        });
     }
     let project = ProjectName::default_project();
     let name = ProfileName::default_profile();
@@ -231,5 +241,5 @@ fn user_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) 
     }
     let description = String::new();
     let config = BTreeMap::new();
-    Command::Profile(ProfileCommand::Update { project, name, expect: None, description, config, devices })
+    Command::Profile(ProfileCommand::Update { project, name, expected_generation: None, description, config, devices })
 }

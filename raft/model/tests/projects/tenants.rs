@@ -28,14 +28,19 @@ fn translated(id: &str, address: &str) -> Command {
 
 fn change(id: &str, address: &str, nat: &str) -> Command {
     let config = map(&behind(address, nat));
-    Command::Network(NetworkCommand::Update { name: key(id), expect: None, description: String::new(), config })
+    Command::Network(NetworkCommand::Update {
+        name: key(id),
+        expected_generation: None,
+        description: String::new(),
+        config,
+    })
 }
 
 fn forward(listen: &str) -> Command {
     let listen = listen.parse().unwrap();
     let description = String::new();
     let generation = Generation(1);
-    let forward = Forward { listen, description, config: map(&[]), ports: Vec::new(), generation };
+    let forward = Forward { listen_address: listen, description, config: map(&[]), ports: Vec::new(), generation };
     Command::Network(NetworkCommand::PutForward {
         network: key("own/lan"),
         forward: forward.into(),
@@ -134,5 +139,5 @@ fn ceilings_and_filters_reach_the_ports_of_devices_outside_profiles() {
     let imposed = [("restricted.devices.nic.limit", "1Mbit"), ("restricted.devices.nic.filtering", "required")];
     world.ok(update_project("own", &[OWN, ("restricted", "true"), imposed[0], imposed[1]]));
     let ports = port::all_logical_ports(&world.0);
-    assert_eq!((ports[0].rates.egress, ports[0].filter.mac), (Some(1_000_000), Some(true)));
+    assert_eq!((ports[0].rate_limits.egress, ports[0].filter.filters_mac), (Some(1_000_000), Some(true)));
 }

@@ -18,9 +18,17 @@ fn running(level: u32, limit: &str) -> ClusterState {
     let spec = Spec { kind: Kind::VirtualMachine, ..spec(&[("limits.memory", "68MiB")]) };
     let vm = Instance { id: ID, project: p(), spec, ..testing::instance("v1") };
     let generation = vm.generation;
-    let request = vm.run.request;
+    let request = vm.desired_run.request_number;
     let phase = Phase::Running;
-    let report = Report { epoch: EPOCH, generation, phase, made: true, request, reason: None, at: AT };
+    let report = Report {
+        epoch: EPOCH,
+        generation,
+        phase,
+        is_root_created: true,
+        request_number: request,
+        reason: None,
+        at: AT,
+    };
     for command in [
         profile(&[], &ROOT),
         bound(&[("limits.disk", limit)]),
@@ -34,7 +42,7 @@ fn running(level: u32, limit: &str) -> ClusterState {
 }
 
 fn run(intent: Intent, memory: Memory) -> Command {
-    Command::Instance(InstanceCommand::SetRunAndMemory { id: ID, intent, memory, at: AT })
+    Command::Instance(InstanceCommand::SetRunAndMemory { id: ID, intent, memory_action: memory, at: AT })
 }
 
 fn snapshot(number: u128) -> Command {
@@ -66,8 +74,8 @@ fn a_stateful_stop_counts_with_the_size_that_it_was_requested_with() {
         state.apply(&command).unwrap();
     }
     let vm = state.instances.get(&ID).unwrap();
-    assert_eq!((used(&state), quota::save_limit(&state, vm, Some(&vm.spec))), (100, Some(90 << 20)));
-    state.apply(&run(Intent::Running, Memory::Forget)).unwrap();
+    assert_eq!((used(&state), quota::max_saved_bytes(&state, vm, Some(&vm.spec))), (100, Some(90 << 20)));
+    state.apply(&run(Intent::Running, Memory::DiscardSaved)).unwrap();
     report(&mut state, Phase::Running, None);
     assert_eq!(used(&state), 10);
 }
@@ -76,12 +84,21 @@ fn a_stateful_stop_counts_with_the_size_that_it_was_requested_with() {
 fn report(state: &mut ClusterState, phase: Phase, memory: Option<Uuid>) {
     let vm = state.instances.get(&ID).unwrap();
     let generation = vm.generation;
-    let request = vm.run.request;
-    let report = Report { epoch: EPOCH, generation, phase, made: true, request, reason: None, at: AT };
+    let request = vm.desired_run.request_number;
+    let report = Report {
+        epoch: EPOCH,
+        generation,
+        phase,
+        is_root_created: true,
+        request_number: request,
+        reason: None,
+        at: AT,
+    };
     let set = [("volatile.last_state.memory".to_owned(), memory.map(|name| name.to_string()))].into();
-    for command in
-        [InstanceCommand::SetVolatile { id: ID, epoch: EPOCH, set }, InstanceCommand::Report { id: ID, report }]
-    {
+    for command in [
+        InstanceCommand::SetVolatile { id: ID, epoch: EPOCH, changes: set },
+        InstanceCommand::Report { id: ID, report },
+    ] {
         state.apply(&Command::Instance(command)).unwrap();
     }
 }
@@ -126,7 +143,7 @@ fn stateful_snapshots_count_and_are_restored_at_the_limit() {
     for command in [
         Command::Snapshot(SnapshotCommand::Taken { instance: ID, id, epoch: EPOCH, size: 0 }),
         size_state("1MiB"),
-        Command::Instance(InstanceCommand::Restore { id: ID, snapshot: id, spec, stop: StopMode::default() }),
+        Command::Instance(InstanceCommand::Restore { id: ID, snapshot: id, spec, stop_mode: StopMode::default() }),
     ] {
         state.apply(&command).unwrap();
         assert_eq!(used(&state), 110, "{command:?}");

@@ -26,9 +26,17 @@ fn tenant(kind: Kind, pool: PoolKind) -> ClusterState {
     let made = Instance { id: ID, project: p(), spec: Spec { kind, ..spec(&[]) }, ..testing::instance("c") };
     let epoch = Epoch(1);
     let generation = made.generation;
-    let request = made.run.request;
+    let request = made.desired_run.request_number;
     let at = Timestamp(1);
-    let report = Report { epoch, generation, phase: Phase::Running, made: true, request, reason: None, at };
+    let report = Report {
+        epoch,
+        generation,
+        phase: Phase::Running,
+        is_root_created: true,
+        request_number: request,
+        reason: None,
+        at,
+    };
     let name = SnapshotName::new("s").unwrap();
     let expires_at = Timestamp::NEVER;
     for command in [
@@ -47,12 +55,12 @@ fn tenant(kind: Kind, pool: PoolKind) -> ClusterState {
 
 fn own(kind: Kind, size: &str) -> Command {
     let spec = Spec { kind, devices: [("root".to_owned(), map(&root(size)))].into(), ..spec(&[]) };
-    Command::Instance(InstanceCommand::UpdateSpec { id: ID, expect: None, spec: Box::new(spec) })
+    Command::Instance(InstanceCommand::UpdateSpec { id: ID, expected_generation: None, spec: Box::new(spec) })
 }
 
 fn restore(kind: Kind) -> Command {
     let spec = Box::new(Spec { kind, ..spec(&[]) });
-    Command::Instance(InstanceCommand::Restore { id: ID, snapshot: SNAPSHOT, spec, stop: StopMode::default() })
+    Command::Instance(InstanceCommand::Restore { id: ID, snapshot: SNAPSHOT, spec, stop_mode: StopMode::default() })
 }
 
 fn used(state: &ClusterState) -> u64 {

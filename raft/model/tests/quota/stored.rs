@@ -68,7 +68,8 @@ fn images_count_as_disk_space_and_on_their_own() {
 fn a_shared_image_counts_for_the_tenant_that_added_it() {
     let mut state = begun(LEVEL_10);
     state.apply(&bound(&[("limits.images", "3MiB")])).unwrap();
-    let shared = |digit| Image { project: ProjectName::default_project(), tenant: Some(p()), ..image(digit, 2) };
+    let shared =
+        |digit| Image { project: ProjectName::default_project(), tenant_project: Some(p()), ..image(digit, 2) };
     state.apply(&add(Image { auto_update: true, ..shared("a") })).unwrap();
     refused(&mut state, &add(shared("b")), "limits.images", &["4MiB"]);
     let to = ProjectName::new("q").unwrap();
@@ -77,7 +78,7 @@ fn a_shared_image_counts_for_the_tenant_that_added_it() {
     state.projects.get_mut(&ProjectName::default_project()).unwrap().config = map(&[("limits.images", "1MiB")]);
     state.apply(&Command::Project(ProjectCommand::Remove(to))).unwrap();
     let left = state.images.get(&shared("a").id()).unwrap();
-    assert_eq!((&left.tenant, left.auto_update), (&None, false));
+    assert_eq!((&left.tenant_project, left.auto_update), (&None, false));
     assert_eq!(invariant::check(&state), Vec::<String>::new(), "the default project may exceed its limit");
 }
 
@@ -92,7 +93,11 @@ fn standby_copies_count_with_the_attached_volumes() {
         let mut spec = Box::new(spec(&[("replication.targets", targets)]));
         let disk = map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "data")]);
         spec.devices.insert("data".into(), disk);
-        Command::Instance(InstanceCommand::UpdateSpec { id: InstanceId(Uuid::from_u128(1)), expect: None, spec })
+        Command::Instance(InstanceCommand::UpdateSpec {
+            id: InstanceId(Uuid::from_u128(1)),
+            expected_generation: None,
+            spec,
+        })
     };
     refused(&mut state, &attach("2"), "limits.disk.pool.default", &["45MiB", "standby copies"]);
     state.apply(&attach("1")).unwrap();
@@ -131,19 +136,24 @@ fn snapshots_are_limited_and_blocked_however_they_arrive() {
     let data = made(&mut state, "data");
     let take = |number| Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(&data, number))));
     state.apply(&take(1)).unwrap();
-    state.apply(&report(&data, Report::Taken { snapshot: snapshot(&data, 1).id, size: 0 })).unwrap();
+    state.apply(&report(&data, Report::SnapshotTaken { snapshot: snapshot(&data, 1).id, size: 0 })).unwrap();
     state.apply(&bound(&[("limits.snapshots", "1"), ("restricted", "true")])).unwrap();
     let other =
         |origin| with_snapshots(&CustomVolume { origin, ..volume("other") }, vec![snapshot(&volume("other"), 2)]);
     let copy = |moves| {
         let snapshots = vec![(snapshot(&data, 1).id, snapshot(&data, 2).id)];
-        other(Origin::Copy(Box::new(CopyOf { source: data.id, point: None, snapshots, moves })))
+        other(Origin::Copy(Box::new(CopyOf {
+            source: data.id,
+            source_snapshot: None,
+            snapshot_id_pairs: snapshots,
+            replaces_source: moves,
+        })))
     };
-    let refresh = VolumeCommand::Begin {
+    let refresh = VolumeCommand::BeginJob {
         id: data.id,
         work: Work::Receive,
         snapshots: vec![snapshot(&data, 2)],
-        obsolete: Vec::new(),
+        obsolete_snapshots: Vec::new(),
     };
     for command in [take(2), other(Origin::External), copy(false), Command::Volume(refresh)] {
         refused(&mut state, &command, "limits.snapshots", &["limited to 1"]);
@@ -186,7 +196,7 @@ fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
     }
     let grow = VolumeCommand::Update {
         id: kept.id,
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: map(&[("size", "90MiB")]),
     };
@@ -194,7 +204,7 @@ fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
     let mut spec = Box::new(spec(&[]));
     spec.devices
         .insert("old".into(), map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "kept")]));
-    let attach = InstanceCommand::UpdateSpec { id: InstanceId(Uuid::from_u128(1)), expect: None, spec };
+    let attach = InstanceCommand::UpdateSpec { id: InstanceId(Uuid::from_u128(1)), expected_generation: None, spec };
     refused(&mut state, &Command::Instance(attach), "limits.disk", &["15MiB"]);
 }
 
@@ -209,8 +219,16 @@ fn snapshots_of_shared_volumes_count_for_the_default_project() {
     let mut spec = Box::new(spec(&[]));
     let disk = map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "data")]);
     spec.devices.insert("data".into(), disk);
-    let (Instance { generation, run, .. }, phase) = (testing::instance("c1"), instance::Phase::Stopped);
-    let made = instance::Report { epoch, generation, phase, made: true, request: run.request, reason: None, at };
+    let (Instance { generation, desired_run: run, .. }, phase) = (testing::instance("c1"), instance::Phase::Stopped);
+    let made = instance::Report {
+        epoch,
+        generation,
+        phase,
+        is_root_created: true,
+        request_number: run.request_number,
+        reason: None,
+        at,
+    };
     for command in [
         bound(&[("features.storage.volumes", "false")]),
         with_snapshots(&data, Vec::new()),
@@ -218,7 +236,7 @@ fn snapshots_of_shared_volumes_count_for_the_default_project() {
         create(1, &[]),
         Command::Instance(InstanceCommand::Place { id, node: data.owner, epoch }),
         Command::Instance(InstanceCommand::Report { id, report: made }),
-        Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec }),
+        Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec }),
     ] {
         state.apply(&command).unwrap();
     }

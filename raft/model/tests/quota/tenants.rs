@@ -17,7 +17,7 @@ pub(super) fn restrict(keys: &[(&str, &str)]) -> Command {
 pub(super) fn set_nic(keys: &[(&str, &str)]) -> Command {
     let nic = map(&[&[("type", "nic"), ("nictype", "bridged"), ("parent", "br7")], keys].concat());
     let spec = Box::new(Spec { devices: [("eth0".to_owned(), nic)].into(), ..spec(&[]) });
-    Command::Instance(InstanceCommand::UpdateSpec { id: ID, expect: None, spec })
+    Command::Instance(InstanceCommand::UpdateSpec { id: ID, expected_generation: None, spec })
 }
 
 fn devices(state: &ClusterState) -> Devices {
@@ -44,7 +44,8 @@ fn backup_targets_and_standby_copies_can_be_restricted() {
         }
     }
     let id = stored::made(&mut state, "data").id;
-    let update = VolumeCommand::Update { id, expect: None, description: String::new(), config: map(&[foreign]) };
+    let update =
+        VolumeCommand::Update { id, expected_generation: None, description: String::new(), config: map(&[foreign]) };
     refused(&mut state, &Command::Volume(update), "restricted.backups.targets", &["\"data\"", "s3, nas"]);
 }
 
@@ -65,7 +66,7 @@ fn rate_ceilings_are_the_default_and_cannot_be_lifted() {
         (&[("limits.ingress", "1Mbit"), ("limits.egress", "1Gbit")], (low, most)),
     ] {
         state.apply(&set_nic(own)).unwrap();
-        assert_eq!((nic(&state).rates.ingress, nic(&state).rates.egress), expected, "{own:?}");
+        assert_eq!((nic(&state).rate_limits.ingress, nic(&state).rate_limits.egress), expected, "{own:?}");
     }
     refused(&mut state, &set_nic(&[("nictype", "macvlan")]), "restricted.devices.nic.limit", &["\"eth0\""]);
     for (own, read_bytes) in [("1MB", low), ("1GB", most), ("500iops", most)] {
@@ -76,7 +77,7 @@ fn rate_ceilings_are_the_default_and_cannot_be_lifted() {
         assert_eq!(DiskLimits::of(&devices(&state)["root"]), expected, "{own}");
     }
     state.apply(&restrict(&[])).unwrap();
-    assert_eq!(nic(&state).rates.egress, Some(1_000_000_000));
+    assert_eq!(nic(&state).rate_limits.egress, Some(1_000_000_000));
 }
 
 #[test]
@@ -102,7 +103,7 @@ fn required_filters_cannot_be_switched_off() {
     let off = [("ipv4.address", "10.0.0.5"), ("security.mac_filtering", "false"), ("security.ipv4_filtering", "false")];
     state.apply(&set_nic(&off)).unwrap();
     let filter = nic(&state).filter;
-    assert_eq!((filter.mac, filter.ipv4, filter.ipv6), (Some(true), true, true));
+    assert_eq!((filter.filters_mac, filter.filters_ipv4, filter.filters_ipv6), (Some(true), true, true));
     assert_eq!(invariant::check(&state), Vec::<String>::new());
 }
 
@@ -114,5 +115,5 @@ fn the_mac_filter_cannot_be_switched_off_and_refuses_no_interface() {
     state.apply(&set_nic(&[("nictype", "macvlan")])).unwrap();
     state.apply(&set_nic(&[("security.mac_filtering", "false")])).unwrap();
     let filter = nic(&state).filter;
-    assert_eq!((filter.mac, filter.ipv4, filter.ipv6), (Some(true), false, false));
+    assert_eq!((filter.filters_mac, filter.filters_ipv4, filter.filters_ipv6), (Some(true), false, false));
 }

@@ -11,15 +11,15 @@ use super::*;
 const KEY: &str = "limits.traffic";
 
 fn record(state: &ClusterState, sent: Option<u64>) -> Command {
-    let crossing = sent.map(|sent| TrafficExcess { month: 203_001, sent });
+    let crossing = sent.map(|sent| TrafficExcess { month: 203_001, sent_bytes: sent });
     let expect = state.projects.get(&p()).unwrap().generation;
-    Command::Project(ProjectCommand::SetTraffic { name: p(), expect, crossing })
+    Command::Project(ProjectCommand::SetTrafficExcess { name: p(), expected_generation: expect, excess: crossing })
 }
 
 /// Returns the enforced rates, and whether there is a warning.
 fn effect(state: &ClusterState) -> ([Option<u64>; 2], bool) {
     assert_eq!(invariant::check(state), Vec::<String>::new());
-    let rates = state.enforced_rates(&p(), nic(state).rates);
+    let rates = state.enforced_rates(&p(), nic(state).rate_limits);
     let warns = warning::find_problems(state, &[], Timestamp(1)).keys().any(|cause| cause.kind == Kind::TrafficLimit);
     ([rates.ingress, rates.egress], warns)
 }

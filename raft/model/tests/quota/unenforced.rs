@@ -20,7 +20,12 @@ fn a_tenant_puts_no_new_files_into_a_dir_pool_if_it_has_another() {
     let advice = "use pool safe, or allow this one by setting limits.disk.pool.default";
     refused(&mut state, &create(2, &[]), "limits.disk", &["container \"c2\"", advice]);
     let copy = |moves| {
-        let origin = Origin::Copy(Box::new(CopyOf { source: data.id, point: None, snapshots: Vec::new(), moves }));
+        let origin = Origin::Copy(Box::new(CopyOf {
+            source: data.id,
+            source_snapshot: None,
+            snapshot_id_pairs: Vec::new(),
+            replaces_source: moves,
+        }));
         with_snapshots(&CustomVolume { origin, ..volume("other") }, Vec::new())
     };
     refused(&mut state, &copy(false), "limits.disk", &["storage volume \"other\"", advice]);

@@ -17,7 +17,7 @@ fn upgrade(state: &mut ClusterState) {
 }
 
 fn update(spec: Spec) -> Command {
-    Command::Instance(InstanceCommand::UpdateSpec { id: ID, expect: None, spec: Box::new(spec) })
+    Command::Instance(InstanceCommand::UpdateSpec { id: ID, expected_generation: None, spec: Box::new(spec) })
 }
 
 #[test]
@@ -91,15 +91,23 @@ fn memory_counts_until_the_guest_that_had_it_is_gone() {
             id: ID,
             intent,
             restart,
-            stop: StopMode::default(),
+            stop_mode: StopMode::default(),
             at: Timestamp(1),
         })
     };
     let report = |state: &mut ClusterState, phase| {
         let instance = state.instances.get(&ID).unwrap();
         let generation = instance.generation;
-        let request = instance.run.request;
-        let report = Report { epoch, generation, phase, made: true, request, reason: None, at: Timestamp(1) };
+        let request = instance.desired_run.request_number;
+        let report = Report {
+            epoch,
+            generation,
+            phase,
+            is_root_created: true,
+            request_number: request,
+            reason: None,
+            at: Timestamp(1),
+        };
         state.apply(&Command::Instance(InstanceCommand::Report { id: ID, report })).unwrap();
     };
     for (request, phase) in

@@ -10,7 +10,13 @@ use crate::records::world::{A, World, copy_of_a, id, run, shot, take, taken};
 
 fn rebuild(world: &World, origin: Origin, snapshots_too: bool) -> Command {
     let spec = Box::new(Spec { origin, ..world.get("a").spec.clone() });
-    Command::Instance(InstanceCommand::Rebuild { id: id("a"), spec, snapshots_too, at: Timestamp(9), expect: None })
+    Command::Instance(InstanceCommand::Rebuild {
+        id: id("a"),
+        spec,
+        deletes_snapshots: snapshots_too,
+        at: Timestamp(9),
+        expected_generation: None,
+    })
 }
 
 /// A copy `b` of what `a` is, with a snapshot of its own.
@@ -29,7 +35,11 @@ fn with_b() -> World {
 }
 
 fn copy_of_b() -> Origin {
-    Origin::Copy(Box::new(CopyOf { source: id("b"), point: None, snapshots: vec![(shot(50), shot(51))] }))
+    Origin::Copy(Box::new(CopyOf {
+        source: id("b"),
+        source_snapshot: None,
+        snapshot_id_pairs: vec![(shot(50), shot(51))],
+    }))
 }
 
 #[test]
@@ -45,7 +55,7 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     assert!(found.replaces_root() && !found.has_root_volume() && !found.is_settled());
     assert_eq!(found.spec.origin, copy_of_b());
     // What it had is gone, and what comes is not there yet.
-    let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
+    let stages: Vec<_> = world.0.snapshots_of_instance(id("a")).map(|s| (s.id, s.stage.clone())).collect();
     assert_eq!(stages, [(shot(51), Stage::Receiving)]);
     assert!(matches!(world.refused(take(1)), Rejected::Stale(_)));
     // The source cannot be deleted, and the previous owner's reports no longer count.
@@ -55,8 +65,8 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
         epoch: Epoch(1),
         generation: Generation(1),
         phase: Phase::Stopped,
-        made: true,
-        request: 1,
+        is_root_created: true,
+        request_number: 1,
         reason: None,
         at: Timestamp(9),
     };
@@ -67,7 +77,7 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     world.report(id("a"), 2, 1);
     assert!(world.get("a").has_root_volume() && world.get("a").is_settled());
     assert!(world.0.snapshots.get(&(id("a"), shot(51))).unwrap().is_ready());
-    assert!(world.0.copies.is_empty());
+    assert!(world.0.instance_copy_sources.is_empty());
     // Once more, from nothing: no epoch comes twice.
     world.ok(Command::Snapshot(SnapshotCommand::Delete { instance: id("a"), id: shot(51) }));
     let again = rebuild(&world, Origin::Empty, true);
@@ -81,8 +91,8 @@ fn rebuild_failed(epoch: u64) -> Report {
         epoch: Epoch(epoch),
         generation: Generation(2),
         phase: Phase::Failed,
-        made: false,
-        request: 1,
+        is_root_created: false,
+        request_number: 1,
         reason: Some("the source is gone".into()),
         at: Timestamp(9),
     }
@@ -108,44 +118,54 @@ fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     world.snapshot(2);
     world.ok(Command::Snapshot(SnapshotCommand::Delete { instance: id("a"), id: shot(2) }));
     let before = world.get("a").clone();
-    let stages = |world: &World| world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect::<Vec<_>>();
+    let stages =
+        |world: &World| world.0.snapshots_of_instance(id("a")).map(|s| (s.id, s.stage.clone())).collect::<Vec<_>>();
     let had = stages(&world);
     let abort = |epoch| Command::Instance(InstanceCommand::AbortRebuild { id: id("a"), report: rebuild_failed(epoch) });
     assert!(matches!(world.refused(abort(1)), Rejected::Stale(_)), "there is none");
     world.ok(rebuild(&world, copy_of_b(), true));
     let found = world.get("a").clone();
     assert!(found.replaces_root() && !found.has_root_volume());
-    assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Deleting), (shot(51), Stage::Receiving)]);
+    assert_eq!(stages(&world), [(shot(1), Stage::Obsolete), (shot(2), Stage::Deleting), (shot(51), Stage::Receiving)]);
     assert!(matches!(world.refused(abort(1)), Rejected::Stale(_)), "that is over");
     // A user's change meanwhile is not lost.
     let mut spec = found.spec;
     spec.description = "changed".into();
-    world.ok(Command::Instance(InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(spec) }));
+    world.ok(Command::Instance(InstanceCommand::UpdateSpec {
+        id: id("a"),
+        expected_generation: None,
+        spec: Box::new(spec),
+    }));
     world.ok(abort(2));
     let kept = world.get("a").clone();
     assert_eq!(kept.placement.owner(), Some((A, Epoch(2))), "no epoch comes twice");
     assert_eq!(
-        (kept.pending.kept_root, kept.phase(), kept.has_root_volume()),
+        (kept.pending.kept_root_epoch, kept.phase(), kept.has_root_volume()),
         (Some(Epoch(1)), Some(Phase::Stopped), true)
     );
     assert_eq!((&kept.spec.origin, kept.spec.description.as_str()), (&before.spec.origin, "changed"));
     assert_eq!(stages(&world), had);
-    assert!(world.0.copies.is_empty(), "the source is free again");
+    assert!(world.0.instance_copy_sources.is_empty(), "the source is free again");
     // The next one replaces the same volume, and takes all that was its own with it.
-    let again = CopyOf { source: id("b"), point: None, snapshots: vec![(shot(50), shot(52))] };
+    let again = CopyOf { source: id("b"), source_snapshot: None, snapshot_id_pairs: vec![(shot(50), shot(52))] };
     world.ok(rebuild(&world, Origin::Copy(Box::new(again)), true));
     assert_eq!(world.get("a").pending.former_root.as_ref().unwrap().epoch, Epoch(1));
     world.report(id("a"), 3, 2);
-    assert_eq!((&world.get("a").pending.former_root, world.get("a").pending.kept_root), (&None, None));
+    assert_eq!((&world.get("a").pending.former_root, world.get("a").pending.kept_root_epoch), (&None, None));
     assert_eq!(stages(&world), [(shot(2), Stage::Deleting), (shot(52), Stage::Ready)]);
     assert!(matches!(world.refused(take(1)), Rejected::Stale(_)));
 }
 
 fn refresh(snapshots: &[(u128, u128)], obsolete: &[u128]) -> Command {
     let snapshots = snapshots.iter().map(|(old, new)| (shot(*old), shot(*new))).collect();
-    let source = Box::new(CopyOf { source: id("b"), point: None, snapshots });
+    let source = Box::new(CopyOf { source: id("b"), source_snapshot: None, snapshot_id_pairs: snapshots });
     let obsolete = obsolete.iter().copied().map(shot).collect();
-    Command::Instance(InstanceCommand::Refresh { id: id("a"), source, obsolete, expect: None })
+    Command::Instance(InstanceCommand::Refresh {
+        id: id("a"),
+        source,
+        obsolete_snapshots: obsolete,
+        expected_generation: None,
+    })
 }
 
 #[test]
@@ -163,8 +183,9 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         world.ok(Command::Snapshot(SnapshotCommand::Rename { instance, id: shot(1), name: name.clone() }));
         assert!(matches!(world.refused(refresh(&[(50, 51)], &[])), Rejected::AlreadyExists { .. }));
         world.ok(refresh(&[(50, 51)], &[1]));
-        let stages = |world: &World| world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect::<Vec<_>>();
-        assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Ready), (shot(51), Stage::Receiving)]);
+        let stages =
+            |world: &World| world.0.snapshots_of_instance(id("a")).map(|s| (s.id, s.stage.clone())).collect::<Vec<_>>();
+        assert_eq!(stages(&world), [(shot(1), Stage::Obsolete), (shot(2), Stage::Ready), (shot(51), Stage::Receiving)]);
         // The reply was lost, and the proposer asks again.
         world.ok(refresh(&[(50, 51)], &[1]));
         world.busy(refresh(&[], &[]), "must be stopped");
@@ -176,7 +197,11 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         );
         // The owner's report on an earlier request ends nothing.
         world.report(id("a"), 1, 0);
-        assert!(world.get("a").has_root_volume() && !world.get("a").is_settled() && !world.0.copies.is_empty());
+        assert!(
+            world.get("a").has_root_volume()
+                && !world.get("a").is_settled()
+                && !world.0.instance_copy_sources.is_empty()
+        );
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
@@ -184,17 +209,17 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
             epoch,
             generation,
             phase: Phase::Stopped,
-            made: true,
-            request: 1,
+            is_root_created: true,
+            request_number: 1,
             reason: failed.clone().map(Into::into),
             at,
         };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let ended = world.get("a");
         assert_eq!((ended.phase(), ended.is_settled()), (Some(Phase::Stopped), true));
-        assert_eq!((&ended.pending.refresh, &ended.pending.refresh_failed), (&None, &failed));
+        assert_eq!((&ended.pending.refresh, &ended.pending.refresh_failure), (&None, &failed));
         assert_eq!(ended.spec.config.contains_key("image.os"), failed.is_none());
-        assert!(world.0.copies.is_empty());
+        assert!(world.0.instance_copy_sources.is_empty());
         let left = match failed {
             None => vec![(shot(1), Stage::Deleting), (shot(2), Stage::Ready), (shot(51), Stage::Ready)],
             Some(_) => vec![(shot(1), Stage::Ready), (shot(2), Stage::Ready)],
@@ -213,7 +238,12 @@ fn a_refresh_may_come_from_outside() {
             let id = id("a");
             let snapshots = vec![sent.clone()];
             let obsolete = obsolete.iter().copied().map(shot).collect();
-            Command::Instance(InstanceCommand::Receive { id, request, snapshots, obsolete })
+            Command::Instance(InstanceCommand::RefreshFromExternal {
+                id,
+                request_number: request,
+                snapshots,
+                obsolete_snapshots: obsolete,
+            })
         };
         assert!(matches!(world.refused(receive(1, &[])), Rejected::FeatureLevel { .. }));
         world.0.feature_level = LEVEL_9;
@@ -223,7 +253,7 @@ fn a_refresh_may_come_from_outside() {
         // The reply was lost, and the proposer asks again.
         world.ok(receive(1, &[1]));
         world.busy(receive(2, &[]), "must be stopped");
-        assert!(world.0.copies.is_empty(), "nothing here is its source");
+        assert!(world.0.instance_copy_sources.is_empty(), "nothing here is its source");
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
@@ -231,14 +261,14 @@ fn a_refresh_may_come_from_outside() {
             epoch,
             generation,
             phase: Phase::Stopped,
-            made: true,
-            request: 1,
+            is_root_created: true,
+            request_number: 1,
             reason: failed.clone().map(Into::into),
             at,
         };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
-        assert_eq!(world.get("a").pending.refresh_failed, failed);
-        let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
+        assert_eq!(world.get("a").pending.refresh_failure, failed);
+        let stages: Vec<_> = world.0.snapshots_of_instance(id("a")).map(|s| (s.id, s.stage.clone())).collect();
         match failed {
             None => assert_eq!(stages, [(shot(1), Stage::Deleting), (shot(51), Stage::Ready)]),
             Some(_) => assert_eq!(stages, [(shot(1), Stage::Ready)]),
@@ -273,13 +303,13 @@ fn a_remake_that_failed_is_tried_with_something_else() {
         epoch: Epoch(2),
         generation: Generation(2),
         phase: Phase::Failed,
-        made: false,
-        request: 1,
+        is_root_created: false,
+        request_number: 1,
         reason: Some("no space".into()),
         at: Timestamp(9),
     };
     world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report: failed }));
     let second = rebuild(&world, Origin::Empty, false);
     world.ok(second);
-    assert_eq!(world.get("a").pending.rebuild, Some(Epoch(3)));
+    assert_eq!(world.get("a").pending.rebuild_epoch, Some(Epoch(3)));
 }

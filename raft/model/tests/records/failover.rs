@@ -33,15 +33,15 @@ fn copies(name: &str, node: NodeId) -> Command {
 }
 
 fn begin(round: Round) -> Command {
-    Command::Failover(FailoverCommand::Begin { round, lease_ms: 20_000 })
+    Command::Failover(FailoverCommand::BeginRound { round, max_lease_ms: 20_000 })
 }
 
 fn guard(name: &str, epoch: u64) -> Command {
-    Command::Failover(FailoverCommand::Guard { id: id(name), epoch: Epoch(epoch), on: true })
+    Command::Failover(FailoverCommand::SetLeaseGuard { id: id(name), epoch: Epoch(epoch), is_guarded: true })
 }
 
 fn fence(node: NodeId, at: u64) -> Command {
-    Command::Failover(FailoverCommand::Fence { node, at: Timestamp(at), planned: Default::default() })
+    Command::Failover(FailoverCommand::Fence { node, at: Timestamp(at), planned_members: Default::default() })
 }
 
 fn take_over(name: &str, epoch: u64, to: NodeId, round: Round) -> Command {
@@ -53,7 +53,7 @@ fn complete(target_epoch: u64, snapshots: &[u128]) -> Command {
     let snapshots = snapshots.iter().copied().map(shot).collect();
     let target_epoch = Epoch(target_epoch);
     let at = Timestamp(9);
-    Command::Failover(FailoverCommand::Complete { id: id("a"), target_epoch, snapshots, at })
+    Command::Failover(FailoverCommand::Complete { id: id("a"), target_epoch, kept_snapshots: snapshots, at })
 }
 
 fn health(id: NodeId, health: Health) -> Command {
@@ -68,14 +68,14 @@ fn only(world: &World, node: NodeId) -> Target {
 #[test]
 fn a_guarded_instance_goes_on_with_its_copy() {
     let mut world = copied();
-    world.0.instances.get_mut(&id("a")).unwrap().target = only(&world, A);
+    world.0.instances.get_mut(&id("a")).unwrap().placement_target = only(&world, A);
     world.busy(take_over("a", 1, B, ROUND), "may still run");
     assert!(matches!(world.refused(guard("a", 2)), Rejected::Stale(_)));
     world.ok(guard("a", 1));
-    assert!(world.get("a").is_guarded());
+    assert!(world.get("a").is_lease_guarded());
     world.ok(take_over("a", 1, B, ROUND));
     let lost = world.get("a");
-    assert_eq!(lost.placement.moving().unwrap().stage(), Some(LiveStage::Lost));
+    assert_eq!(lost.placement.current_move().unwrap().stage(), Some(LiveStage::Lost));
     assert!(
         lost.placement.owner() == Some((A, Epoch(1))) && !lost.placement.is_supervised(),
         "until the copy is complete"
@@ -88,21 +88,25 @@ fn a_guarded_instance_goes_on_with_its_copy() {
         world.ok(complete(2, &[]));
     }
     let moved = world.get("a");
-    assert_eq!((moved.placement.owner(), &moved.target), (Some((B, Epoch(2))), &only(&world, B)));
-    assert_eq!((moved.run.intent, moved.run.start, moved.is_settled()), (Intent::Running, 2, false), "it has to start");
-    assert!(!moved.is_guarded(), "its target has not said so");
-    assert!(moved.pending.abandoned.contains(&Epoch(1)), "the first member may still have its disk");
-    assert_eq!(world.0.standbys_of(id("a")).count(), 0);
+    assert_eq!((moved.placement.owner(), &moved.placement_target), (Some((B, Epoch(2))), &only(&world, B)));
+    assert_eq!(
+        (moved.desired_run.intent, moved.desired_run.start_number, moved.is_settled()),
+        (Intent::Running, 2, false),
+        "it has to start"
+    );
+    assert!(!moved.is_lease_guarded(), "its target has not said so");
+    assert!(moved.pending.abandoned_epochs.contains(&Epoch(1)), "the first member may still have its disk");
+    assert_eq!(world.0.standby_members_of(id("a")).count(), 0);
 }
 
 #[test]
 fn the_disk_of_a_rebuild_that_has_failed_is_known_too() {
     let mut world = copied();
-    world.0.instances.get_mut(&id("a")).unwrap().pending.kept_root = Some(Epoch(0));
+    world.0.instances.get_mut(&id("a")).unwrap().pending.kept_root_epoch = Some(Epoch(0));
     world.ok(guard("a", 1));
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[]));
-    assert_eq!(world.get("a").pending.abandoned, [Epoch(0), Epoch(1)].into());
+    assert_eq!(world.get("a").pending.abandoned_epochs, [Epoch(0), Epoch(1)].into());
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn snapshots_that_the_copy_lacks_are_lost() {
     world.ok(guard("a", 1));
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[1]));
-    let kept: Vec<_> = world.0.snapshots_of(id("a")).map(|snapshot| snapshot.id).collect();
+    let kept: Vec<_> = world.0.snapshots_of_instance(id("a")).map(|snapshot| snapshot.id).collect();
     assert_eq!(kept, [shot(1), shot(3)], "the target takes the third one");
     assert!(world.0.snapshot_tombstones.contains_key(&shot(2)));
 }
@@ -129,11 +133,18 @@ fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
         let target = Target::Any;
         let stage = Stage::Idle;
         let order = Timestamp(1);
-        let evacuation = Evacuation { origin, target, starts: true, stage, order, failed: None };
+        let evacuation = Evacuation {
+            origin_member: origin,
+            original_placement_target: target,
+            starts_afterwards: true,
+            stage,
+            ordered_at: order,
+            failure: None,
+        };
         world.0.instances.get_mut(&id("a")).unwrap().pending.evacuation =
             if is_paused { None } else { Some(evacuation) };
         world.ok(guard("a", 1));
-        let asked = |world: &World| (world.get("a").run.intent, world.get("a").pending.evacuation.clone());
+        let asked = |world: &World| (world.get("a").desired_run.intent, world.get("a").pending.evacuation.clone());
         let (_, before) = asked(&world);
         world.ok(take_over("a", 1, B, ROUND));
         world.ok(abort(2));
@@ -152,13 +163,20 @@ fn an_evacuation_is_over_if_its_member_takes_over() {
     let target = only(&world, B);
     let stage = Stage::Idle;
     let order = Timestamp(1);
-    let evacuation = Evacuation { origin: B, target: target.clone(), starts: true, stage, order, failed: None };
+    let evacuation = Evacuation {
+        origin_member: B,
+        original_placement_target: target.clone(),
+        starts_afterwards: true,
+        stage,
+        ordered_at: order,
+        failure: None,
+    };
     world.0.instances.get_mut(&id("a")).unwrap().pending.evacuation = Some(evacuation);
     world.ok(guard("a", 1));
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[]));
     let back = world.get("a");
-    assert_eq!((&back.target, &back.pending.evacuation), (&target, &None), "as its user had chosen before");
+    assert_eq!((&back.placement_target, &back.pending.evacuation), (&target, &None), "as its user had chosen before");
 }
 
 #[test]
@@ -167,9 +185,16 @@ fn a_guest_that_was_stopped_to_be_moved_is_to_run() {
     for (starts, moves, expected) in [(true, true, true), (false, true, false), (true, false, false)] {
         let origin = A;
         let target = Target::Any;
-        let stage = Stage::Leaving { from: A, moves };
+        let stage = Stage::Leaving { from: A, moves_away: moves };
         let order = Timestamp(1);
-        web.pending.evacuation = Some(Evacuation { origin, target, starts, stage, order, failed: None });
+        web.pending.evacuation = Some(Evacuation {
+            origin_member: origin,
+            original_placement_target: target,
+            starts_afterwards: starts,
+            stage,
+            ordered_at: order,
+            failure: None,
+        });
         assert_eq!(web.should_run(), expected, "it starts: {starts}, it moves: {moves}");
     }
 }
@@ -183,17 +208,17 @@ fn a_restore_fails_if_its_member_is_lost() {
     spec.config = testing::map(&[("user.when", "then")]);
     let a = id("a");
     let stop = StopMode::default();
-    world.ok(Command::Instance(InstanceCommand::Restore { id: a, snapshot: shot(1), spec, stop }));
+    world.ok(Command::Instance(InstanceCommand::Restore { id: a, snapshot: shot(1), spec, stop_mode: stop }));
     world.ok(guard("a", 1));
     world.ok(take_over("a", 1, B, ROUND));
     let held = world.get("a").report.clone().unwrap();
-    let done = Report { request: 2, at: Timestamp(9), ..held };
+    let done = Report { request_number: 2, at: Timestamp(9), ..held };
     let late = world.refused(Command::Instance(InstanceCommand::Report { id: a, report: done }));
     assert!(matches!(late, Rejected::Stale(_)), "the copy does not have that: {late}");
     world.ok(complete(2, &[1]));
     let moved = world.get("a");
     assert_eq!((&moved.spec, moved.pending_restore(), moved.is_settled()), (&before, None, false));
-    assert!(moved.pending.restore_failed.as_ref().is_some_and(|why| why.contains("lost")));
+    assert!(moved.pending.restore_failure.as_ref().is_some_and(|why| why.contains("lost")));
 }
 
 #[test]
@@ -206,8 +231,9 @@ fn a_refresh_fails_if_its_member_is_lost() {
     world.ok(copies("a", B));
     world.ok(copies("b", B));
     world.ok(begin(ROUND));
-    let source = Box::new(CopyOf { source: id("b"), point: None, snapshots: Vec::new() });
-    let refresh = InstanceCommand::Refresh { id: id("a"), source, obsolete: vec![shot(1)], expect: None };
+    let source = Box::new(CopyOf { source: id("b"), source_snapshot: None, snapshot_id_pairs: Vec::new() });
+    let refresh =
+        InstanceCommand::Refresh { id: id("a"), source, obsolete_snapshots: vec![shot(1)], expected_generation: None };
     world.ok(Command::Instance(refresh));
     world.ok(health(A, OFFLINE));
     world.ok(fence(A, 7));
@@ -215,10 +241,13 @@ fn a_refresh_fails_if_its_member_is_lost() {
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[1]));
     let moved = world.get("a");
-    assert!(moved.pending.refresh.is_none() && world.0.copies.is_empty());
-    assert!(moved.pending.refresh_failed.as_ref().is_some_and(|why| why.contains("lost")));
-    assert!(world.0.snapshots_of(id("a")).all(|snapshot| snapshot.is_ready()), "it stays, as the content does");
-    assert_eq!(world.0.snapshots_of(id("a")).count(), 1);
+    assert!(moved.pending.refresh.is_none() && world.0.instance_copy_sources.is_empty());
+    assert!(moved.pending.refresh_failure.as_ref().is_some_and(|why| why.contains("lost")));
+    assert!(
+        world.0.snapshots_of_instance(id("a")).all(|snapshot| snapshot.is_ready()),
+        "it stays, as the content does"
+    );
+    assert_eq!(world.0.snapshots_of_instance(id("a")).count(), 1);
 }
 
 #[test]
@@ -311,7 +340,7 @@ fn a_copy_that_cannot_be_used_leaves_the_instance_where_it_was() {
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(abort(2));
     let back = world.get("a");
-    assert_eq!((back.placement.owner(), back.is_guarded()), (Some((A, Epoch(1))), true));
+    assert_eq!((back.placement.owner(), back.is_lease_guarded()), (Some((A, Epoch(1))), true));
     assert!(matches!(world.refused(complete(2, &[])), Rejected::Stale(_)));
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(3, &[]));
@@ -329,7 +358,7 @@ fn a_move_is_not_completed_with_a_copy() {
 #[test]
 fn everything_is_taken_over_from_a_member_that_is_off() {
     let mut world = World::new();
-    assert_eq!(world.refused(fence(A, 7)), Rejected::FeatureLevel { needs: LEVEL_9, at: 2 });
+    assert_eq!(world.refused(fence(A, 7)), Rejected::FeatureLevel { required_level: LEVEL_9, current_level: 2 });
     world.0.feature_level = LEVEL_9;
     world.ok(copies("a", B));
     world.ok(begin(ROUND));
@@ -339,12 +368,12 @@ fn everything_is_taken_over_from_a_member_that_is_off() {
     world.busy(take_over("a", 1, B, ROUND), "may still run");
     world.ok(fence(A, 7));
     world.ok(fence(A, 8));
-    assert_eq!(world.0.failover.fenced.get(&A), Some(&Timestamp(7)));
+    assert_eq!(world.0.failover.fenced_members.get(&A), Some(&Timestamp(7)));
     // Nobody guards it: it is stopped.
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[]));
     let moved = world.get("a");
-    assert_eq!((moved.placement.owner(), moved.run.intent), (Some((B, Epoch(2))), Intent::Stopped));
+    assert_eq!((moved.placement.owner(), moved.desired_run.intent), (Some((B, Epoch(2))), Intent::Stopped));
 }
 
 #[test]
@@ -377,11 +406,11 @@ fn what_is_deleted_on_a_member_that_is_off_is_gone_at_once() {
         }
         assert!(!world.0.instances.contains_key(&id("a")) && world.0.instance_names.is_empty());
         // However many others are deleted meanwhile.
-        world.0.tombstones.remove(&id("a"));
+        world.0.instance_tombstones.remove(&id("a"));
         assert!(world.0.may_remove_volume_data(id("a").into(), Epoch(1)), "its member still has the disk");
         world.ok(health(A, Health::Online));
         world.ok(Command::Instance(InstanceCommand::Forget { id: id("a"), epoch: Epoch(1) }));
-        assert!(world.0.leftovers.is_empty());
+        assert!(world.0.leftover_root_disks.is_empty());
     }
 }
 
@@ -392,8 +421,8 @@ fn a_failover_is_recorded_as_the_cause_of_the_placement() {
     for command in [guard("a", 1), take_over("a", 1, B, ROUND), complete(2, &[])] {
         world.ok(command);
     }
-    let placed = world.get("a").pending.placed.as_ref().unwrap();
-    assert_eq!((placed.cause, placed.from), (basalt_model::instance::Cause::Failover, Some(A)));
+    let placed = world.get("a").pending.placement_reason.as_ref().unwrap();
+    assert_eq!((placed.cause, placed.previous_owner), (basalt_model::instance::Cause::Failover, Some(A)));
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     }
     world.ok(abort(2));
     assert_eq!(world.get("a").placement, Placement::On { node: A, epoch: Epoch(1) });
-    assert_eq!(world.get("a").pending.move_failed, Some("no space".into()));
+    assert_eq!(world.get("a").pending.move_failure, Some("no space".into()));
     // The word of the first try comes too late, whatever it says.
     world.ok(away);
     assert!(matches!(world.refused(landed(2)), Rejected::Stale(_)));
@@ -37,7 +37,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
         (moved.placement.owner(), moved.has_root_volume(), moved.is_settled()),
         (Some((B, Epoch(3))), true, true)
     );
-    assert_eq!(world.0.snapshots_of(id("a")).count(), 1);
+    assert_eq!(world.0.snapshots_of_instance(id("a")).count(), 1);
     // Further reports from the source are stale.
     assert!(matches!(world.refused(taken(1)), Rejected::Stale(_)));
     world.ok(run(Intent::Running));
@@ -54,7 +54,7 @@ fn a_move_whose_plan_no_longer_holds_is_aborted_at_its_commit() {
     world.create("z", Origin::Empty);
     world.ok(landed(2));
     assert_eq!(world.get("a").placement.owner(), Some((A, Epoch(1))));
-    assert!(world.get("a").pending.move_failed.as_ref().unwrap().to_string().contains("already exists"));
+    assert!(world.get("a").pending.move_failure.as_ref().unwrap().to_string().contains("already exists"));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn names_that_begin_with_a_digit_wait_for_all_members() {
     let plan = MovePlan { name: name.clone(), ..world.plan() };
     let rename = Command::Instance(InstanceCommand::Rename { id: id("a"), name });
     for command in [Command::Instance(create("2fa", Origin::Empty)), rename.clone(), world.relocate(B, plan)] {
-        assert_eq!(world.refused(command), Rejected::FeatureLevel { needs: LEVEL_9, at: 2 });
+        assert_eq!(world.refused(command), Rejected::FeatureLevel { required_level: LEVEL_9, current_level: 2 });
     }
     world.0.feature_level = LEVEL_9;
     world.ok(rename);
@@ -97,16 +97,32 @@ fn a_member_that_goes_takes_no_instance_with_it_that_was_on_its_way_there() {
 }
 
 fn evacuation(stage: evacuation::Stage) -> Evacuation {
-    Evacuation { origin: A, target: Target::Any, starts: true, stage, order: Timestamp(9), failed: None }
+    Evacuation {
+        origin_member: A,
+        original_placement_target: Target::Any,
+        starts_afterwards: true,
+        stage,
+        ordered_at: Timestamp(9),
+        failure: None,
+    }
 }
 
 fn order(id: NodeId, task: Task, at: u64) -> Command {
-    Command::Member(MemberCommand::Order { id, order: Order { task, at: Timestamp(at) }, planned: Default::default() })
+    Command::Member(MemberCommand::OrderEvacuationOrRestore {
+        id,
+        order: Order { task, ordered_at: Timestamp(at) },
+        planned_members: Default::default(),
+    })
 }
 
 fn step(expect: Option<Evacuation>, to: Option<Evacuation>, run: Option<Intent>) -> Command {
     let run = run.map(|intent| (intent, StopMode::default()));
-    let step = Box::new(EvacuationStep { expect, to, run, at: Timestamp(9) });
+    let step = Box::new(EvacuationStep {
+        expected_evacuation: expect,
+        next_evacuation: to,
+        run_request: run,
+        at: Timestamp(9),
+    });
     Command::Instance(InstanceCommand::Evacuate { id: id("a"), step })
 }
 
@@ -114,16 +130,20 @@ fn step(expect: Option<Evacuation>, to: Option<Evacuation>, run: Option<Intent>)
 fn a_step_of_a_trip_holds_only_for_the_state_that_it_was_planned_for() {
     let mut world = World::new();
     let mark = |world: &World| world.get("a").spec.config.get(ORIGIN_KEY).cloned();
-    let out = evacuation(evacuation::Stage::Leaving { from: A, moves: true });
+    let out = evacuation(evacuation::Stage::Leaving { from: A, moves_away: true });
     assert!(matches!(world.refused(step(None, Some(out.clone()), None)), Rejected::Stale(_)), "nobody has ordered it");
-    world.ok(order(A, Task::Evacuate(Mode::Own), 9));
+    world.ok(order(A, Task::Evacuate(Mode::PerInstance), 9));
     world.ok(step(None, Some(out.clone()), Some(Intent::Stopped)));
-    assert_eq!((mark(&world).as_deref(), world.get("a").run.request), (Some("node1"), 1));
+    assert_eq!((mark(&world).as_deref(), world.get("a").desired_run.request_number), (Some("node1"), 1));
     assert!(matches!(world.refused(step(None, Some(out.clone()), None)), Rejected::Stale(_)));
     // Whatever the user writes there, it says where the instance belongs.
     let mut spec = world.get("a").spec.clone();
     spec.config.insert(ORIGIN_KEY.into(), "elsewhere".into());
-    world.ok(Command::Instance(InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(spec) }));
+    world.ok(Command::Instance(InstanceCommand::UpdateSpec {
+        id: id("a"),
+        expected_generation: None,
+        spec: Box::new(spec),
+    }));
     assert_eq!(mark(&world).as_deref(), Some("node1"));
     world.report(id("a"), 1, 1);
     world.ok(world.relocate(B, world.plan()));
@@ -148,7 +168,7 @@ fn a_move_that_was_planned_for_another_generation_is_refused() {
     let moves = |expect| {
         let plan = plan.clone();
         let expect = Some(Generation(expect));
-        Command::Instance(InstanceCommand::Move { id, to, plan, expect })
+        Command::Instance(InstanceCommand::Move { id, to, plan, expected_generation: expect })
     };
     assert!(matches!(world.refused(moves(2)), Rejected::Changed { .. }));
     world.ok(moves(1));
@@ -157,15 +177,19 @@ fn a_move_that_was_planned_for_another_generation_is_refused() {
 #[test]
 fn an_order_sets_the_duty_and_gives_way_to_the_next() {
     let mut world = World::new();
-    let done = |at| Command::Member(MemberCommand::OrderDone { id: B, at: Timestamp(at) });
-    world.ok(order(B, Task::Evacuate(Mode::Own), 5));
+    let done = |at| Command::Member(MemberCommand::OrderDone { id: B, ordered_at: Timestamp(at) });
+    world.ok(order(B, Task::Evacuate(Mode::PerInstance), 5));
     assert_eq!(world.0.members.get(&B).unwrap().duty, Duty::Evacuated);
     world.ok(order(B, Task::Restore, 6));
     world.ok(done(5));
     let member = world.0.members.get(&B).unwrap();
-    assert_eq!((member.duty, member.order.map(|o| o.at)), (Duty::Active, Some(Timestamp(6))), "that was another one");
+    assert_eq!(
+        (member.duty, member.evacuation_order.map(|o| o.ordered_at)),
+        (Duty::Active, Some(Timestamp(6))),
+        "that was another one"
+    );
     world.ok(done(6));
-    assert_eq!(world.0.members.get(&B).unwrap().order, None);
+    assert_eq!(world.0.members.get(&B).unwrap().evacuation_order, None);
 }
 
 /// An instance that runs on the first member.
@@ -184,8 +208,8 @@ fn relocate_running(world: &World, to: NodeId) -> Command {
         id,
         to: Some(to),
         plan,
-        expect: None,
-        budget_ms: Some(500),
+        expected_generation: None,
+        cutover_budget_ms: Some(500),
         may_restart: false,
     })
 }
@@ -214,8 +238,8 @@ fn a_running_container_is_stopped_late_and_started_at_its_target() {
     assert!(matches!(world.refused(advance(2, LiveStage::Copying)), Rejected::Stale(_)));
     world.ok(landed(2));
     let moved = world.get("a");
-    assert_eq!((moved.placement.owner(), moved.run.intent), (Some((B, Epoch(2))), Intent::Running));
-    assert_eq!((moved.is_settled(), moved.run.start), (false, 2), "it has to start there");
+    assert_eq!((moved.placement.owner(), moved.desired_run.intent), (Some((B, Epoch(2))), Intent::Running));
+    assert_eq!((moved.is_settled(), moved.desired_run.start_number), (false, 2), "it has to start there");
 }
 
 #[test]
@@ -230,7 +254,11 @@ fn a_vm_goes_on_at_its_target() {
     world.ok(landed(2));
     let moved = world.get("a");
     assert_eq!((moved.placement.owner(), moved.phase()), (Some((B, Epoch(2))), Some(Phase::Frozen)));
-    assert_eq!((moved.is_settled(), moved.run.start), (false, 1), "it has to be resumed, and not to start");
+    assert_eq!(
+        (moved.is_settled(), moved.desired_run.start_number),
+        (false, 1),
+        "it has to be resumed, and not to start"
+    );
 }
 
 #[test]
@@ -242,7 +270,7 @@ fn after_an_abort_the_same_guest_has_to_run() {
         stages.iter().for_each(|stage| world.ok(advance(2, *stage)));
         world.ok(abort(2));
         let back = world.get("a");
-        assert_eq!((back.placement.owner(), back.run.start), (Some((A, Epoch(1))), 1), "{stages:?}");
+        assert_eq!((back.placement.owner(), back.desired_run.start_number), (Some((A, Epoch(1))), 1), "{stages:?}");
         assert_eq!(back.is_settled(), stages.is_empty(), "{stages:?}");
     }
 }
@@ -264,7 +292,10 @@ fn a_guest_that_ends_during_its_move_stays_down() {
 #[test]
 fn only_running_instances_run_while_they_are_moved() {
     let mut world = World::new();
-    assert_eq!(world.refused(relocate_running(&world, B)), Rejected::FeatureLevel { needs: LEVEL_9, at: 2 });
+    assert_eq!(
+        world.refused(relocate_running(&world, B)),
+        Rejected::FeatureLevel { required_level: LEVEL_9, current_level: 2 }
+    );
     world.0.feature_level = LEVEL_9;
     world.busy(relocate_running(&world, B), "does not run");
     let mut world = running();
@@ -287,7 +318,10 @@ fn a_paused_vm_is_moved_once_all_members_can_do_that() {
         world.ok(command);
     }
     let moved = world.get("a");
-    assert_eq!((moved.placement.owner(), moved.run.intent, moved.run.start), (Some((B, Epoch(2))), Intent::Frozen, 1));
+    assert_eq!(
+        (moved.placement.owner(), moved.desired_run.intent, moved.desired_run.start_number),
+        (Some((B, Epoch(2))), Intent::Frozen, 1)
+    );
 }
 
 #[test]
@@ -312,7 +346,7 @@ fn the_members_with_copies_are_others_than_the_owner() {
     assert!(!world.0.keeps_standby(B, copy, &pool) && world.0.may_remove_volume_data(copy, Epoch(1)));
     world.ok(keep(&[A]));
     world.ok(Command::Member(MemberCommand::Remove { id: A, force: false }));
-    assert_eq!(world.0.standbys_of(id("a")).count(), 0);
+    assert_eq!(world.0.standby_members_of(id("a")).count(), 0);
 }
 
 #[test]
@@ -340,12 +374,19 @@ fn the_copy_of_a_lost_instance_stays() {
 #[test]
 fn the_last_change_of_owner_is_explained_from_level_10() {
     use basalt_model::instance::Cause;
-    let placed = |world: &World, name| world.get(name).pending.placed.clone().map(|p| (p.cause, p.from, p.why));
+    let placed = |world: &World, name| {
+        world.get(name).pending.placement_reason.clone().map(|p| (p.cause, p.previous_owner, p.why))
+    };
     let choose = |name, epoch, node, why: &str| {
-        Command::Instance(InstanceCommand::Choose { id: id(name), epoch: Epoch(epoch), node, why: why.into() })
+        Command::Instance(InstanceCommand::ChooseMember { id: id(name), epoch: Epoch(epoch), node, why: why.into() })
     };
     let begin = |world: &World| {
-        Command::Instance(InstanceCommand::Move { id: id("a"), to: None, plan: Box::new(world.plan()), expect: None })
+        Command::Instance(InstanceCommand::Move {
+            id: id("a"),
+            to: None,
+            plan: Box::new(world.plan()),
+            expected_generation: None,
+        })
     };
     let mut world = World::new();
     world.0.feature_level = LEVEL_9;
@@ -361,13 +402,13 @@ fn the_last_change_of_owner_is_explained_from_level_10() {
     world.ok(begin(&world));
     world.ok(choose("a", 3, A, "first try"));
     world.ok(abort(3));
-    assert_eq!((placed(&world, "a"), &world.get("a").pending.chosen), (None, &None));
+    assert_eq!((placed(&world, "a"), &world.get("a").pending.move_target_explanation), (None, &None));
     world.ok(begin(&world));
     world.ok(choose("a", 4, A, "second try"));
     world.ok(landed(4));
     assert_eq!(placed(&world, "a"), Some((Cause::Move, Some(B), "second try".into())));
-    world.ok(order(A, Task::Evacuate(Mode::Own), 9));
-    world.ok(step(None, Some(evacuation(evacuation::Stage::Leaving { from: A, moves: true })), None));
+    world.ok(order(A, Task::Evacuate(Mode::PerInstance), 9));
+    world.ok(step(None, Some(evacuation(evacuation::Stage::Leaving { from: A, moves_away: true })), None));
     world.ok(world.relocate(B, world.plan()));
     world.ok(landed(5));
     assert_eq!(placed(&world, "a"), Some((Cause::Evacuation, Some(A), String::new())));

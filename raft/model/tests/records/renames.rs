@@ -39,10 +39,10 @@ fn projects_and_targets_follow_a_group() {
             config: testing::map(&[]),
         })));
         world.0.projects.get_mut(&project).unwrap().config.insert(KEY.into(), "older,old".into());
-        world.0.instances.get_mut(&id("a")).unwrap().target = Target::Group(group("old"));
+        world.0.instances.get_mut(&id("a")).unwrap().placement_target = Target::Group(group("old"));
         world.ok(Command::Member(MemberCommand::RenameGroup { name: group("old"), to: group("new") }));
         assert_eq!(world.0.projects.get(&project).unwrap().config[KEY], format!("older,{expected}"));
-        assert_eq!(world.get("a").target, Target::Group(group(expected)));
+        assert_eq!(world.get("a").placement_target, Target::Group(group(expected)));
     }
 }
 
@@ -51,9 +51,9 @@ fn targets_follow_a_member() {
     let member = |name: &str| MemberName::new(name).unwrap();
     for (mut world, expected) in worlds() {
         world.ok(Command::Member(MemberCommand::Rename { id: A, name: member("old") }));
-        world.0.instances.get_mut(&id("a")).unwrap().target = Target::Member(member("old"));
+        world.0.instances.get_mut(&id("a")).unwrap().placement_target = Target::Member(member("old"));
         world.ok(Command::Member(MemberCommand::Rename { id: A, name: member("new") }));
-        assert_eq!(world.get("a").target, Target::Member(member(expected)));
+        assert_eq!(world.get("a").placement_target, Target::Member(member(expected)));
     }
 }
 
@@ -71,7 +71,10 @@ fn images_and_moves_follow_a_profile() {
         let project = ProjectName::default_project();
         world.ok(Command::Profile(ProfileCommand::Rename { project, name: profile("old"), to: profile("new") }));
         assert_eq!(world.0.images.get(&image.id()).unwrap().profiles, Some(vec![profile(expected)]));
-        assert_eq!(world.get("a").placement.moving().unwrap().plan.spec.profiles.last(), Some(&profile(expected)));
+        assert_eq!(
+            world.get("a").placement.current_move().unwrap().plan.spec.profiles.last(),
+            Some(&profile(expected))
+        );
     }
 }
 
@@ -127,7 +130,7 @@ fn save_device(world: &mut World, properties: &[(&str, &str)]) {
 /// Returns the configurations of that snapshot and that backup.
 fn saved(world: &World) -> [&Spec; 2] {
     let Subject::Instance(of_backup) = &world.0.backups_of(id("a")).next().unwrap().subject else { panic!() };
-    [&world.0.snapshots_of(id("a")).next().unwrap().spec, of_backup]
+    [&world.0.snapshots_of_instance(id("a")).next().unwrap().spec, of_backup]
 }
 
 #[test]

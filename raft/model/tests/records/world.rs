@@ -28,7 +28,7 @@ impl World {
         let mut world = World(ClusterState::default());
         world.ok(Command::Cluster(ClusterCommand::Init(Box::new(init))));
         world.0.members.insert(B, member(B));
-        world.0.next_node = 3;
+        world.0.next_node_id = 3;
         for pool in ["p", "q"] {
             world.ok(Command::Pool(PoolCommand::Add(testing::pool(pool))));
         }
@@ -74,8 +74,8 @@ impl World {
             epoch: Epoch(epoch),
             generation: Generation(1),
             phase,
-            made: true,
-            request,
+            is_root_created: true,
+            request_number: request,
             reason: None,
             at: Timestamp(request + 1),
         };
@@ -93,11 +93,16 @@ impl World {
 
     pub(crate) fn plan(&self) -> MovePlan {
         let found = self.get("a").clone();
-        MovePlan { target: Target::Any, project: found.project, name: found.name, spec: found.spec }
+        MovePlan { placement_target: Target::Any, project: found.project, name: found.name, spec: found.spec }
     }
 
     pub(crate) fn relocate(&self, to: NodeId, plan: MovePlan) -> Command {
-        Command::Instance(InstanceCommand::Move { id: id("a"), to: Some(to), plan: Box::new(plan), expect: None })
+        Command::Instance(InstanceCommand::Move {
+            id: id("a"),
+            to: Some(to),
+            plan: Box::new(plan),
+            expected_generation: None,
+        })
     }
 }
 
@@ -137,13 +142,19 @@ pub(crate) fn forget(number: u128) -> Command {
 
 pub(crate) fn run(intent: Intent) -> Command {
     let stop = StopMode::default();
-    Command::Instance(InstanceCommand::SetRun { id: id("a"), intent, restart: false, stop, at: Timestamp(1) })
+    Command::Instance(InstanceCommand::SetRun {
+        id: id("a"),
+        intent,
+        restart: false,
+        stop_mode: stop,
+        at: Timestamp(1),
+    })
 }
 
 pub(crate) fn restore(world: &World, number: u128) -> Command {
     let spec = Box::new(world.get("a").spec.clone());
     let stop = StopMode::default();
-    Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(number), spec, stop })
+    Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(number), spec, stop_mode: stop })
 }
 
 pub(crate) fn landed(target_epoch: u64) -> Command {
@@ -157,5 +168,5 @@ pub(crate) fn abort(target_epoch: u64) -> Command {
 
 pub(crate) fn copy_of_a(snapshots: &[(u128, u128)], point: Option<u128>) -> Origin {
     let snapshots = snapshots.iter().map(|(old, new)| (shot(*old), shot(*new))).collect();
-    Origin::Copy(Box::new(CopyOf { source: id("a"), point: point.map(shot), snapshots }))
+    Origin::Copy(Box::new(CopyOf { source: id("a"), source_snapshot: point.map(shot), snapshot_id_pairs: snapshots }))
 }

@@ -39,15 +39,15 @@ fn end(volume: VolumeId, number: u128, failed: Option<&str>) -> Command {
         volume,
         id: shot(number),
         at: Timestamp(7),
-        failed,
+        failure: failed,
     })
 }
 
 /// When the last good backup was made, and why the last one failed.
 fn outcome(world: &World, volume: VolumeId) -> (u64, Option<String>) {
-    let series = world.0.series.get(&(volume, backup_target())).unwrap();
-    assert_eq!(series.current, None);
-    (series.newest.0, series.last.clone().unwrap().failed)
+    let series = world.0.backup_series.get(&(volume, backup_target())).unwrap();
+    assert_eq!(series.running_backup_id, None);
+    (series.last_success_at.0, series.last_attempt.clone().unwrap().failure)
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_scheduled_backup_is_a_snapshot_that_nobody_sees() {
     assert_eq!(outcome(&world, of), (7, Some("full".into())));
     world.ok(run("a", Intent::Deleted));
     world.ok(Command::Instance(InstanceCommand::Forget { id: instance, epoch }));
-    assert!(world.0.series.is_empty());
+    assert!(world.0.backup_series.is_empty());
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_target_stays_while_something_names_it() {
     world.ok(update(1, &[]));
     world.ok(begin(id(1), 1));
     world.ok(Command::BackupTarget(BackupTargetCommand::Remove(backup_target())));
-    assert!(world.0.series.is_empty());
+    assert!(world.0.backup_series.is_empty());
     assert_eq!(world.0.backups_of(id(1)).next().unwrap().stage, Stage::Deleting);
     assert!(matches!(world.refused(begin(id(1), 2)), Rejected::NotFound { .. }));
 }
@@ -119,17 +119,17 @@ fn a_moved_volume_goes_on_with_its_series() {
     world.made(volume(1, "data"));
     world.ok(begin(id(1), 1));
     world.ok(end(id(1), 1, None));
-    let copy = CopyOf { source: id(1), point: None, snapshots: Vec::new(), moves: true };
+    let copy = CopyOf { source: id(1), source_snapshot: None, snapshot_id_pairs: Vec::new(), replaces_source: true };
     let moved = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..volume(2, "moved") };
     world.ok(create(moved, &[]));
     world.ok(report(2, Report::Ready));
-    let series = world.0.series.get(&(id(2), backup_target())).unwrap();
-    assert_eq!((series.id, series.newest), (id(1), Timestamp(7)));
+    let series = world.0.backup_series.get(&(id(2), backup_target())).unwrap();
+    assert_eq!((series.id, series.last_success_at), (id(1), Timestamp(7)));
     world.ok(report(1, Report::Gone));
-    assert_eq!(world.0.series.len(), 1);
+    assert_eq!(world.0.backup_series.len(), 1);
     world.ok(delete(2));
     world.ok(report(2, Report::Gone));
-    assert!(world.0.series.is_empty());
+    assert!(world.0.backup_series.is_empty());
 }
 
 /// Instance `a` has the volume `data`. Returns its root volume.

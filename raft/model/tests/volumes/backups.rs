@@ -42,7 +42,7 @@ fn a_backup_of_an_instance_comes_and_goes() {
     assert!(matches!(world.refused(backup(instance.into(), 2, "backup0")), Rejected::AlreadyExists { .. }));
     world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Taken { instance, id, epoch, size: 1 }));
     assert_eq!(stages(&world, instance.into()), [Stage::Ready]);
-    assert_eq!(world.0.snapshots_of(instance).count(), 0, "users do not see it among the snapshots");
+    assert_eq!(world.0.snapshots_of_instance(instance).count(), 0, "users do not see it among the snapshots");
     let kept = world.0.backups_of(instance).next().unwrap().subject.clone();
     assert_eq!(kept, Subject::Instance(Box::new(world.get("a").spec.clone())));
     world.ok(remove(instance.into(), 1));
@@ -68,7 +68,7 @@ fn a_backup_in_place_needs_no_snapshot() {
     let mut world = World::new();
     let volume = world.get("a").id.into();
     let name = BackupName::new("backup0").unwrap();
-    let options = Options { in_place: true, ..Options::default() };
+    let options = Options { reads_without_snapshot: true, ..Options::default() };
     let id = shot(1);
     let at = Timestamp(5);
     let expires_at = Timestamp(9);
@@ -81,11 +81,11 @@ fn a_volume_takes_its_backups_along_when_it_is_deleted() {
     let mut world = World::new();
     world.made(volume(1, "data"));
     world.ok(backup(id(1), 1, "backup0"));
-    world.ok(report(1, Report::Taken { snapshot: shot(1), size: 1 }));
+    world.ok(report(1, Report::SnapshotTaken { snapshot: shot(1), size: 1 }));
     assert_eq!(stages(&world, id(1)), [Stage::Ready]);
     world.ok(backup(id(1), 2, "backup1"));
     world.ok(remove(id(1), 2));
-    world.ok(report(1, Report::Removed(shot(2))));
+    world.ok(report(1, Report::SnapshotRemoved(shot(2))));
     assert_eq!(world.0.backups.len(), 1);
     world.ok(delete(1));
     world.ok(report(1, Report::Gone));
@@ -98,11 +98,11 @@ fn a_move_ends_backups() {
     let found = world.get("a").clone();
     world.ok(backup(found.id.into(), 1, "backup0"));
     world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Taken { instance: found.id, id, epoch, size: 1 }));
-    let plan = MovePlan { target: Target::Any, project: found.project, name: found.name, spec: found.spec };
-    let begin = InstanceCommand::Move { id: found.id, to: Some(B), plan: Box::new(plan), expect: None };
+    let plan = MovePlan { placement_target: Target::Any, project: found.project, name: found.name, spec: found.spec };
+    let begin = InstanceCommand::Move { id: found.id, to: Some(B), plan: Box::new(plan), expected_generation: None };
     world.ok(Command::Instance(begin));
     assert_eq!(stages(&world, found.id.into()), [Stage::Ready], "an aborted move changes nothing");
-    let target_epoch = world.get("a").placement.moving().unwrap().target_epoch;
+    let target_epoch = world.get("a").placement.current_move().unwrap().target_epoch;
     let commit = InstanceCommand::CommitMove { id: found.id, target_epoch, at: Timestamp(9) };
     world.ok(Command::Instance(commit));
     assert_eq!(stages(&world, found.id.into()), [Stage::Deleting]);

@@ -29,7 +29,11 @@ fn keep(name: &str) -> Command {
 }
 
 fn guard(name: &str) -> Command {
-    Command::Failover(FailoverCommand::Guard { id: testing::instance(name).id, epoch: Epoch(1), on: true })
+    Command::Failover(FailoverCommand::SetLeaseGuard {
+        id: testing::instance(name).id,
+        epoch: Epoch(1),
+        is_guarded: true,
+    })
 }
 
 fn take_over(name: &str) -> Command {
@@ -49,7 +53,7 @@ fn a_group_is_taken_over_in_one_commit() {
     world.ok(begin(1, Work::Restore(shot(2)), &[]));
     world.ok(take_over("a"));
     world.ok(Command::Instance(InstanceCommand::AbortMove { id: b, target_epoch: Epoch(2), reason: "full".into() }));
-    assert_eq!(world.get("a").pending.move_failed, Some("full".into()));
+    assert_eq!(world.get("a").pending.move_failure, Some("full".into()));
     world.ok(take_over("a"));
     world.ok(take_over("b"));
     for change in [run("b", Intent::Deleted), run("b", Intent::Stopped), world.attach("b", None)] {
@@ -59,10 +63,10 @@ fn a_group_is_taken_over_in_one_commit() {
     let target_epoch = Epoch(3);
     let snapshots = [shot(1)].into();
     let at = Timestamp(9);
-    world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, snapshots, at }));
+    world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, kept_snapshots: snapshots, at }));
     assert_eq!(["a", "b"].map(|name| world.get(name).placement.owner()), [Some((B, target_epoch)); 2]);
     let data = world.volume(1);
-    assert_eq!((data.owner, data.epoch, data.job.failed.is_some()), (B, target_epoch, true));
+    assert_eq!((data.owner, data.epoch, data.job.failure.is_some()), (B, target_epoch, true));
     assert_eq!(world.0.snapshots_of_volume(id(1)).map(|snapshot| snapshot.id).collect::<Vec<_>>(), [shot(1)]);
     assert!([a.into(), b.into(), id(1)].into_iter().all(|id| world.0.was_abandoned(id, Epoch(1))));
 }

@@ -29,15 +29,20 @@ fn both_kinds_have_the_same_snapshots_jobs_and_locality() {
                 let epoch = volume.owner().unwrap().1;
                 let spec = Box::new(instance.spec.clone());
                 world.ok(Command::Snapshot(SnapshotCommand::Taken { instance: id, id: snapshot, epoch, size: 7 }));
-                world.ok(Command::Instance(InstanceCommand::Restore { id, snapshot, spec, stop: StopMode::default() }));
+                world.ok(Command::Instance(InstanceCommand::Restore {
+                    id,
+                    snapshot,
+                    spec,
+                    stop_mode: StopMode::default(),
+                }));
             }
             Record::Custom(_) => {
-                world.ok(report(1, Report::Taken { snapshot, size: 7 }));
+                world.ok(report(1, Report::SnapshotTaken { snapshot, size: 7 }));
                 world.ok(begin(1, Work::Restore(snapshot), &[]));
             }
         }
         let taken: Vec<_> =
-            world.0.snapshots_of_any(id).map(|found| (found.id, found.is_ready(), found.size)).collect();
+            world.0.snapshots_of_any_volume(id).map(|found| (found.id, found.is_ready(), found.size)).collect();
         assert_eq!(taken, [(snapshot, true, 7)]);
         assert_eq!(world.0.volume(id).unwrap().job().unwrap().restored_snapshot(), Some(snapshot));
         world.busy(volume.delete_snapshot_command(snapshot), "is being restored");

@@ -23,19 +23,19 @@ impl World {
 
     fn away(&self, called: &str, to: Option<NodeId>) -> Command {
         let Instance { id, project, name, spec, .. } = self.get(called).clone();
-        let plan = Box::new(MovePlan { target: Target::Any, project, name, spec });
-        Command::Instance(InstanceCommand::Move { id, to, plan, expect: None })
+        let plan = Box::new(MovePlan { placement_target: Target::Any, project, name, spec });
+        Command::Instance(InstanceCommand::Move { id, to, plan, expected_generation: None })
     }
 
     fn commit(&mut self, name: &str) {
         let id = self.get(name).id;
-        let target_epoch = self.get(name).placement.moving().unwrap().target_epoch;
+        let target_epoch = self.get(name).placement.current_move().unwrap().target_epoch;
         self.ok(Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at: Timestamp(9) }));
     }
 
     fn abort(&mut self, name: &str) {
         let id = self.get(name).id;
-        let target_epoch = self.get(name).placement.moving().unwrap().target_epoch;
+        let target_epoch = self.get(name).placement.current_move().unwrap().target_epoch;
         self.ok(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() }));
     }
 
@@ -50,13 +50,16 @@ fn an_instance_and_its_volumes_get_their_owner_at_once() {
     world.made(volume(2, "other"));
     world.ok(world.away("a", Some(B)));
     assert_eq!(world.owner(1), (A, Epoch(1)));
-    assert!(world.0.volume_concerns(A, id(1)) && world.0.volume_concerns(B, id(1)));
+    assert!(world.0.is_volume_on_or_moving_to(A, id(1)) && world.0.is_volume_on_or_moving_to(B, id(1)));
     world.commit("a");
     assert_eq!((world.owner(1), world.owner(2)), ((B, Epoch(2)), (A, Epoch(1))));
     assert_eq!(world.get("a").placement.owner(), Some((B, Epoch(2))));
-    assert!(!world.0.volume_concerns(A, id(1)) && world.0.volume_moves.is_empty());
+    assert!(!world.0.is_volume_on_or_moving_to(A, id(1)) && world.0.volume_moves.is_empty());
     assert!(world.0.snapshots_of_volume(id(1)).all(|snapshot| snapshot.is_ready()));
-    assert!(matches!(world.refused(report(1, Report::Removed(shot(1)))), Rejected::Stale(_)), "the source is late");
+    assert!(
+        matches!(world.refused(report(1, Report::SnapshotRemoved(shot(1)))), Rejected::Stale(_)),
+        "the source is late"
+    );
     world.made(volume(3, "data"));
 }
 
@@ -66,7 +69,7 @@ fn no_epoch_is_given_twice_to_a_volume() {
     world.ok(world.away("a", Some(B)));
     world.abort("a");
     assert_eq!(world.owner(1), (A, Epoch(1)));
-    assert!(!world.0.volume_concerns(B, id(1)) && world.0.may_remove_volume_data(id(1), Epoch(2)));
+    assert!(!world.0.is_volume_on_or_moving_to(B, id(1)) && world.0.may_remove_volume_data(id(1), Epoch(2)));
     assert!(!world.0.may_remove_volume_data(id(1), Epoch(3)));
     // What the first attempt has left must not pass for a copy of the second one, with another instance.
     world.ok(world.attach("a", None));
@@ -136,8 +139,8 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
     world.ok(world.attach("b", Some(&mount("data"))));
     let Instance { id, project, name, mut spec, .. } = world.get("a").clone();
     spec.devices.extend(testing::root_disk("q"));
-    let plan = Box::new(MovePlan { target: Target::Any, project, name, spec });
-    world.ok(Command::Instance(InstanceCommand::Move { id, to: Some(A), plan, expect: None }));
+    let plan = Box::new(MovePlan { placement_target: Target::Any, project, name, spec });
+    world.ok(Command::Instance(InstanceCommand::Move { id, to: Some(A), plan, expected_generation: None }));
     assert!(world.0.volumes_moving_with(id).is_empty());
     world.commit("a");
     assert_eq!(world.owner(1), (A, Epoch(1)));

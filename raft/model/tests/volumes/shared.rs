@@ -30,9 +30,19 @@ fn custody(world: &World, id: impl Into<VolumeId> + Copy) -> [Custody; 2] {
 /// Begins to move `a` to a member, with its root volume in a pool.
 fn relocate(world: &World, to: NodeId, pool: &str) -> Command {
     let found = world.get("a").clone();
-    let mut plan = MovePlan { target: found.target, project: found.project, name: found.name, spec: found.spec };
+    let mut plan = MovePlan {
+        placement_target: found.placement_target,
+        project: found.project,
+        name: found.name,
+        spec: found.spec,
+    };
     plan.spec.devices.extend(testing::root_disk(pool));
-    Command::Instance(InstanceCommand::Move { id: found.id, to: Some(to), plan: Box::new(plan), expect: None })
+    Command::Instance(InstanceCommand::Move {
+        id: found.id,
+        to: Some(to),
+        plan: Box::new(plan),
+        expected_generation: None,
+    })
 }
 
 fn commit(world: &World, epoch: u64) -> Command {
@@ -50,7 +60,7 @@ fn a_volume_follows_the_instance_that_attaches_it() {
     assert_eq!((holder(&world), custody(&world, id(1))), ((B, Epoch(2)), [Custody::None, Custody::Hold(Epoch(2))]));
     let refused = world.refused(world.attach("a", Some(&mount("data"))));
     assert!(refused.to_string().contains("is used on node2"), "{refused}");
-    let hand = |epoch| Command::Volume(VolumeCommand::Hand { id: id(1), epoch: Epoch(epoch), to: A });
+    let hand = |epoch| Command::Volume(VolumeCommand::HandOver { id: id(1), epoch: Epoch(epoch), to: A });
     world.busy(hand(2), "is used by instance b");
     world.ok(world.attach("b", None));
     world.refused(profile(Some(&mount("data"))));
@@ -97,12 +107,12 @@ fn a_failover_needs_no_copy_and_loses_nothing() {
     let take_over =
         Command::Failover(FailoverCommand::TakeOver { id: a, epoch: Epoch(1), to: B, round: Round::default() });
     world.busy(take_over.clone(), "may still run");
-    world.ok(Command::Failover(FailoverCommand::Guard { id: a, epoch: Epoch(1), on: true }));
+    world.ok(Command::Failover(FailoverCommand::SetLeaseGuard { id: a, epoch: Epoch(1), is_guarded: true }));
     world.ok(take_over);
     let target_epoch = Epoch(2);
     let snapshots = [].into();
     let at = Timestamp(9);
-    world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, snapshots, at }));
+    world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, kept_snapshots: snapshots, at }));
     assert_eq!(holder(&world), (B, target_epoch));
     assert_eq!(world.0.snapshots_of_volume(id(1)).map(|snapshot| snapshot.id).collect::<Vec<_>>(), [shot(1)]);
     assert!([a.into(), id(1)].into_iter().all(|id| !world.0.was_abandoned(id, Epoch(1))));
@@ -156,7 +166,7 @@ fn the_root_disk_of_a_container_only_grows() {
         let id = world.get("a").id;
         let mut spec = Box::new(world.get("a").spec.clone());
         spec.devices = root(size);
-        Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec })
+        Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec })
     };
     let moved = |world: &World, to, pool, size| {
         let mut command = relocate(world, to, pool);

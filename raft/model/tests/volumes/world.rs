@@ -24,7 +24,7 @@ impl World {
         let mut world = World(ClusterState::default());
         world.ok(Command::Cluster(ClusterCommand::Init(Box::new(testing::init()))));
         world.0.members.insert(B, testing::member(B, "node2"));
-        world.0.next_node = 3;
+        world.0.next_node_id = 3;
         for pool in ["p", "q"] {
             world.ok(Command::Pool(PoolCommand::Add(testing::pool(pool))));
         }
@@ -65,11 +65,11 @@ impl World {
         let report = instance::Report {
             epoch: found.placement.owner().unwrap().1,
             generation: found.generation,
-            phase: if found.run.intent == Intent::Running { Phase::Running } else { Phase::Stopped },
-            made: true,
-            request: found.run.request,
+            phase: if found.desired_run.intent == Intent::Running { Phase::Running } else { Phase::Stopped },
+            is_root_created: true,
+            request_number: found.desired_run.request_number,
             reason: None,
-            at: Timestamp(found.run.request + 1),
+            at: Timestamp(found.desired_run.request_number + 1),
         };
         let id = found.id;
         self.ok(Command::Instance(InstanceCommand::Report { id, report }));
@@ -84,7 +84,7 @@ impl World {
 
     pub(crate) fn taken(&mut self, volume: u128, number: u128) {
         self.ok(Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(volume, number)))));
-        self.ok(report(volume, Report::Taken { snapshot: shot(number), size: 1 }));
+        self.ok(report(volume, Report::SnapshotTaken { snapshot: shot(number), size: 1 }));
     }
 
     pub(crate) fn get(&self, name: &str) -> &Instance {
@@ -112,7 +112,7 @@ impl World {
             None => spec.devices.remove("data"),
         };
         let id = self.get(name).id;
-        Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) })
+        Command::Instance(InstanceCommand::UpdateSpec { id, expected_generation: None, spec: Box::new(spec) })
     }
 }
 
@@ -164,7 +164,7 @@ pub(crate) fn update(number: u128, config: &[(&str, &str)]) -> Command {
     let id = id(number);
     let description = String::new();
     let config = map(config);
-    Command::Volume(VolumeCommand::Update { id, expect: None, description, config })
+    Command::Volume(VolumeCommand::Update { id, expected_generation: None, description, config })
 }
 
 pub(crate) fn rename(number: u128, to: &str) -> Command {
@@ -172,7 +172,12 @@ pub(crate) fn rename(number: u128, to: &str) -> Command {
 }
 
 pub(crate) fn begin(number: u128, work: Work, snapshots: &[Snapshot<VolumeSpec>]) -> Command {
-    Command::Volume(VolumeCommand::Begin { id: id(number), work, snapshots: snapshots.to_vec(), obsolete: Vec::new() })
+    Command::Volume(VolumeCommand::BeginJob {
+        id: id(number),
+        work,
+        snapshots: snapshots.to_vec(),
+        obsolete_snapshots: Vec::new(),
+    })
 }
 
 pub(crate) fn delete(number: u128) -> Command {
@@ -190,7 +195,7 @@ pub(crate) fn report(number: u128, report: Report) -> Command {
 pub(crate) fn run(name: &str, intent: Intent) -> Command {
     let id: InstanceId = testing::instance(name).id;
     let stop = StopMode::default();
-    Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: Timestamp(1) })
+    Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at: Timestamp(1) })
 }
 
 /// Gives the default profile a root disk, and this device as `shared`.
@@ -200,7 +205,7 @@ pub(crate) fn profile(device: Option<&[(&str, &str)]>) -> Command {
     Command::Profile(ProfileCommand::Update {
         project: ProjectName::default_project(),
         name: ProfileName::default_profile(),
-        expect: None,
+        expected_generation: None,
         description: String::new(),
         config: BTreeMap::new(),
         devices,

@@ -218,7 +218,7 @@ pub(super) const LISTEN: ValueFormat<String> = value_format(Check::Listen, from_
 pub(super) const PATHS: ValueFormat<String> = value_format(Check::Paths, from_text);
 pub(super) const HTTPS_URL: ValueFormat<String> = value_format(Check::HttpsUrl, from_text);
 pub(super) const PROXY: ValueFormat<Proxy> = value_format(Check::Proxy, |_, text| parse_proxy(text).ok());
-pub(super) const ORIGIN: ValueFormat<String> = value_format(Check::Origin, |_, text| Some(url::canonical(text)));
+pub(super) const ORIGIN: ValueFormat<String> = value_format(Check::Origin, |_, text| Some(url::canonical_origin(text)));
 pub(super) const EXPIRY: ValueFormat<u64> = value_format(Check::Expiry, |_, text| parse_expiry(text).ok());
 pub(super) const LEASE: ValueFormat<u64> = value_format(Check::Lease, |_, text| parse_lease(text).ok());
 pub(super) const INTERVAL: ValueFormat<u64> = value_format(Check::Interval, |_, text| parse_interval(text).ok());
@@ -335,7 +335,7 @@ impl Check {
             Check::Span => parse_span(value).map(|_| ()),
             Check::Schedule => Schedule::parse(value).map(|_| ()),
             Check::Times => match Schedule::parse(value)? {
-                schedule if schedule.at_start => Err("@startup is for snapshots of instances".into()),
+                schedule if schedule.includes_startup => Err("@startup is for snapshots of instances".into()),
                 schedule if !schedule.has_times() => Err(format!("{value:?} names no time: unset the key instead")),
                 _ => Ok(()),
             },

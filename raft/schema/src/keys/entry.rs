@@ -13,40 +13,50 @@ pub struct Entry {
     pub default: &'static str,
     pub help: &'static str,
     /// Whether a change takes effect on a running guest immediately.
-    pub live: bool,
+    pub is_live_updatable: bool,
     /// Whether the value may differ between members.
-    pub local: bool,
+    pub is_member_specific: bool,
     /// The only type of instance that accepts the key.
-    pub kind: Option<Kind>,
+    pub only_instance_kind: Option<Kind>,
     /// Feature level from which all members know the key.
-    pub since: u32,
+    pub since_level: u32,
     /// Feature level from which values are checked.
-    pub checked_since: u32,
+    pub checked_since_level: u32,
 }
 
 impl Entry {
     pub(super) const fn new(name: &'static str, check: Check, default: &'static str, help: &'static str) -> Self {
-        Entry { name, check, default, help, live: false, local: false, kind: None, since: 0, checked_since: 0 }
+        Entry {
+            name,
+            check,
+            default,
+            help,
+            is_live_updatable: false,
+            is_member_specific: false,
+            only_instance_kind: None,
+            since_level: 0,
+            checked_since_level: 0,
+        }
     }
 
     pub(super) const fn live(self) -> Self {
-        Entry { live: true, ..self }
+        Entry { is_live_updatable: true, ..self }
     }
 
     pub(super) const fn local(self) -> Self {
-        Entry { local: true, ..self }
+        Entry { is_member_specific: true, ..self }
     }
 
     pub(super) const fn only(self, kind: Kind) -> Self {
-        Entry { kind: Some(kind), ..self }
+        Entry { only_instance_kind: Some(kind), ..self }
     }
 
     pub(super) const fn since(self, level: u32) -> Self {
-        Entry { since: level, ..self }
+        Entry { since_level: level, ..self }
     }
 
     pub(super) const fn checked_since(self, level: u32) -> Self {
-        Entry { checked_since: level, ..self }
+        Entry { checked_since_level: level, ..self }
     }
 
     /// Checks that all members of a cluster at this feature level accept this value. An empty value means "unset".
@@ -54,10 +64,10 @@ impl Entry {
         if value.is_empty() {
             return Ok(());
         }
-        if self.since > level {
+        if self.since_level > level {
             return Err("some members run a release that does not know this key: upgrade them first".into());
         }
-        if self.checked_since > level {
+        if self.checked_since_level > level {
             return Ok(());
         }
         self.check.accepts(value).and_then(|()| self.check.check_known_at_level(value, level))

@@ -6,7 +6,7 @@ use crate::keys::Entry;
 impl Entry {
     /// Checks the part of `name` that matches the `*`, by the rules of this feature level.
     pub(in crate::keys) fn accepts_name(&self, name: &str, level: u32) -> Result<(), String> {
-        if self.checked_since > level {
+        if self.checked_since_level > level {
             return Ok(());
         }
         let Some(wildcard_part) = self.wildcard_part(name) else { return Ok(()) };

@@ -7,7 +7,7 @@ use crate::kind::Kind;
 /// Checks that an instance of this type can have all keys in `config`, and returns those of the other type as errors.
 /// Keys that users cannot change are ignored, because clients send them back, even when copied from another instance.
 pub fn check_kind(config: &Config, kind: Kind) -> Result<(), Vec<InvalidKey>> {
-    let to_error = |(key, entry): (&String, &Entry)| match entry.kind {
+    let to_error = |(key, entry): (&String, &Entry)| match entry.only_instance_kind {
         Some(required_kind) if required_kind != kind => {
             Some(InvalidKey { key: key.clone(), why: format!("is for {} only", required_kind.plural()) })
         }

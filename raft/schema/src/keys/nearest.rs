@@ -7,10 +7,10 @@ const MAX_DISTANCE: usize = 2;
 
 /// Returns a suffix such as `: did you mean limits.cpu?` for an error about the unknown key `name`. Only keys that
 /// exist at this feature level are suggested. The suffix is empty if no key is similar.
-pub fn hint(table: &'static [Entry], name: &str, level: u32) -> String {
+pub fn suggestion_suffix(table: &'static [Entry], name: &str, level: u32) -> String {
     // Short names get a lower limit, because any two of them are only a few edits apart.
     let max_distance = MAX_DISTANCE.min(name.len() / 3);
-    let known_entries = table.iter().filter(|entry| entry.since <= level && !entry.name.contains('*'));
+    let known_entries = table.iter().filter(|entry| entry.since_level <= level && !entry.name.contains('*'));
     // Compare lengths first, which bounds the cost for very long names.
     let candidates = known_entries.filter(|entry| entry.name.len().abs_diff(name.len()) <= max_distance);
     let close_matches = candidates
@@ -40,21 +40,21 @@ mod tests {
 
     #[test]
     fn a_slip_is_recognised() {
-        let meant = |name: &str| hint(instance::TABLE, name, u32::MAX);
+        let meant = |name: &str| suggestion_suffix(instance::TABLE, name, u32::MAX);
         for slip in ["limits.memry", "limit.memory", "limits.memroy", "limits.memoryy"] {
             assert_eq!(meant(slip), ": did you mean limits.memory?", "{slip}");
         }
         assert_eq!(["colour", "x", "", "limits.colour"].map(meant), [""; 4]);
-        assert_eq!(hint(disk::TABLE, "sorce", u32::MAX), ": did you mean source?");
+        assert_eq!(suggestion_suffix(disk::TABLE, "sorce", u32::MAX), ": did you mean source?");
     }
 
     #[test]
     fn only_keys_that_all_members_know_are_named() {
         let newest = instance::TABLE.iter().filter(|entry| entry.name.len() > 6 && !entry.name.contains('*'));
-        let newest = newest.max_by_key(|entry| entry.since).unwrap();
+        let newest = newest.max_by_key(|entry| entry.since_level).unwrap();
         let slip = format!("{}x", newest.name);
-        let known = hint(instance::TABLE, &slip, newest.since);
+        let known = suggestion_suffix(instance::TABLE, &slip, newest.since_level);
         assert_eq!(known, format!(": did you mean {}?", newest.name));
-        assert_ne!(hint(instance::TABLE, &slip, newest.since - 1), known);
+        assert_ne!(suggestion_suffix(instance::TABLE, &slip, newest.since_level - 1), known);
     }
 }

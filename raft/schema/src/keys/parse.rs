@@ -53,7 +53,9 @@ fn date_layout(expression: &str) -> Result<&str, String> {
 pub(super) fn check_snapshot_pattern(pattern: &str) -> Result<(), String> {
     // A Go layout is itself a formatted date, so it serves as a sample value.
     let name = fill_dates(pattern, str::to_owned)?.replacen("%d", "0", 1);
-    SnapshotName::new(name).map(|_| ()).map_err(|e| format!("gives the snapshot name {:?}, which {}", e.given, e.why))
+    SnapshotName::new(name)
+        .map(|_| ())
+        .map_err(|e| format!("gives the snapshot name {:?}, which {}", e.rejected_text, e.why))
 }
 
 /// Parses a [`Check::Expiry`](super::check::Check::Expiry) value into seconds.

@@ -41,10 +41,11 @@ fn members_of_an_earlier_release_stay_in_the_group() {
 
 #[test]
 fn the_leader_replicates_to_members_that_cannot_use_a_relay() {
-    for state in [changed(15, |member| member.health = LOST), changed(15, |member| member.awaited = true)] {
+    for state in [changed(15, |member| member.health = LOST), changed(15, |member| member.awaits_first_contact = true)]
+    {
         assert_eq!([next(&state, &settled(&[])), next(&state, &settled(&[15]))], [add(&[15]), None]);
     }
-    assert_eq!(next(&large(), &Group { lagging: [15].into(), ..settled(&[]) }), add(&[15]));
+    assert_eq!(next(&large(), &Group { lagging_spares: [15].into(), ..settled(&[]) }), add(&[15]));
 }
 
 #[test]

@@ -3,7 +3,7 @@ use tempfile::TempDir;
 use super::*;
 
 fn state() -> ClusterState {
-    ClusterState { next_node: 7, feature_level: 1, ..ClusterState::default() }
+    ClusterState { next_node_id: 7, feature_level: 1, ..ClusterState::default() }
 }
 
 #[test]

@@ -11,7 +11,7 @@ fn meta(index: u64) -> SnapshotMeta {
 
 /// A state that takes a moment to publish.
 fn large() -> ClusterState {
-    let mut state = ClusterState { next_node: 2, ..ClusterState::default() };
+    let mut state = ClusterState { next_node_id: 2, ..ClusterState::default() };
     state.members.insert(NodeId(1), testing::member(NodeId(1), "node1"));
     for i in 0..3000 {
         let project = testing::project(&format!("p{i}"));

@@ -46,7 +46,7 @@ pub(super) struct StreamApplier<'a> {
     /// The previous state, if it can still be read.
     previous_state: Option<Tree>,
     /// How the exporting server had shifted the user and group IDs of the files.
-    ids: &'a ForeignIdMap,
+    id_map: &'a ForeignIdMap,
     /// For a storage volume, the directory that receives all files of the stream.
     target_directory: Option<&'static str>,
     /// The top-level names that Basalt uses.
@@ -81,7 +81,7 @@ impl<'a> StreamApplier<'a> {
         StreamApplier {
             tree,
             previous_state,
-            ids,
+            id_map: ids,
             target_directory,
             top_level_names,
             open_file: None,
@@ -96,7 +96,7 @@ impl<'a> StreamApplier<'a> {
     /// state.
     pub(super) fn apply_stream(&mut self, input: &mut dyn Read, previous_uuid: Option<Uuid>) -> io::Result<Uuid> {
         let mut stream = Stream::new(input);
-        let StreamHeader { state, parent } = stream.begin()?;
+        let StreamHeader { state_uuid: state, parent_uuid: parent } = stream.read_header()?;
         match parent {
             None => self.clear()?,
             Some(_) if parent == previous_uuid => self.is_increment = true,
@@ -111,7 +111,7 @@ impl<'a> StreamApplier<'a> {
             let is_new = matches!(command.kind, K::File | K::Directory | K::Fifo | K::Socket | K::Device);
             if is_new && !self.mode_limits.is_empty() {
                 // The new entry may reuse the inode of a removed one.
-                self.mode_limits.remove(&self.tree.stat(self.entry_path(command.value(A::Path)?)?)?.identity.1);
+                self.mode_limits.remove(&self.tree.stat(self.entry_path(command.value(A::Path)?)?)?.device_and_inode.1);
             }
         }
     }
@@ -232,11 +232,11 @@ impl<'a> StreamApplier<'a> {
 
     fn set_metadata(&mut self, volume_path: &Path, command: &Command<'_>) -> io::Result<()> {
         let node = self.tree.node(volume_path)?;
-        let (_, inode) = node.attributes().identity;
+        let (_, inode) = node.attributes().device_and_inode;
         match command.kind {
-            K::Owner => apply::set_owner(&node, *command, self.ids),
-            // `small` reads a number of at most 32 bits.
-            K::Mode => node.chmod(command.small(A::Mode)? & self.mode_limits.get(&inode).unwrap_or(&0o7777)),
+            K::Owner => apply::set_owner(&node, *command, self.id_map),
+            // `number_u32` reads a number of at most 32 bits.
+            K::Mode => node.chmod(command.number_u32(A::Mode)? & self.mode_limits.get(&inode).unwrap_or(&0o7777)),
             K::Times => node.set_modified(command.time(A::Modified)?),
             _ if command.value(A::XattrName)? == b"system.posix_acl_access" => {
                 self.mode_limits.remove(&inode);
@@ -262,7 +262,7 @@ impl<'a> StreamApplier<'a> {
         if self.open_file.as_ref().is_none_or(|(open_path, _)| open_path != path) {
             let volume_path = self.entry_path(path)?;
             if self.is_increment {
-                self.written_inodes.insert(self.tree.stat(&volume_path)?.identity);
+                self.written_inodes.insert(self.tree.stat(&volume_path)?.device_and_inode);
             }
             self.open_file = Some((path.to_owned(), self.tree.open_for_write(volume_path)?));
         }
@@ -275,7 +275,7 @@ impl<'a> StreamApplier<'a> {
         let is_from_previous_state = command.uuid(A::CloneUuid)? != state_uuid;
         if is_from_previous_state && self.previous_state.is_none() {
             let is_renamed = source.ancestors().any(|ancestor| self.changed_paths.contains(ancestor));
-            if is_renamed || self.written_inodes.contains(&self.tree.stat(&source)?.identity) {
+            if is_renamed || self.written_inodes.contains(&self.tree.stat(&source)?.device_and_inode) {
                 return Err(malformed_error(
                     "needs a file that has changed since: import it into a Btrfs or directory pool",
                 ));

@@ -163,14 +163,16 @@ impl Layout {
             MemberKind::Fifo => Action::Fifo(path),
             MemberKind::Device => Action::Device(path),
             MemberKind::Symlink
-                if member.link.is_empty() || member.link.len() > MAX_LINK_TARGET || member.link.contains(&0) =>
+                if member.link_target.is_empty()
+                    || member.link_target.len() > MAX_LINK_TARGET
+                    || member.link_target.contains(&0) =>
             {
                 return Err("is a link with an invalid target");
             }
             MemberKind::Symlink => Action::Symlink(path),
             MemberKind::HardLink => {
                 let outside_error = "is a hard link to something other than a file in the same volume";
-                let link_target = match self.classify_member(&member.link).map_err(|_| outside_error)? {
+                let link_target = match self.classify_member(&member.link_target).map_err(|_| outside_error)? {
                     MemberRole::Tree(link_state, components) if link_state == state => self.volume_path(&components),
                     MemberRole::Tree(..) | MemberRole::Disk(_) | MemberRole::Stream(_) | MemberRole::Other => None,
                 };
@@ -179,7 +181,7 @@ impl Layout {
                 match link_target.filter(has_same_top_directory) {
                     // This is how `tar` stores a file that it was given twice.
                     Some(link_target) if link_target == path => Action::Skip,
-                    Some(link_target) => Action::HardLink { path, existing: link_target },
+                    Some(link_target) => Action::HardLink { path, existing_path: link_target },
                     None => return Err(outside_error),
                 }
             }

@@ -53,7 +53,9 @@ fn parse_id_map(config: &Map, key: &str) -> Result<ForeignIdMap, PortError> {
     let ranges = ranges.unwrap_or_default();
     let select_ranges = |is_chosen: fn(&Range) -> bool| {
         let chosen_ranges = ranges.iter().filter(|range| is_chosen(range));
-        chosen_ranges.map(|range| IdRange { disk: range.hostid, guest: range.nsid, count: range.maprange }).collect()
+        chosen_ranges
+            .map(|range| IdRange { first_disk_id: range.hostid, first_guest_id: range.nsid, count: range.maprange })
+            .collect()
     };
     Ok(ForeignIdMap { users: select_ranges(|range| range.isuid), groups: select_ranges(|range| range.isgid) })
 }
@@ -74,8 +76,11 @@ mod tests {
         let config = Config { container: Some(container), snapshots: vec![snapshot], ..Config::default() };
         let index = Index { snapshots: vec!["s0".into(), "s1".into()], config, ..Index::default() };
         let (main, snapshots) = id_maps(&index).unwrap();
-        let [first, second] =
-            [(100_000, 0, 65_536), (1000, 70_000, 1)].map(|(disk, guest, count)| IdRange { disk, guest, count });
+        let [first, second] = [(100_000, 0, 65_536), (1000, 70_000, 1)].map(|(disk, guest, count)| IdRange {
+            first_disk_id: disk,
+            first_guest_id: guest,
+            count,
+        });
         assert_eq!(main, ForeignIdMap { users: vec![first, second], groups: vec![second] });
         assert_eq!(snapshots, [ForeignIdMap::default(), main], "the index says nothing of the second one");
     }

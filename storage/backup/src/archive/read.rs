@@ -100,7 +100,7 @@ impl BackupFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NextState {
     pub(super) state: State,
-    pub(super) form: StateFormat,
+    pub(super) format: StateFormat,
 }
 
 /// How a state is stored in the file.
@@ -131,7 +131,7 @@ pub(super) struct Reader {
 
 impl Reader {
     fn begin(mut feed: BlockingReader) -> Result<Self, Error> {
-        let received_bytes = feed.received.clone();
+        let received_bytes = feed.received_bytes.clone();
         let mut head = Vec::with_capacity(512);
         (&mut feed).take(512).read_to_end(&mut head).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         let compression = match codec::classify(&head) {
@@ -146,7 +146,7 @@ impl Reader {
         let stream = BufReader::with_capacity(128 << 10, Cursor::new(head).chain(feed));
         let stream = codec::decoder(compression, stream).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         let bounded_stream: Box<dyn Read + Send> =
-            Box::new(BoundedReader { inner: stream, unpacked: 0, received: received_bytes });
+            Box::new(BoundedReader { inner: stream, unpacked_bytes: 0, received_bytes });
         Ok(Reader {
             tar: TarReader::new(bounded_stream),
             peeked_member: None,
@@ -218,7 +218,7 @@ impl Reader {
             return Err(Error::invalid(ERROR_SUBJECT, format!("{name} is larger than {max_size} bytes")));
         }
         let mut content = vec![0; usize::try_from(member.size).unwrap_or(0)];
-        let result = self.tar.data(member, &mut |offset, extent| {
+        let result = self.tar.for_each_data_chunk(member, &mut |offset, extent| {
             let start = usize::try_from(offset).unwrap_or(usize::MAX);
             let destination = content.get_mut(start..start.saturating_add(extent.len()));
             destination.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?.copy_from_slice(extent);
@@ -258,7 +258,7 @@ impl Reader {
                     MemberRole::Tree(state, _) => (state, StateFormat::Files),
                 };
             self.peeked_member = Some(member);
-            return Ok(Some(NextState { state, form }));
+            return Ok(Some(NextState { state, format: form }));
         }
         Ok(None)
     }
@@ -284,21 +284,21 @@ pub(super) fn refused_member_error(member: &Member, reason: &str) -> Error {
 struct BoundedReader {
     inner: Box<dyn Read + Send>,
     /// Bytes that were unpacked so far.
-    unpacked: u64,
+    unpacked_bytes: u64,
     /// Compressed bytes that were received so far.
-    received: Arc<AtomicU64>,
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl Read for BoundedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let byte_count = self.inner.read(buffer)?;
-        self.unpacked = self.unpacked.saturating_add(byte_count as u64);
+        self.unpacked_bytes = self.unpacked_bytes.saturating_add(byte_count as u64);
         let max_size = self
-            .received
+            .received_bytes
             .load(Ordering::Relaxed)
             .saturating_mul(MAX_COMPRESSION_RATIO)
             .saturating_add(UNPACKED_ALLOWANCE_BYTES);
-        if self.unpacked <= max_size {
+        if self.unpacked_bytes <= max_size {
             Ok(byte_count)
         } else {
             let reason = "it unpacks to far more bytes than expected for a file of its size";

@@ -40,7 +40,7 @@ pub struct Snapshot {
     pub id: SnapshotId,
     /// How the owner IDs of the snapshot's files were shifted. A later start of the instance may have shifted the
     /// volume differently.
-    pub ids: ForeignIdMap,
+    pub id_map: ForeignIdMap,
 }
 
 /// The content of a backup, according to its index.
@@ -51,9 +51,9 @@ pub struct Contents {
     /// The snapshots in the file, oldest first.
     pub snapshots: Vec<Snapshot>,
     /// How the owner ids of the volume itself were shifted.
-    pub ids: ForeignIdMap,
+    pub id_map: ForeignIdMap,
     /// The driver of the original pool, which determines the format of the streams.
-    pub backend: String,
+    pub source_driver: String,
     /// Maximum size of a disk in bytes. A larger one is refused before it is written.
     pub max_disk_bytes: Option<u64>,
 }
@@ -70,7 +70,7 @@ impl BackupFile {
         progress: &Progress,
     ) -> Result<(), Error> {
         let mut build = match store.streams.build(new_volume, None).await? {
-            BuildStart::Already(_) => return Ok(()),
+            BuildStart::AlreadyComplete(_) => return Ok(()),
             BuildStart::New(build) => build,
         };
         let BackupFile { mut input, chunks, reader, .. } = self;
@@ -104,7 +104,7 @@ async fn build_states(
     loop {
         let (next_state, advanced_reader) =
             run_blocking(&job, move |job| Ok((reader.next_state(&job.layout)?, reader))).await?;
-        let NextState { state, form } =
+        let NextState { state, format: form } =
             next_state.ok_or_else(|| Error::invalid(ERROR_SUBJECT, "ends without the volume itself"))?;
         if let (StateFormat::Disk(disk_bytes), Some(max_bytes)) = (form, contents.max_disk_bytes)
             && disk_bytes > max_bytes.saturating_add(MAX_DISK_ROUNDING)
@@ -167,8 +167,8 @@ impl Job {
     /// Returns how the owner IDs of the files in a state were shifted.
     fn id_map(&self, state: State) -> &ForeignIdMap {
         match state {
-            State::Snapshot(number) => &self.contents.snapshots[number].ids,
-            State::Main => &self.contents.ids,
+            State::Snapshot(number) => &self.contents.snapshots[number].id_map,
+            State::Main => &self.contents.id_map,
         }
     }
 
@@ -181,8 +181,8 @@ impl Job {
         previous_state: Option<&Path>,
         mut reader: Reader,
     ) -> Result<Reader, Error> {
-        let tree =
-            Tree::open(attached.volume()).map_err(|error| Error::io(&self.error_context, "open volume", error))?;
+        let tree = Tree::open(attached.volume_directory())
+            .map_err(|error| Error::io(&self.error_context, "open volume", error))?;
         match (form, attached) {
             (StateFormat::Files, Attached::Directory(_)) => self.unpack_files(state, &tree, &mut reader)?,
             (StateFormat::Disk(_), Attached::Device { disk, .. }) => {
@@ -222,10 +222,10 @@ impl Job {
                 }
             };
             let action = action.map_err(|reason| refused_member_error(&member, reason))?;
-            member.uid = ids.user(member.uid);
-            member.gid = ids.group(member.gid);
+            member.uid = ids.guest_uid(member.uid);
+            member.gid = ids.guest_gid(member.gid);
             // A hard link to a skipped device node has no target.
-            if let Action::HardLink { existing: link_target, .. } = &action
+            if let Action::HardLink { existing_path: link_target, .. } = &action
                 && unpacker.has_skipped_devices()
                 && !tree.exists(link_target).unwrap_or(false)
             {
@@ -243,7 +243,7 @@ impl Job {
             unpacker.create_member(&action, &member, &mut data).map_err(blame_invalid_input)?;
         }
         // Report how many Btrfs subvolumes have become plain directories.
-        self.progress.record_flattened(unpacker.flattened());
+        self.progress.record_flattened_subvolumes(unpacker.flattened_subvolume_count());
         unpacker.finish().map_err(blame_invalid_input)
     }
 
@@ -252,7 +252,7 @@ impl Job {
         let to_write_error = |error| Error::io(&self.error_context, "write disk", error);
         let file = File::options().write(true).open(disk).map_err(to_write_error)?;
         let mut write_error = None;
-        let copy_result = reader.tar.data(&member, &mut |offset, extent| {
+        let copy_result = reader.tar.for_each_data_chunk(&member, &mut |offset, extent| {
             write_without_zeros(&file, offset, extent).map_err(|error| {
                 write_error = Some(error);
                 io::Error::other("not written")
@@ -291,13 +291,13 @@ impl Job {
         previous_state: Option<&Path>,
         reader: &mut Reader,
     ) -> Result<(), Error> {
-        let backend = &self.contents.backend;
+        let backend = &self.contents.source_driver;
         if backend != BTRFS {
             let reason = format!("was made with --optimized-storage on {backend}: export it again without that option");
             return Err(Error::unsupported(ERROR_SUBJECT, reason));
         }
         if let Attached::Device { disk, .. } = attached
-            && disk.parent() != Some(attached.volume())
+            && disk.parent() != Some(attached.volume_directory())
         {
             let reason = "was made with --optimized-storage, and this pool does not store disks as files: import it into \
                  another one, or export it again without that option";

@@ -39,7 +39,7 @@ pub(super) struct PartSource<'a> {
     pub(super) volume: VolumeId,
     pub(super) parts: &'a [Part],
     /// Index into `parts`. The part before it is the base of its stream.
-    pub(super) number: usize,
+    pub(super) part_index: usize,
 }
 
 impl Streams {
@@ -66,7 +66,7 @@ impl Streams {
         mut archive: ArchiveWriter,
         progress: &Progress,
     ) -> Result<ArchiveWriter, Error> {
-        let PartSource { store, volume, parts, number } = source;
+        let PartSource { store, volume, parts, part_index: number } = source;
         let snapshot_of = |number: usize| match parts.get(number).map(|part| part.point) {
             Some(Point::Snapshot(point)) => Some(point),
             Some(Point::Now) | None => None,
@@ -101,16 +101,16 @@ impl Streams {
 }
 
 fn btrfs_streams(store: &Store) -> Option<&dyn Native> {
-    store.native.as_deref().filter(|native| native.format() == BTRFS)
+    store.native_streams.as_deref().filter(|native| native.format() == BTRFS)
 }
 
 /// Returns the length of a stream; `None` if a second stream follows, for a subvolume that the guest has created.
 fn stream_length(mut feed: BlockingReader) -> io::Result<Option<u64>> {
     let mut stream = Stream::new(&mut feed);
-    stream.begin()?;
+    stream.read_header()?;
     while stream.next_command()?.kind != Kind::End {}
     let is_only_stream = io::copy(&mut feed, &mut io::sink())? == 0;
-    Ok(is_only_stream.then(|| feed.received.load(Ordering::Relaxed)))
+    Ok(is_only_stream.then(|| feed.received_bytes.load(Ordering::Relaxed)))
 }
 
 /// The commands that add the copy of the configuration to a volume.

@@ -106,7 +106,8 @@ impl Export {
             if let Some(streams) = &self.streams {
                 let path = format!("{}.bin", self.subject.state_directory(&part.name)).into();
                 let entry = Entry { mode: 0o600, modified: modified_at, ..Entry::new(path, Kind::File) };
-                let source = super::streams::PartSource { store, volume: self.volume, parts: &self.parts, number };
+                let source =
+                    super::streams::PartSource { store, volume: self.volume, parts: &self.parts, part_index: number };
                 archive = streams.write(source, entry, archive, progress).await?;
                 continue;
             }
@@ -161,7 +162,7 @@ struct PartWriter {
 
 impl PartWriter {
     fn write(self, view: &TreeView, mut archive: ArchiveWriter) -> io::Result<ArchiveWriter> {
-        let volume = Tree::open(view.volume())?;
+        let volume = Tree::open(view.volume_directory())?;
         let part_directory = self.subject.state_directory(&self.part.name);
         // Translates the ids of a shifted tree back into those that the guest sees.
         let ids = Unshift::of(view.id_map());
@@ -169,7 +170,7 @@ impl PartWriter {
             self.write_metadata(&volume, &part_directory, &mut archive)?;
         }
         let mut packer = Packer::new(&mut archive, &self.progress, FULL_FIDELITY, ids);
-        match disk::image(view)? {
+        match disk::path_and_length(view)? {
             None if self.subject == Subject::Volume => packer.pack_tree(&volume, ROOTFS, &part_directory)?,
             None => packer.pack_tree(&volume, ROOTFS, &format!("{part_directory}/{ROOTFS}"))?,
             Some((path, size)) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use basalt_model::backup_target::{Contents, Series};
 use basalt_model::level::LEVEL_11;
 use basalt_model::{BackupTargetName, ClusterState, Timestamp, VolumeId};
-use basalt_runtime::{Shutdown, chain};
+use basalt_runtime::{Shutdown, error_chain};
 use basalt_storage::Error;
 use tokio::time::Instant;
 
@@ -50,25 +50,29 @@ impl BackupMetrics {
     }
 
     async fn check_due_series(&self, targets: &BackupTargets, view: &ClusterState, last_checks: &mut CheckedSeries) {
-        let local_member = targets.cluster.raft_status().me;
+        let local_member = targets.cluster.raft_status().local_id;
         let is_local =
-            |key: &SeriesKey| view.series.contains_key(key) && view.volume_owner(key.0) == Some(local_member);
+            |key: &SeriesKey| view.backup_series.contains_key(key) && view.volume_owner(key.0) == Some(local_member);
         last_checks.retain(|key, _| is_local(key));
         self.last_good.lock().retain(|key, _| is_local(key));
         let mut due_by_target: BTreeMap<&BackupTargetName, Vec<(&SeriesKey, &Series)>> = BTreeMap::new();
-        for (key, series) in view.series.iter() {
+        for (key, series) in view.backup_series.iter() {
             let is_up_to_date = last_checks
                 .get(key)
                 .is_some_and(|(checked_series, recheck_at)| checked_series == series && Instant::now() < *recheck_at);
-            // `current` is the backup in progress, and `newest` the time of the last successful one.
-            if !is_up_to_date && series.current.is_none() && series.newest != Timestamp::NEVER && is_local(key) {
+            // `running_backup_id` is the backup in progress, and `newest` the time of the last successful one.
+            if !is_up_to_date
+                && series.running_backup_id.is_none()
+                && series.last_success_at != Timestamp::NEVER
+                && is_local(key)
+            {
                 due_by_target.entry(&key.1).or_default().push((key, series));
             }
         }
         for (target, due_series) in due_by_target {
             let result = async { self.read(&targets.open(target).await?, &due_series).await }.await;
             let readable_volumes = result.unwrap_or_else(|error| {
-                tracing::debug!(backup_target = %target, error = chain(&error), "cannot check for damaged backups");
+                tracing::debug!(backup_target = %target, error = error_chain(&error), "cannot check for damaged backups");
                 BTreeSet::new()
             });
             for (key, series) in due_series {
@@ -77,9 +81,9 @@ impl BackupMetrics {
                     if readable_volumes.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
                 let mut checked_series = series.clone();
                 let mut recheck_delay = if contents.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
-                if contents.is_some() && contents != series.contents {
+                if contents.is_some() && contents != series.checked_contents {
                     if targets.record_contents(key, contents).await {
-                        checked_series.contents = contents;
+                        checked_series.checked_contents = contents;
                     } else if view.feature_level >= LEVEL_11 {
                         recheck_delay = RETRY_INTERVAL;
                     }
@@ -101,12 +105,13 @@ impl BackupMetrics {
         for &(key, series) in due_series {
             match repository.find_last_good(series.id, &stored_series).await {
                 Ok((last_good, damaged_count)) => {
-                    self.last_good
-                        .lock()
-                        .insert(key.clone(), Contents { newest: series.newest, last_good, damaged: damaged_count });
+                    self.last_good.lock().insert(
+                        key.clone(),
+                        Contents { as_of_backup_at: series.last_success_at, last_good_at: last_good, damaged_count },
+                    );
                     readable_volumes.insert(key.0);
                 }
-                Err(error) => tracing::debug!(series = %series.id, error = chain(&error), "cannot read a series"),
+                Err(error) => tracing::debug!(series = %series.id, error = error_chain(&error), "cannot read a series"),
             }
         }
         Ok(readable_volumes)

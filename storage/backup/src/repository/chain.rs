@@ -49,14 +49,14 @@ pub(super) fn candidate_bases<'a>(
     damaged: &BTreeSet<Guid>,
     backup_time: Timestamp,
 ) -> Vec<&'a BackupEntry> {
-    let newest_full = backups.iter().rposition(|backup| backup.base.is_none() && backup.at < backup_time);
+    let newest_full = backups.iter().rposition(|backup| backup.base.is_none() && backup.taken_at < backup_time);
     let backups = &backups[newest_full.unwrap_or(backups.len())..];
     // A store that has damaged one backup may have damaged its bases, too.
-    if backups.iter().any(|backup| backup.at < backup_time && damaged.contains(&backup.guid)) {
+    if backups.iter().any(|backup| backup.taken_at < backup_time && damaged.contains(&backup.guid)) {
         return Vec::new();
     }
     let first_in_period = |is_same_period: &dyn Fn(Timestamp) -> bool| {
-        backups.iter().find(|backup| is_same_period(backup.at) && backup.at < backup_time)
+        backups.iter().find(|backup| is_same_period(backup.taken_at) && backup.taken_at < backup_time)
     };
     // Each month starts a new chain, even in the middle of a week.
     let is_same_month = |time: Timestamp| month(time) == month(backup_time);
@@ -92,7 +92,7 @@ pub(super) fn chain(backups: &[BackupEntry], guid: Guid) -> Result<Vec<BackupEnt
 /// Whether a user has requested a backup. In all releases, the time of a scheduled backup is exactly the start of a
 /// minute.
 fn is_manual(backup: &BackupEntry) -> bool {
-    !backup.at.0.is_multiple_of(60_000_000)
+    !backup.taken_at.0.is_multiple_of(60_000_000)
 }
 
 /// The newest backup, and the first one of each period that is kept.
@@ -102,7 +102,7 @@ fn retained_backups(backups: &[BackupEntry], retention: Retention) -> BTreeSet<G
         [(hour, retention.hourly), (day, retention.daily), (week, retention.weekly), (month, retention.monthly)];
     for (period, count) in period_counts {
         let is_first_in_period =
-            |index: &usize| *index == 0 || period(backups[*index - 1].at) != period(backups[*index].at);
+            |index: &usize| *index == 0 || period(backups[*index - 1].taken_at) != period(backups[*index].taken_at);
         retained_guids
             .extend((0..backups.len()).rev().filter(is_first_in_period).take(count).map(|index| backups[index].guid));
     }
@@ -122,7 +122,7 @@ pub(super) fn expired_backups<'a>(
         backups.iter().filter(|backup| !damaged_guids.contains(&backup.guid)).copied().collect();
     let mut retained_guids = &retained_backups(backups, retention) | &retained_backups(&intact_backups, retention);
     let is_recent =
-        |backup: &BackupEntry| now.secs().saturating_sub(backup.at.secs()) / DAY_SECS < retention.daily as u64;
+        |backup: &BackupEntry| now.secs().saturating_sub(backup.taken_at.secs()) / DAY_SECS < retention.daily as u64;
     retained_guids
         .extend(backups.iter().filter(|backup| is_manual(backup) && is_recent(backup)).map(|backup| backup.guid));
     let mut unvisited_guids: Vec<Guid> = retained_guids.iter().copied().collect();
@@ -155,7 +155,7 @@ mod tests {
         let mut all: Vec<BackupEntry> = Vec::new();
         for (number, at) in times.into_iter().enumerate() {
             let base = candidate_bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
-            all.push(BackupEntry { at, guid: guid(number), base, bytes: 1 });
+            all.push(BackupEntry { taken_at: at, guid: guid(number), base, bytes: 1 });
         }
         all
     }
@@ -172,7 +172,7 @@ mod tests {
         for saved in &rest {
             assert!(chain(&rest, saved.guid).is_ok(), "{saved} has lost its base");
         }
-        rest.iter().map(|saved| day(saved.at) - MONDAY / DAY_SECS).collect()
+        rest.iter().map(|saved| day(saved.taken_at) - MONDAY / DAY_SECS).collect()
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_manual_backup_is_kept_for_as_many_days_as_daily_ones() {
         let mut all = made([at(0, 1), at(0, 2), at(0, 3), at(0, 4)]);
-        all[1].at.0 += 1;
+        all[1].taken_at.0 += 1;
         let gone = |now| expired_backups(&all, &BTreeSet::new(), Retention { daily: 3, ..Retention::default() }, now);
         assert_eq!(gone(at(3, 1)), [&all[2]]);
         assert_eq!(gone(at(3, 2)), [&all[2], &all[1]]);
@@ -234,7 +234,7 @@ mod tests {
         for number in 0..400 {
             let at = at(number as u64, 2);
             let base = candidate_bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
-            all.push(BackupEntry { at, guid: guid(number), base, bytes: 1 });
+            all.push(BackupEntry { taken_at: at, guid: guid(number), base, bytes: 1 });
             let gone: Vec<Guid> =
                 expired_backups(&all, &BTreeSet::new(), keep, at).iter().map(|saved| saved.guid).collect();
             all.retain(|saved| !gone.contains(&saved.guid));

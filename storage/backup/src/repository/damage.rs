@@ -45,7 +45,7 @@ impl Repository {
         // `seal` encrypts the object, which is empty.
         let write_mark = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
         if let Err(error) = write_mark.await {
-            let error = basalt_runtime::chain(&error);
+            let error = basalt_runtime::error_chain(&error);
             tracing::warn!(%series, %guid, error, "cannot mark a backup as damaged: delete it, so that no new one uses it");
         }
     }

@@ -40,7 +40,7 @@ impl Repository {
         let mut streams = Vec::new();
         for backup in chain::chain(&self.list_backups(series).await?, guid)? {
             let manifest = self.read_manifest(series, &backup).await?;
-            if manifest.disk.is_some() {
+            if manifest.disk_bytes.is_some() {
                 return Ok(None);
             }
             if manifest.changes.count > 0 {
@@ -66,7 +66,9 @@ impl SavedFiles {
             let bytes: Bytes = match file.segment(position) {
                 None => return Ok(None),
                 Some(Segment::Hole { length }) => vec![0; length.min(BUFFER_SIZE as u64) as usize].into(),
-                Some(Segment::Data { stream, offset, length }) => files.read_stream(stream, offset, length).await?,
+                Some(Segment::Data { stream_index: stream, offset, length }) => {
+                    files.read_stream(stream, offset, length).await?
+                }
             };
             let next_position = position + bytes.len() as u64;
             Ok(Some((bytes, (files, file, next_position))))

@@ -91,7 +91,8 @@ impl Repository {
     ) -> Result<(Option<Timestamp>, usize), Error> {
         let backups = self.list_backups(root).await?;
         let damaged_guids = self.list_damaged_groups(root, &backups, stored_series).await?;
-        let last_good = backups.iter().rfind(|backup| !damaged_guids.contains(&backup.guid)).map(|backup| backup.at);
+        let last_good =
+            backups.iter().rfind(|backup| !damaged_guids.contains(&backup.guid)).map(|backup| backup.taken_at);
         Ok((last_good, backups.iter().filter(|backup| damaged_guids.contains(&backup.guid)).count()))
     }
 

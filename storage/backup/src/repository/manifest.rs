@@ -20,7 +20,8 @@ const NO_BASE: &str = "whole";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupEntry {
     /// When the volume was in this state.
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub taken_at: Timestamp,
     /// Identifies the volume's state.
     pub guid: Guid,
     /// The backup that this one is incremental to; `None` for a full backup.
@@ -32,7 +33,7 @@ pub struct BackupEntry {
 impl Display for BackupEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let base = self.base.map_or_else(|| NO_BASE.to_owned(), |base| base.to_string());
-        write!(f, "{:016}.{}.{base}.{}", self.at.0, self.guid, self.bytes)
+        write!(f, "{:016}.{}.{base}.{}", self.taken_at.0, self.guid, self.bytes)
     }
 }
 
@@ -45,7 +46,7 @@ impl BackupEntry {
         let bytes = words.next()?;
         let base = if base == NO_BASE { None } else { Some(base.parse().ok()?) };
         let backup = BackupEntry {
-            at: Timestamp(time.parse().ok()?),
+            taken_at: Timestamp(time.parse().ok()?),
             guid: guid.parse().ok()?,
             base,
             bytes: bytes.parse().ok()?,
@@ -83,11 +84,14 @@ pub(super) fn data_directory(series: VolumeId, guid: Guid) -> String {
 pub struct Manifest {
     format: u32,
     /// The same information as in the manifest's name.
-    pub saved: BackupEntry,
+    #[serde(rename = "saved")]
+    pub entry: BackupEntry,
     /// The caller's description of the instance or storage volume.
-    pub subject: Value,
+    #[serde(rename = "subject")]
+    pub subject_description: Value,
     /// Size of the disk or ISO image, in bytes.
-    pub(super) disk: Option<u64>,
+    #[serde(rename = "disk")]
+    pub(super) disk_bytes: Option<u64>,
     /// The stream of the changes since the base, or of the whole content for a full backup. `Parts` records the length
     /// of a stream and the number of objects that store it.
     pub(super) changes: Parts,
@@ -102,9 +106,9 @@ impl Manifest {
     pub(super) fn new(backup: BackupEntry, subject: Value) -> Self {
         Manifest {
             format: FORMAT,
-            saved: backup,
-            subject,
-            disk: None,
+            entry: backup,
+            subject_description: subject,
+            disk_bytes: None,
             changes: Parts::default(),
             description: Parts::default(),
             extent_map: Parts::default(),
@@ -140,7 +144,7 @@ mod tests {
     fn a_name_is_a_backup() {
         let guid = |number| Guid(Uuid::from_u128(number));
         for base in [None, Some(guid(2))] {
-            let saved = BackupEntry { at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
+            let saved = BackupEntry { taken_at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
             assert_eq!(BackupEntry::parse(&saved.to_string()), Some(saved));
         }
         let one = guid(1).to_string();
@@ -158,7 +162,7 @@ mod tests {
 
     #[test]
     fn later_formats_are_refused_by_name() {
-        let saved = BackupEntry { at: Timestamp(1), guid: Guid(Uuid::nil()), base: None, bytes: 0 };
+        let saved = BackupEntry { taken_at: Timestamp(1), guid: Guid(Uuid::nil()), base: None, bytes: 0 };
         let manifest = Manifest::new(saved, Value::Null);
         assert_eq!(Manifest::decode(&manifest.encode().unwrap()).unwrap(), manifest);
         let later = Manifest { format: FORMAT + 1, ..manifest };

@@ -26,7 +26,8 @@ pub(super) struct Parts {
     /// Length of the stream.
     pub(super) bytes: u64,
     /// Total size of the objects, after compression and encryption.
-    pub(super) stored: u64,
+    #[serde(rename = "stored")]
+    pub(super) stored_bytes: u64,
 }
 
 /// Returns the name of a part. `stream` is the common prefix of all parts of one stream.
@@ -57,7 +58,7 @@ impl Repository {
                 while (is_last || uploads.len() == MAX_PARTS_IN_FLIGHT)
                     && let Some(upload_result) = uploads.next().await
                 {
-                    parts.stored += upload_result??;
+                    parts.stored_bytes += upload_result??;
                 }
                 if is_last {
                     return Ok(parts);

@@ -32,7 +32,7 @@ impl Repository {
         // The requested backup and all its bases, the full backup first.
         let chain = chain::chain(&self.list_backups(series).await?, guid)?;
         let mut build = match store.streams.build(new_volume, None).await? {
-            BuildStart::Already(_) => return Ok(()),
+            BuildStart::AlreadyComplete(_) => return Ok(()),
             BuildStart::New(build) => build,
         };
         let mut manifests = Vec::new();
@@ -42,7 +42,7 @@ impl Repository {
         progress.set_total(manifests.iter().map(|manifest| manifest.changes.bytes).sum());
         for (number, (backup, manifest)) in chain.iter().zip(manifests).enumerate() {
             // Each backup after the first starts from the content that the previous one has left.
-            let attached = build.begin_state(number > 0, manifest.disk).await?;
+            let attached = build.begin_state(number > 0, manifest.disk_bytes).await?;
             // A stream is stored in parts, and a backup without changes has none.
             if manifest.changes.count > 0 {
                 let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
@@ -51,7 +51,7 @@ impl Repository {
                 let apply_changes = async move {
                     let unpack_progress = Progress::new();
                     delta::receive_changes(ERROR_CONTEXT, &attached, &mut reader, &unpack_progress).await?;
-                    progress.record_flattened(unpack_progress.flattened_subvolumes());
+                    progress.record_flattened_subvolumes(unpack_progress.flattened_subvolumes());
                     check_end_of_stream(&mut reader).await
                 };
                 let (load_result, apply_result) =
@@ -68,7 +68,7 @@ impl Repository {
             if let Err(error) =
                 self.remove_damage_marks(series, |guid| chain.iter().any(|backup| backup.guid == guid)).await
             {
-                tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot mark a backup as good");
+                tracing::warn!(%series, error = basalt_runtime::error_chain(&error), "cannot mark a backup as good");
             }
         }
         build.finish().await?;
@@ -86,7 +86,7 @@ impl Repository {
         let name = format!("{}/{DESCRIPTION_PREFIX}", manifest::data_directory(series, backup.guid));
         let (mut differences_writer, mut differences_reader) = tokio::io::duplex(BUFFER_SIZE);
         let compare = async move {
-            delta::send_changes(ReceiverContent::Original(&mut reader), &state, &mut differences_writer).await
+            delta::send_changes(ReceiverContent::DescribedOriginal(&mut reader), &state, &mut differences_writer).await
         };
         let mut sink = tokio::io::sink();
         let count_differences = tokio::io::copy(&mut differences_reader, &mut sink);

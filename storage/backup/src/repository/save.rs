@@ -31,11 +31,11 @@ pub struct Source {
     /// Identifies the volume's state.
     pub guid: Guid,
     /// When the volume was in this state.
-    pub at: Timestamp,
+    pub taken_at: Timestamp,
     /// The content, which must not change. All files are read unless their checksums are [cached](delta::cache_checksums).
     pub state: State,
     /// Description of the instance or storage volume, for the restore.
-    pub subject: Value,
+    pub subject_description: Value,
 }
 
 /// A backup whose data is stored, and whose manifest is not yet written.
@@ -66,12 +66,12 @@ impl Repository {
     /// Removes the data of a backup unless it is complete. If that fails, the next run removes it.
     pub async fn remove_incomplete(&self, series: VolumeId, guid: Guid) {
         if let Err(error) = self.remove_unreferenced_data(series, |candidate_guid| candidate_guid == guid).await {
-            tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot remove the data of a failed backup");
+            tracing::warn!(%series, error = basalt_runtime::error_chain(&error), "cannot remove the data of a failed backup");
         }
     }
 
     async fn store_draft(&self, source: &Source, backups: &[BackupEntry], progress: &Progress) -> Result<Draft, Error> {
-        let bases = candidate_bases(backups, &self.list_damaged(source.series, backups).await?, source.at);
+        let bases = candidate_bases(backups, &self.list_damaged(source.series, backups).await?, source.taken_at);
         let previous_backup = if bases.is_empty() { None } else { backups.last() };
         let (base, [changes, description, extent_map]) = match previous_backup {
             None => (None, Box::pin(self.store_full_backup(source, progress)).await?),
@@ -83,10 +83,10 @@ impl Repository {
                 (base, [changes, description, extent_map])
             }
         };
-        let bytes = changes.stored + description.stored + extent_map.stored;
-        let backup = BackupEntry { at: source.at, guid: source.guid, base, bytes };
-        let mut manifest = Manifest::new(backup, source.subject.clone());
-        manifest.disk = delta::disk_size(source.state.clone()).await?;
+        let bytes = changes.stored_bytes + description.stored_bytes + extent_map.stored_bytes;
+        let backup = BackupEntry { taken_at: source.taken_at, guid: source.guid, base, bytes };
+        let mut manifest = Manifest::new(backup, source.subject_description.clone());
+        manifest.disk_bytes = delta::disk_size(source.state.clone()).await?;
         manifest.changes = changes;
         manifest.description = description;
         manifest.extent_map = extent_map;
@@ -97,7 +97,7 @@ impl Repository {
     /// Fails if parts of it were removed meanwhile.
     pub async fn complete(&self, draft: Draft) -> Result<BackupEntry, Error> {
         let series = draft.series;
-        let guid = draft.manifest.saved.guid;
+        let guid = draft.manifest.entry.guid;
         let result = self.commit(draft).await;
         // Keep the data if the store did not answer: the manifest may still have been written.
         if result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
@@ -108,7 +108,7 @@ impl Repository {
 
     async fn commit(&self, draft: Draft) -> Result<BackupEntry, Error> {
         let Draft { series, manifest } = draft;
-        let backup = manifest.saved;
+        let backup = manifest.entry;
         let backups = self.list_backups(series).await?;
         let mut is_intact = backup.base.is_none_or(|base| chain(&backups, base).is_ok());
         for (kind, parts) in [(CHANGES_PREFIX, manifest.changes), (DESCRIPTION_PREFIX, manifest.description)] {
@@ -130,7 +130,7 @@ impl Repository {
 
     /// Removes a draft that is not wanted any more.
     pub async fn abandon(&self, draft: Draft) -> Result<(), Error> {
-        self.store.clear(&manifest::data_directory(draft.series, draft.manifest.saved.guid)).await
+        self.store.clear(&manifest::data_directory(draft.series, draft.manifest.entry.guid)).await
     }
 
     /// Removes the leftovers of killed runs from the series that get no more backups, for which `is_finished` returns
@@ -166,7 +166,7 @@ impl Repository {
                 Err(error) if error.kind() == ErrorKind::Invalid => error,
                 Err(error) => return Err(error),
             };
-            let error = basalt_runtime::chain(&base_error);
+            let error = basalt_runtime::error_chain(&base_error);
             tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can be based on this one");
             self.remove_streams(source.series, source.guid, &[CHANGES_PREFIX]).await?;
         }
@@ -214,7 +214,7 @@ impl Repository {
         let (store_result, load_old_result, load_new_result, compare_result) = tokio::join!(
             async { self.store_stream(&stream_name(source.guid, CHANGES_PREFIX), changes_reader, progress).await },
             async {
-                self.load_stream(&stream_name(base.saved.guid, DESCRIPTION_PREFIX), base.description, old_writer).await
+                self.load_stream(&stream_name(base.entry.guid, DESCRIPTION_PREFIX), base.description, old_writer).await
             },
             // The new description is read back from the store, because it may not fit into memory.
             async { self.load_stream(&stream_name(source.guid, DESCRIPTION_PREFIX), description, new_writer).await },
@@ -308,7 +308,7 @@ impl Repository {
 
     /// Counts the stored parts of one stream of a backup. `kind` is the stream's prefix.
     async fn count_parts(&self, series: VolumeId, manifest: &Manifest, kind: char) -> Result<usize, Error> {
-        let names = self.store.list(&manifest::data_directory(series, manifest.saved.guid)).await?;
+        let names = self.store.list(&manifest::data_directory(series, manifest.entry.guid)).await?;
         Ok(names.iter().filter(|name| name.starts_with(kind)).count())
     }
 

@@ -61,7 +61,7 @@ impl Bed {
             let volume = dir.path().join(format!("day{day}"));
             std::fs::create_dir(&volume).unwrap();
             match made.last() {
-                Some(before) => copy::volume(before, &volume, &[], &mut |_| {}).unwrap(),
+                Some(before) => copy::copy_volume(before, &volume, &[], &mut |_| {}).unwrap(),
                 None => {
                     std::fs::create_dir(volume.join("rootfs")).unwrap();
                     std::fs::write(volume.join("rootfs/large"), noise(size)).unwrap();
@@ -93,7 +93,7 @@ impl Bed {
         let at = Timestamp(MONDAY + day as u64 * DAY);
         let state = state(&self.days[day]);
         let subject = json!({"day": day});
-        Source { series: SERIES, guid: guid(day), at, state, subject }
+        Source { series: SERIES, guid: guid(day), taken_at: at, state, subject_description: subject }
     }
 
     async fn save(&self, repository: &Repository, day: usize) -> Result<(), Error> {
@@ -119,7 +119,7 @@ impl Bed {
         assert!(done.is_err() || total > 0 && read == total, "{read} of {total}");
         let made = self.store.volumes.open(id).await.unwrap();
         assert_eq!(made.is_some(), done.is_ok());
-        done.map(|()| made.unwrap().volume().to_owned())
+        done.map(|()| made.unwrap().volume_directory().to_owned())
     }
 
     /// All files of the target.
@@ -156,7 +156,7 @@ async fn each_state_comes_back() {
     assert!(saved[1..].iter().all(|saved| saved.base.is_some() && saved.bytes < 100_000), "{saved:?}");
     for (day, saved) in saved.iter().enumerate() {
         assert!(bed.restored(&repository, day).await.unwrap(), "day {day}");
-        assert_eq!(repository.read_manifest(SERIES, saved).await.unwrap().subject, json!({"day": day}));
+        assert_eq!(repository.read_manifest(SERIES, saved).await.unwrap().subject_description, json!({"day": day}));
     }
     assert_eq!(repository.list_series().await.unwrap(), [SERIES]);
     // What others build on stays until they go.
@@ -301,7 +301,7 @@ async fn backups_of_the_first_release_can_be_restored() {
         assert_eq!(std::fs::read_dir(root).unwrap().count(), 2);
     }
     let saved = repository.list_backups(SERIES).await.unwrap();
-    assert_eq!(repository.read_manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
+    assert_eq!(repository.read_manifest(SERIES, &saved[1]).await.unwrap().subject_description, json!({"day": 1}));
 }
 
 /// A store that becomes unreachable after this many calls. The last call may still have been executed.

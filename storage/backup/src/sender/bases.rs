@@ -8,7 +8,7 @@ use std::time::Duration;
 use basalt_model::keys::instance::BACKUPS_TARGET;
 use basalt_model::volume::Content;
 use basalt_model::{NodeId, SnapshotId, StateView, VolumeId};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
@@ -29,21 +29,21 @@ impl Sender {
         tree: &TreeView,
         series: VolumeId,
     ) -> Option<ChangedBlocks> {
-        let _guard = self.pools.lock(volume).lock_for_export().await;
+        let _guard = self.pools.volume_lock(volume).lock_for_export().await;
         tokio::select! {
             result = store.snapshots.changed_blocks(volume, snapshot, tree, series) => result.unwrap_or_else(|error| {
-                tracing::warn!(%volume, error = chain(&error), "cannot tell what has changed; reading the whole disk");
+                tracing::warn!(%volume, error = error_chain(&error), "cannot tell what has changed; reading the whole disk");
                 None
             }),
             // The lock is recalled when another operation needs the whole volume.
-            () = self.pools.lock(volume).wait_for_recall() => None,
+            () = self.pools.volume_lock(volume).wait_for_recall() => None,
         }
     }
 
     /// Makes the snapshots of a complete backup the bases of the next one.
     pub(super) async fn keep_bases(&self, key: &SeriesKey, id: SnapshotId) {
         let view = self.cluster.view();
-        let local_member = self.cluster.raft_status().me;
+        let local_member = self.cluster.raft_status().local_id;
         let Some(pending_backup) = PendingBackup::find(&view, key, id, local_member) else { return };
         // Each attached volume has a series of its own, whose id is derived from the instance's series.
         let volumes =
@@ -54,9 +54,9 @@ impl Sender {
             let volume = backup.volume;
             let store = view.pool_of(volume).and_then(|pool| self.pools.get(&pool).ok());
             let (Some(store), true) = (store, regular_disks.contains(&(volume, series))) else { continue };
-            let _guard = self.pools.lock(volume).read().await;
+            let _guard = self.pools.volume_lock(volume).read().await;
             if let Err(error) = store.snapshots.keep_base(volume, backup.id, series).await {
-                tracing::info!(%volume, error = chain(&error), "cannot keep a base; the next backup will read all data");
+                tracing::info!(%volume, error = error_chain(&error), "cannot keep a base; the next backup will read all data");
             }
         }
     }
@@ -72,10 +72,10 @@ impl Sender {
         let mut last_full_check = Instant::now();
         loop {
             let view = self.cluster.view();
-            let local_member = self.cluster.raft_status().me;
+            let local_member = self.cluster.raft_status().local_id;
             let started_at = Instant::now();
             let needed_bases: BTreeSet<_> = view
-                .series
+                .backup_series
                 .iter()
                 .flat_map(|(key, series)| backed_up_disks(&view, local_member, key, series.id))
                 .collect();
@@ -89,7 +89,7 @@ impl Sender {
                 if !checked_pools.contains(&pool)
                     && let Err(error) = store.snapshots.release_bases(&needed_bases).await
                 {
-                    tracing::warn!(%pool, error = chain(&error), "cannot release the bases of backups yet");
+                    tracing::warn!(%pool, error = error_chain(&error), "cannot release the bases of backups yet");
                 }
                 checked_pools.insert(pool);
             }

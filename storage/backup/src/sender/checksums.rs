@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_model::volume::Content;
 use basalt_model::{StateView, VolumeId};
 use basalt_pools::Pools;
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::Point;
 use basalt_storage::delta::{self, State};
 
@@ -18,20 +18,21 @@ pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: Volume
     }
     let Some(Ok(store)) = view.pool_of(volume).map(|pool| pools.get(&pool)) else { return };
     // A read lock cannot be used, because the snapshot of the backup is being removed at this time.
-    let _guard = pools.lock(volume).lock_for_export().await;
+    let _guard = pools.volume_lock(volume).lock_for_export().await;
     let tree = match store.snapshots.view(volume, Point::Now).await {
         Ok(tree) => Arc::new(tree),
         // The volume may just have been deleted.
         Err(error) => {
-            tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume");
+            tracing::debug!(%volume, error = error_chain(&error), "cannot inspect a volume");
             return;
         }
     };
     // The recall is another operation's request to release the export lock.
     if let Err(error) =
-        delta::cache_checksums_until(State { view: tree, is_live: true }, pools.lock(volume).wait_for_recall()).await
+        delta::cache_checksums_until(State { view: tree, is_live: true }, pools.volume_lock(volume).wait_for_recall())
+            .await
     {
-        tracing::info!(%volume, error = chain(&error), "cannot store checksums; the next backup will read all data");
+        tracing::info!(%volume, error = error_chain(&error), "cannot store checksums; the next backup will read all data");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Conformance test for implementations of [`ObjectStore`].
 
 use basalt_storage::ErrorKind;
-use basalt_storage::testing::{kind as error_kind, ok};
+use basalt_storage::testing::{error_kind, ok};
 use bytes::Bytes;
 
 use crate::store::{MAX_OBJECT_SIZE, ObjectStore};

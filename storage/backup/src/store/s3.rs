@@ -20,7 +20,7 @@ use basalt_remote::fetch::{Fetcher, ServerAccess};
 use basalt_remote::pool::ConnectionPool;
 use basalt_remote::proxy::Proxies;
 use basalt_remote::url::Url;
-use basalt_runtime::{chain, spawn_blocking};
+use basalt_runtime::{error_chain, spawn_blocking};
 use basalt_storage::Error as StorageError;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -119,7 +119,7 @@ impl S3Client {
         Ok(ServerAccess {
             // No certificate is pinned, so any certificate of a trusted authority is accepted.
             tls: self.fetcher.tls_config("").await?,
-            allowed: allowed_addresses,
+            allowed_networks: allowed_addresses,
             proxies: Proxies::from_config(&view.config),
             policy: Default::default(),
         })
@@ -139,8 +139,8 @@ impl BucketStore {
 
     async fn send_once(&self, method: &Method, url: String, upload: Option<&Upload>) -> Result<Bytes, StorageError> {
         let to_storage_error = |error: Error| match error {
-            Error::Unreachable { .. } | Error::InvalidResponse { .. } => self.transient_error(chain(&error)),
-            error => self.invalid_error(chain(&error)),
+            Error::Unreachable { .. } | Error::InvalidResponse { .. } => self.transient_error(error_chain(&error)),
+            error => self.invalid_error(error_chain(&error)),
         };
         let url = Url::parse(&url).map_err(to_storage_error)?;
         let access = self.client.server_access().await.map_err(to_storage_error)?;
@@ -164,11 +164,11 @@ impl BucketStore {
 
     fn transient_error(&self, reason: impl Into<String>) -> StorageError {
         let location = format!("bucket {}", self.bucket.name());
-        StorageError::Host { place: location, step: "ask the store".into(), source: reason.into().into() }
+        StorageError::Host { location, step: "ask the store".into(), source: reason.into().into() }
     }
 
     fn invalid_error(&self, reason: String) -> StorageError {
-        StorageError::Invalid { what: format!("bucket {}", self.bucket.name()), why: reason }
+        StorageError::Invalid { object: format!("bucket {}", self.bucket.name()), why: reason }
     }
 
     /// Converts an error response of the store, whose body is XML.
@@ -182,9 +182,9 @@ impl BucketStore {
         let subject = format!("bucket {}", self.bucket.name());
         let reason = format!("the object store returned {status}: {message}");
         match status {
-            StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what: subject },
+            StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { object: subject },
             _ if status == StatusCode::INSUFFICIENT_STORAGE || code.ends_with("QuotaExceeded") => {
-                StorageError::NoSpace { place: subject, step: "store backup".into(), source: reason.into() }
+                StorageError::NoSpace { location: subject, step: "store backup".into(), source: reason.into() }
             }
             StatusCode::NOT_IMPLEMENTED => self.invalid_error(reason),
             StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.transient_error(reason),
@@ -253,7 +253,7 @@ fn key_prefix(config: &Config) -> Result<String, StorageError> {
 
 /// Returns the bucket that a configuration names.
 fn configured_bucket(config: &Config) -> Result<Bucket, StorageError> {
-    let invalid_error = |reason: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why: reason };
+    let invalid_error = |reason: String| StorageError::Invalid { object: keys::S3_ENDPOINT.name().into(), why: reason };
     let endpoint = keys::S3_ENDPOINT.of(config);
     let name = keys::S3_BUCKET.of(config);
     let endpoint = endpoint.unwrap_or_default();

@@ -19,14 +19,14 @@ pub(super) async fn read_key(directory: &Path, name: &BackupTargetName) -> Resul
     let remedy = "create it with `basalt backup key`, and copy it to all members";
     let (path, text) = read(directory, format!("{name}.key"), remedy).await?;
     let reason = "is not a key: expected 64 hexadecimal digits, as written by `basalt backup key`";
-    Key::parse(&text).map_err(|_| Error::Invalid { what: path, why: reason.into() })
+    Key::parse(&text).map_err(|_| Error::Invalid { object: path, why: reason.into() })
 }
 
 /// Reads the login for the store of a target.
 pub(super) async fn read_login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
     let remedy = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
     let (path, text) = read(directory, format!("{name}.s3"), remedy).await?;
-    Login::parse(&text).map_err(|reason| Error::Invalid { what: path, why: reason })
+    Login::parse(&text).map_err(|reason| Error::Invalid { object: path, why: reason })
 }
 
 /// Returns the path of a file, and its text. `remedy` is the advice in the error if the file is missing.
@@ -40,7 +40,7 @@ async fn read(directory: &Path, name: String, remedy: &str) -> Result<(String, S
         file.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
         Ok((mode, basalt_runtime::fs::decode_text(&bytes)?))
     });
-    let invalid_error = |reason: String| Error::Invalid { what: path_text.clone(), why: reason };
+    let invalid_error = |reason: String| Error::Invalid { object: path_text.clone(), why: reason };
     match read_task.await? {
         Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid_error("is readable by other users: `chmod 600` it".into())),
         Ok((_, text)) => Ok((path_text, text)),

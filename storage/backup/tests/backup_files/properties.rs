@@ -22,7 +22,7 @@ const LABEL: &[u8] = b"system_u:object_r:etc_t:s0\0";
 
 async fn shell(directory: &Path, script: &str) -> String {
     let script = format!("cd '{}'; {script}", directory.display());
-    HostRunner.run(Invocation::new("sh").args(["-ec", &script])).await.unwrap().text()
+    HostRunner.run(Invocation::new("sh").args(["-ec", &script])).await.unwrap().stdout_text()
 }
 
 async fn empty(store: &Store) -> VolumeId {
@@ -86,7 +86,7 @@ async fn flags_and_labels_are_preserved() {
     let describe = async |volume, point| {
         let tree = Tree::open(&view(&store, volume, point).await.root()).unwrap();
         let found = flags.map(|(path, _)| (path, tree.node(path).unwrap().flags().unwrap()));
-        (found, tree.node("log").unwrap().xattr("security.selinux").unwrap(), tree.stat("link").unwrap().links)
+        (found, tree.node("log").unwrap().xattr("security.selinux").unwrap(), tree.stat("link").unwrap().link_count)
     };
 
     let taken = snapshot();
@@ -166,7 +166,7 @@ async fn check_subvolumes(btrfs: &Store, directories: &Store) {
     delta::describe(state(btrfs, source).await, &mut description).await.unwrap();
     let mut differences = Vec::new();
     let restored = state(directories, flat).await;
-    delta::send_changes(ReceiverContent::Original(&mut description.as_slice()), &restored, &mut differences)
+    delta::send_changes(ReceiverContent::DescribedOriginal(&mut description.as_slice()), &restored, &mut differences)
         .await
         .unwrap();
     assert!(differences.is_empty());

@@ -54,7 +54,7 @@ impl Blocklist for Ceph {
                 None => {
                     let source = format!("{address} is not in the blocklist").into();
                     return Err(Error::Host {
-                        place: self.link.error_context.clone(),
+                        location: self.link.error_context.clone(),
                         step: "fence client".into(),
                         source,
                     });

@@ -1,6 +1,6 @@
 //! The OSD pool: its creation, its ownership marker, and its capacity.
 
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::{Error, Space};
 use serde::Deserialize;
 
@@ -36,7 +36,7 @@ pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
 pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
     let owner = ceph.marker_text.as_str();
     let marker = match read_marker(ceph).await {
-        Err(error) if is_new && is_missing_osd_pool(&chain(&error)) => create(ceph).await.map(|()| None)?,
+        Err(error) if is_new && is_missing_osd_pool(&error_chain(&error)) => create(ceph).await.map(|()| None)?,
         marker => marker?,
     };
     let refusal = |reason: &str| {
@@ -67,7 +67,7 @@ async fn create(ceph: &Ceph) -> Result<(), Error> {
     let pool = &ceph.settings.osd_pool;
     let placement_groups = ceph.settings.placement_groups.to_string();
     match ceph.run("create OSD pool", ceph.ceph_command(&["osd", "pool", "create", pool, &placement_groups])).await {
-        Err(error) if chain(&error).contains("EACCES") => {
+        Err(error) if error_chain(&error).contains("EACCES") => {
             let reason = format!(
                 "OSD pool {pool} does not exist, and client.{} may not create it: run `ceph osd pool create {pool}` and \
                  `rbd pool init {pool}`",

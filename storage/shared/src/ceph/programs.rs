@@ -19,7 +19,7 @@ impl Ceph {
         Invocation::new(program)
             .args(["--conf", &self.settings.config_file, "--id", &self.settings.user])
             .args(timeouts.map(|option| format!("--{option}={REQUEST_TIMEOUT_SECS}")))
-            .deadline(SHORT_DEADLINE)
+            .time_limit(SHORT_DEADLINE)
     }
 
     pub(super) fn rbd_command(&self, args: &[&str]) -> Invocation {
@@ -68,10 +68,10 @@ impl Ceph {
             }
             error if is_connection_failure(error.stderr()) => {
                 let step = format!("cannot connect to Ceph: check {config_file} and the keyring of client.{user}");
-                Error::Host { place: error_context, step, source: error.stderr().trim().into() }
+                Error::Host { location: error_context, step, source: error.stderr().trim().into() }
             }
             error if error.stderr().contains("still has watchers") => {
-                Error::Busy { what: format!("{error_context} ({step})"), why: "a client has the image open".into() }
+                Error::Busy { object: format!("{error_context} ({step})"), why: "a client has the image open".into() }
             }
             error => Error::exec(error_context, step, error),
         }

@@ -51,6 +51,6 @@ impl KernelClient for Ceph {
             result => result,
         };
         let output = result.map_err(|error| Error::exec(&self.link.error_context, "map image", error))?;
-        Ok(output.text().trim().to_owned())
+        Ok(output.stdout_text().trim().to_owned())
     }
 }

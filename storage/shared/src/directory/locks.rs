@@ -10,7 +10,7 @@
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use basalt_runtime::{Backoff, chain};
+use basalt_runtime::{Backoff, error_chain};
 use basalt_storage::Error;
 use serde_json::json;
 
@@ -30,8 +30,8 @@ impl Directory {
         let script = r#"qemu-img convert -n --target-image-opts "json:$1" driver=null-co,size=512"#;
         let file = json!({ "driver": "file", "filename": image_path(image, None), "locking": "on" });
         let node = json!({ "driver": "raw", "size": 512, "file": file }).to_string();
-        match self.run("test lock", self.pool_command(script, &[&node]).deadline(OPEN_TIMEOUT)).await {
-            Err(error) if chain(&error).contains("Is another process using the image") => Ok(true),
+        match self.run("test lock", self.pool_command(script, &[&node]).time_limit(OPEN_TIMEOUT)).await {
+            Err(error) if error_chain(&error).contains("Is another process using the image") => Ok(true),
             result => result.map(|_| false),
         }
     }
@@ -53,7 +53,7 @@ impl FileLocks for Directory {
                     let reason = "its former holder still has a lock on it: turn that host off, or disconnect it from the \
                                file server";
                     return Err(Error::Busy {
-                        what: format!("{}: image {image}", self.link.error_context),
+                        object: format!("{}: image {image}", self.link.error_context),
                         why: reason.into(),
                     });
                 }

@@ -21,7 +21,7 @@ const WRONG_MARKER_EXIT_CODE: i32 = 70;
 /// Returns a command that ends at its first failure. Paths and names are arguments, never a part of the script.
 pub(super) fn shell_command(script: &str, args: &[&str]) -> Invocation {
     let command = Invocation::new("sh").args(["-ec", &format!("umask 077; {script}"), "sh"]);
-    command.args(args.iter().copied()).env("LC_ALL", "C").deadline(SHORT_DEADLINE)
+    command.args(args.iter().copied()).env("LC_ALL", "C").time_limit(SHORT_DEADLINE)
 }
 
 impl Directory {
@@ -91,7 +91,7 @@ impl Directory {
     pub(super) fn missing_marker_error(&self) -> Error {
         let step = format!("cannot find this pool's marker {}/owner", self.root());
         let source = "check that the directory is mounted, from the same export as on the other members".into();
-        Error::Host { place: self.link.error_context.clone(), step, source }
+        Error::Host { location: self.link.error_context.clone(), step, source }
     }
 
     /// Returns the text in the marker, if there is one.

@@ -22,14 +22,14 @@ impl Export<'_> {
     }
 
     /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
-    pub(crate) async fn format(&self) -> Result<(), Error> {
+    pub(crate) async fn format_ext4(&self) -> Result<(), Error> {
         // `-T default` selects the parameters of a large file system, because the volume may grow.
         let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
             "-E",
             "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
             &path_text(&self.fuse_file()),
         ]);
-        self.backend.run_on_host("create file system", command.deadline(LONG_DEADLINE)).await
+        self.backend.run_on_host("create file system", command.time_limit(LONG_DEADLINE)).await
     }
 
     /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
@@ -39,7 +39,7 @@ impl Export<'_> {
         match self
             .backend
             .runner()
-            .run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG_DEADLINE))
+            .run(Invocation::new("e2fsck").args(["-f", "-p", &file]).time_limit(LONG_DEADLINE))
             .await
         {
             // Exit code 1 means that errors were corrected, such as files that were deleted while they were open.
@@ -48,7 +48,7 @@ impl Export<'_> {
             }
             Ok(_) | Err(_) => {}
         }
-        self.backend.run_on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG_DEADLINE)).await
+        self.backend.run_on_host(step, Invocation::new("resize2fs").arg(file).time_limit(LONG_DEADLINE)).await
     }
 
     pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
@@ -77,7 +77,7 @@ impl Export<'_> {
     async fn mount_device(&self, device: &str, options: &str) -> Result<(), Error> {
         let command =
             Invocation::new("mount").args(["-t", "ext4", "-o", options, device, &path_text(&self.volume_directory)]);
-        self.backend.run_on_host(MOUNT_STEP, command.deadline(LONG_DEADLINE)).await
+        self.backend.run_on_host(MOUNT_STEP, command.time_limit(LONG_DEADLINE)).await
     }
 
     /// Mounts the loop device that a container still uses, and returns whether there is one. With a second loop device,
@@ -93,7 +93,7 @@ impl Export<'_> {
             options,
             &path_text(&self.volume_directory),
         ];
-        match self.backend.runner().run(Invocation::new("sh").args(args).deadline(LONG_DEADLINE)).await {
+        match self.backend.runner().run(Invocation::new("sh").args(args).time_limit(LONG_DEADLINE)).await {
             Ok(_) => self.release_loop_devices().await.map(|()| true),
             Err(error) if error.exit_code() == Some(LOOP_GONE_EXIT_CODE) => Ok(false),
             Err(error) => Err(Error::exec(self.backend.error_context(), MOUNT_STEP, error)),
@@ -135,7 +135,7 @@ impl Export<'_> {
     pub(crate) async fn set_frozen(&self, is_frozen: bool) -> Result<(), Error> {
         let option = if is_frozen { "--freeze" } else { "--unfreeze" };
         let command =
-            Invocation::new("fsfreeze").args([option, &path_text(&self.volume_directory)]).deadline(LONG_DEADLINE);
+            Invocation::new("fsfreeze").args([option, &path_text(&self.volume_directory)]).time_limit(LONG_DEADLINE);
         self.backend.run_on_host("freeze or thaw file system", command).await
     }
 
@@ -145,7 +145,10 @@ impl Export<'_> {
         }
         let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
         self.backend
-            .run_on_host("unmount file system", command.arg(path_text(&self.volume_directory)).deadline(LONG_DEADLINE))
+            .run_on_host(
+                "unmount file system",
+                command.arg(path_text(&self.volume_directory)).time_limit(LONG_DEADLINE),
+            )
             .await?;
         // This also removes the mount from other namespaces, and makes writes through an old path fail.
         fs::remove_dir(&self.volume_directory).map_err(|error| self.backend.io_error("remove mount point", error))
@@ -158,7 +161,7 @@ fn loop_setting(device: &str, name: &str) -> String {
 }
 
 pub(crate) fn is_mount_point(path: &Path) -> bool {
-    mount(path).is_some()
+    find_mount(path).is_some()
 }
 
 pub(crate) struct Mount {
@@ -166,7 +169,7 @@ pub(crate) struct Mount {
 }
 
 /// Returns what is mounted at a path, without accessing it.
-pub(crate) fn mount(path: &Path) -> Option<Mount> {
+pub(crate) fn find_mount(path: &Path) -> Option<Mount> {
     let escaped_path = path_text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
     let mounts = fs::read("/proc/self/mounts").ok()?;
     String::from_utf8_lossy(&mounts).lines().find_map(|line| {

@@ -12,7 +12,7 @@ async fn ports() {
     let bed = Bed::with_manager();
     let store = bed.host(1).open().await;
     let image = testing::image(&bed.hosts.directory.path().join("images")).await.unwrap();
-    testing::conformance(&Subject { store, image, contents: true, quotas: true }).await;
+    testing::conformance(&Subject { store, image, unpacks_image_content: true, supports_quotas: true }).await;
     assert_eq!(bed.images(), 0, "{}", bed.ceph.run("rbd ls -l p"));
 }
 

@@ -40,7 +40,7 @@ async fn a_former_holder_that_wakes_up_changes_nothing() {
     }
     // It still believes that it is the holder.
     let refused = old.snapshots.restore(id, snapshot).await;
-    assert!(matches!(refused, Err(Error::Epoch { found: Epoch(2), .. })), "{refused:?}");
+    assert!(matches!(refused, Err(Error::EpochMismatch { found: Epoch(2), .. })), "{refused:?}");
     assert_eq!(old.volumes.destroy(id).await.unwrap_err().kind(), ErrorKind::Busy);
     a.set(id, Custody::None);
     a.set(quiet, Custody::Discard(Epoch(1)));

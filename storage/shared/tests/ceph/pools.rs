@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use basalt_facility::{ceph, require};
 use basalt_model::Epoch;
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use basalt_storage::testing::make_container_volume;
 use basalt_storage::{BuildStart, Content, ErrorKind, NewVolume, Origin};
 use uuid::Uuid;
@@ -17,7 +17,7 @@ use crate::bed::{Host, id, signal};
 async fn pools_of_others_are_refused_and_never_changed() {
     require!(ceph::missing());
     let bed = Bed::start();
-    let refusal = async |host: Host| chain(&host.try_open().await.unwrap_err());
+    let refusal = async |host: Host| error_chain(&host.try_open().await.unwrap_err());
     bed.ceph.run("rbd create p/incus_p --size 0");
     assert!(refusal(bed.host(1)).await.contains("belongs to Incus or LXD"));
     bed.ceph.run("rbd mv p/incus_p p/other");
@@ -60,10 +60,10 @@ async fn calls_fail_at_once_while_ceph_does_not_respond() {
     let make = async |id| make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await;
     make(first).await.unwrap();
     bed.ceph.suspend_osd(true);
-    assert!(chain(&make(id()).await.unwrap_err()).contains("pool shared: Ceph does not respond"));
+    assert!(error_chain(&make(id()).await.unwrap_err()).contains("pool shared: Ceph does not respond"));
     let begun = Instant::now();
     make(id()).await.unwrap_err();
-    assert!(store.volumes.find(first).await.unwrap().unwrap().complete);
+    assert!(store.volumes.find(first).await.unwrap().unwrap().is_complete);
     assert!(store.volumes.fault().await.unwrap().is_some());
     assert!(begun.elapsed() < Duration::from_secs(10), "a call has waited for the timeout");
     bed.ceph.suspend_osd(false);

@@ -64,7 +64,7 @@ fn parents_are_inside_the_guest() {
     assert_eq!(directory.entry(OsStr::new("d")).unwrap().attributes().mode, 0o1777);
     assert!(directory.rename(&name, &directory, OsStr::new("d"), false).is_err());
     directory.hard_link(&name, &directory, OsStr::new("second")).unwrap();
-    assert_eq!(directory.entry(OsStr::new("second")).unwrap().attributes().links, 2);
+    assert_eq!(directory.entry(OsStr::new("second")).unwrap().attributes().link_count, 2);
     directory.rename(&name, &directory, OsStr::new("second"), true).unwrap();
     directory.rmdir(OsStr::new("d")).unwrap();
     assert_eq!(std::fs::read_to_string(dir.path().join("outside")).unwrap(), "secret");
@@ -116,7 +116,7 @@ fn replacing_a_directory_does_not_open_the_host() {
                 assert_eq!(text, "the guest's");
             }
             if let Ok((directory, _)) = chroot.open_parent(Path::new("a/x")) {
-                let here = directory.node().attributes().identity;
+                let here = directory.node().attributes().device_and_inode;
                 assert_ne!(here, chroot_parent(dir.path()), "it left the guest");
             }
         }

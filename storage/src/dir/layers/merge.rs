@@ -11,7 +11,7 @@ use std::path::Path;
 
 use basalt_layers::{Chain, Format, Layer, MAX_LAYERS, VolumeChains, merge_into_top};
 use basalt_model::VolumeId;
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use tokio::runtime::Handle;
 
 use super::copy_file;
@@ -26,7 +26,9 @@ impl Inner {
             match self.merge_once(id) {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(error) => return tracing::warn!(volume = %id, error = chain(&error), "cannot merge disk layers"),
+                Err(error) => {
+                    return tracing::warn!(volume = %id, error = error_chain(&error), "cannot merge disk layers");
+                }
             }
         }
     }
@@ -41,7 +43,7 @@ impl Inner {
 
     /// Performs the next worthwhile merge. Returns `false` if nothing was merged.
     fn merge_once(&self, id: VolumeId) -> Result<bool, Error> {
-        if !self.read_stamp(id)?.is_some_and(|stamp| stamp.layered) {
+        if !self.read_stamp(id)?.is_some_and(|stamp| stamp.is_layered) {
             return Ok(false);
         }
         let io_error = |error| self.io_error("merge layers", error);
@@ -55,19 +57,20 @@ impl Inner {
         let layers = chains[index].layers();
         let old_layers = &layers[..range.end];
         // Filling the pool would pause running guests.
-        if reserve::spare_bytes_blocking(&self.base).map_err(io_error)?
+        if reserve::bytes_above_reserve_blocking(&self.pool_directory).map_err(io_error)?
             < measured_chains.allocated_bytes(&old_layers[range.start..])
         {
             return Err(io_error(std::io::ErrorKind::StorageFull.into()));
         }
         let Some(source) = Chain::from_layers(directory, old_layers) else { return Ok(false) };
         let temp = self.temp_directory()?;
-        let merged_layer = Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.size);
-        let merge_chain = Chain { directory: temp.path.clone(), lower: old_layers.to_vec(), top: merged_layer };
+        let merged_layer =
+            Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.virtual_size);
+        let merge_chain = Chain { directory: temp.path.clone(), lower_layers: old_layers.to_vec(), top: merged_layer };
         if merged_layer.format == Format::Raw {
             let export = self.export_chain(&source, false)?;
             drop(guard);
-            copy_file(&export.file, &merge_chain.path(&merged_layer), merged_layer.size).map_err(io_error)?;
+            copy_file(&export.file, &merge_chain.path(&merged_layer), merged_layer.virtual_size).map_err(io_error)?;
         } else {
             old_layers
                 .iter()
@@ -118,7 +121,7 @@ impl Inner {
 
     /// The chain of a volume, followed by those of its snapshots that have one.
     fn read_chains(&self, id: VolumeId) -> Result<Vec<Chain>, Error> {
-        let snapshots = self.list_snapshot_stamps(id)?.into_iter().filter(|stamp| stamp.layered);
+        let snapshots = self.list_snapshot_stamps(id)?.into_iter().filter(|stamp| stamp.is_layered);
         let points = [Point::Now].into_iter().chain(snapshots.map(|stamp| Point::Snapshot(stamp.snapshot)));
         points.map(|point| self.read_chain(&self.find_state_directory(id, point)?.directory)).collect()
     }

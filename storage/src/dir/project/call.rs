@@ -60,11 +60,11 @@ fn attributes(file: impl AsFd) -> io::Result<Attributes> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Quota {
     /// Bytes in use.
-    pub(super) used: u64,
+    pub(super) used_bytes: u64,
     /// Number of inodes in use.
-    pub(super) files: u64,
+    pub(super) inode_count: u64,
     /// Hard limit in bytes; 0 for no limit.
-    pub(super) limit: u64,
+    pub(super) limit_bytes: u64,
 }
 
 /// The quota of a project on the file system of an open file.
@@ -74,9 +74,9 @@ pub(super) fn quota(file: impl AsFd, project: u32) -> io::Result<Quota> {
         // XFS reports a project without usage or limits as missing.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Quota::default()),
         result => result.map(|()| Quota {
-            used: dqblk.dqb_curspace,
-            files: dqblk.dqb_curinodes,
-            limit: dqblk.dqb_bhardlimit.saturating_mul(1024),
+            used_bytes: dqblk.dqb_curspace,
+            inode_count: dqblk.dqb_curinodes,
+            limit_bytes: dqblk.dqb_bhardlimit.saturating_mul(1024),
         }),
     }
 }

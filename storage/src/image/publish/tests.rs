@@ -64,7 +64,8 @@ fn shown(root: &Path) -> Vec<String> {
             NodeKind::Symlink => format!("{:?}", node.link_target()?),
             _ => String::new(),
         };
-        let mut xattrs: Vec<_> = node.xattrs()?.into_iter().map(|name| (node.xattr(&name).unwrap(), name)).collect();
+        let mut xattrs: Vec<_> =
+            node.xattr_names()?.into_iter().map(|name| (node.xattr(&name).unwrap(), name)).collect();
         xattrs.sort();
         let size = if found.kind == NodeKind::File { found.size } else { 0 };
         let owner = (found.uid, found.gid);
@@ -147,7 +148,7 @@ async fn ids_are_the_guests_own() {
     let plain = publish(None).await;
     shift::shift(&from.join("rootfs"), 1_000_000, 65_536).await.unwrap();
     let map = shift::finish_interrupted(&from.join("rootfs")).unwrap();
-    assert_eq!(map.unwrap().base, 1_000_000);
+    assert_eq!(map.unwrap().first_host_id, 1_000_000);
     let shifted = publish(map).await;
     assert_eq!(shifted.fingerprint, plain.fingerprint, "the same bytes");
 }

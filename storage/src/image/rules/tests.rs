@@ -20,7 +20,7 @@ fn member(path: &[u8], kind: u8, link: &[u8], size: u64) -> Member {
 }
 
 fn admit(rules: &mut Rules, path: &str, kind: u8, link: &str) -> Result<Action, Refusal> {
-    rules.admit(ImagePart::Root, &member(path.as_bytes(), kind, link.as_bytes(), 0))
+    rules.check_entry(ImagePart::Root, &member(path.as_bytes(), kind, link.as_bytes(), 0))
 }
 
 fn rules() -> Rules {
@@ -30,7 +30,8 @@ fn rules() -> Rules {
 #[test]
 fn members_are_mapped_to_paths() {
     let mut unified = rules();
-    let mut at = |path: &str, kind| unified.admit(ImagePart::Unified, &member(path.as_bytes(), kind, b"x", 0)).unwrap();
+    let mut at =
+        |path: &str, kind| unified.check_entry(ImagePart::Unified, &member(path.as_bytes(), kind, b"x", 0)).unwrap();
     assert_eq!(at("./metadata.yaml", b'0'), Action::Metadata);
     assert_eq!(at("rootfs/", b'5'), Action::Dir("rootfs".into()));
     assert_eq!(at("./rootfs//etc/./x", b'0'), Action::File("rootfs/etc/x".into()));
@@ -45,7 +46,7 @@ fn members_are_mapped_to_paths() {
     let mut split = rules();
     assert_eq!(admit(&mut split, "./", b'5', ""), Ok(Action::Dir("rootfs".into())));
     assert_eq!(admit(&mut split, "metadata.yaml", b'0', ""), Ok(Action::File("rootfs/metadata.yaml".into())));
-    let expect = Action::HardLink { path: "rootfs/h".into(), existing: "rootfs/metadata.yaml".into() };
+    let expect = Action::HardLink { path: "rootfs/h".into(), existing_path: "rootfs/metadata.yaml".into() };
     assert_eq!(admit(&mut split, "h", b'1', "./metadata.yaml"), Ok(expect));
 }
 
@@ -64,7 +65,7 @@ fn what_is_refused() {
     ] {
         assert!(admit(&mut rules(), path, kind, link).is_err(), "{path} -> {link}");
     }
-    let mut deep = Rules::new(Limits { depth: 20, ..Limits::default() }, 1);
+    let mut deep = Rules::new(Limits { max_depth: 20, ..Limits::default() }, 1);
     assert!(admit(&mut deep, &long, b'5', "").is_err());
 }
 
@@ -96,8 +97,8 @@ fn the_root_is_a_directory() {
     for (part, path) in [(ImagePart::Root, "./"), (ImagePart::Unified, "rootfs"), (ImagePart::Unified, "templates")] {
         for kind in *b"01236" {
             let mut rules = rules();
-            rules.admit(part, &member(path.as_bytes(), b'5', b"", 0)).unwrap();
-            assert!(rules.admit(part, &member(path.as_bytes(), kind, b"/", 0)).is_err(), "{path} of type {kind}");
+            rules.check_entry(part, &member(path.as_bytes(), b'5', b"", 0)).unwrap();
+            assert!(rules.check_entry(part, &member(path.as_bytes(), kind, b"/", 0)).is_err(), "{path} of type {kind}");
         }
     }
 }
@@ -105,26 +106,26 @@ fn the_root_is_a_directory() {
 #[test]
 fn hard_links_stay_in_their_tree() {
     let mut rules = rules();
-    rules.admit(ImagePart::Unified, &member(b"metadata.yaml", b'0', b"", 0)).unwrap();
-    rules.admit(ImagePart::Unified, &member(b"templates/t", b'0', b"", 0)).unwrap();
+    rules.check_entry(ImagePart::Unified, &member(b"metadata.yaml", b'0', b"", 0)).unwrap();
+    rules.check_entry(ImagePart::Unified, &member(b"templates/t", b'0', b"", 0)).unwrap();
     for link in [&b"metadata.yaml"[..], b"templates/t"] {
-        assert!(rules.admit(ImagePart::Unified, &member(b"rootfs/h", b'1', link, 0)).is_err());
+        assert!(rules.check_entry(ImagePart::Unified, &member(b"rootfs/h", b'1', link, 0)).is_err());
     }
-    assert!(rules.admit(ImagePart::Unified, &member(b"templates/l", b'2', b"/etc/shadow", 0)).is_err());
-    assert!(rules.admit(ImagePart::Unified, &member(b"templates/l", b'1', b"templates/t", 0)).is_ok());
+    assert!(rules.check_entry(ImagePart::Unified, &member(b"templates/l", b'2', b"/etc/shadow", 0)).is_err());
+    assert!(rules.check_entry(ImagePart::Unified, &member(b"templates/l", b'1', b"templates/t", 0)).is_ok());
 }
 
 #[test]
 fn bombs() {
-    let limits = Limits { entries: 2, ..Limits::default() };
+    let limits = Limits { max_entries: 2, ..Limits::default() };
     let mut few = Rules::new(limits, 1);
     admit(&mut few, "a", b'0', "").unwrap();
     admit(&mut few, "b", b'0', "").unwrap();
-    assert_eq!(admit(&mut few, "c", b'0', ""), Err(Refusal::TooMany(2)));
-    let limits = Limits { ratio: 10, ratio_floor: 50, bytes: 500, ..Limits::default() };
+    assert_eq!(admit(&mut few, "c", b'0', ""), Err(Refusal::TooManyEntries(2)));
+    let limits = Limits { max_compression_ratio: 10, ratio_exempt_bytes: 50, max_bytes: 500, ..Limits::default() };
     let mut dense = Rules::new(limits, 10);
-    dense.admit(ImagePart::Root, &member(b"a", b'0', b"", 60)).unwrap();
-    assert_eq!(dense.admit(ImagePart::Root, &member(b"b", b'0', b"", 41)), Err(Refusal::TooLarge(100)));
+    dense.check_entry(ImagePart::Root, &member(b"a", b'0', b"", 60)).unwrap();
+    assert_eq!(dense.check_entry(ImagePart::Root, &member(b"b", b'0', b"", 41)), Err(Refusal::TooLarge(100)));
     let mut full = Rules::new(limits, 1000);
-    assert_eq!(full.admit(ImagePart::Root, &member(b"b", b'0', b"", 501)), Err(Refusal::NoSpace(500)));
+    assert_eq!(full.check_entry(ImagePart::Root, &member(b"b", b'0', b"", 501)), Err(Refusal::NoSpace(500)));
 }

@@ -24,7 +24,7 @@ fn members_and_their_bytes() {
     let second = reader.next_member().unwrap().unwrap();
     let mut sum = 0;
     reader
-        .data(&second, &mut |offset, run| {
+        .for_each_data_chunk(&second, &mut |offset, run| {
             assert_eq!(offset, sum);
             sum += run.len() as u64;
             Ok(())

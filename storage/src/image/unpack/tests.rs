@@ -88,7 +88,7 @@ impl Place {
         if let (Some(path), Some(bytes)) = (&files.rootfs, rootfs) {
             std::fs::write(path, bytes).unwrap();
         }
-        let limits = Limits { bytes: 64 << 20, ..Limits::default() };
+        let limits = Limits { max_bytes: 64 << 20, ..Limits::default() };
         let into = self.directory();
         let progress = Progress::new();
         let job = UnpackJob { error_context: "pool test", files: &files, target: &into, limits, progress: &progress };
@@ -371,7 +371,7 @@ proptest! {
     fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..3000)) {
         let mut reader = super::super::tarball::TarReader::new(bytes.as_slice());
         while let Ok(Some(member)) = reader.next_member() {
-            let _ = reader.data(&member, &mut |_, _| Ok(()));
+            let _ = reader.for_each_data_chunk(&member, &mut |_, _| Ok(()));
         }
     }
 }

@@ -105,7 +105,7 @@ const SPLIT_ARCHIVES: &[(&str, &str)] = &[
 async fn sh(directory: &Path, out: &Path, script: &str) -> String {
     let command = Invocation::new("sh").args(["-ec", script]).directory(directory);
     let command = command.env("OUT", out.to_string_lossy()).env("ALL", ALL_PARTS);
-    HostRunner.run(command).await.unwrap_or_else(|error| panic!("{script}: {error}")).text()
+    HostRunner.run(command).await.unwrap_or_else(|error| panic!("{script}: {error}")).stdout_text()
 }
 
 /// Describes each file of a tree with the attributes that an image preserves. Omits the times of directories, which the
@@ -155,7 +155,7 @@ async fn check_accepted(script: &str, is_split: bool) -> Result<(), Error> {
     let expected = if script.contains("riscv64") { ("riscv64", None) } else { ("x86_64", Some("22.10")) };
     assert_eq!((info.architecture.as_str(), info.properties.get("release").map(String::as_str)), expected, "{script}");
     let files: ImageFiles = store.get(&info.fingerprint).await.unwrap().unwrap();
-    let limits = Limits { bytes: 256 << 20, ..Limits::default() };
+    let limits = Limits { max_bytes: 256 << 20, ..Limits::default() };
     let job = UnpackJob {
         error_context: "pool test",
         files: &files,

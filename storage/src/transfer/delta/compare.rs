@@ -38,25 +38,31 @@ pub(super) fn write_changes(
     // The receiver has nothing, or a state that the sender also has as a tree, or content that it describes.
     let mut out = match receiver {
         ReceiverState::Nothing => Writer::new(blocks),
-        ReceiverState::Tree(_) | ReceiverState::Described(_) => Writer::holding(blocks),
+        ReceiverState::Tree(_) | ReceiverState::Described(_) => Writer::new_held_back(blocks),
     };
     let view = &state.view;
     // Translates the host's user and group ids to those of the guest.
     let ids = Unshift::of(view.id_map());
-    let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, must_be_complete: !state.is_live };
+    let packer = Packer {
+        out: &mut out,
+        id_translation: ids,
+        first_links: HashMap::new(),
+        entry_count: 0,
+        must_be_complete: !state.is_live,
+    };
     let checksum_cache = match &receiver {
-        ReceiverState::Described(_) => own_checksums.unwrap_or_else(|| ChecksumCache::open(view.volume())),
+        ReceiverState::Described(_) => own_checksums.unwrap_or_else(|| ChecksumCache::open(view.volume_directory())),
         ReceiverState::Nothing | ReceiverState::Tree(_) => ChecksumCache::NOTHING,
     };
     let mut comparison = Comparison { packer, receiver, checksum_cache, unreported_bytes: 0, entry_counts: Vec::new() };
-    Tree::open(view.volume())?.walk(&mut |path, node, visit| {
+    Tree::open(view.volume_directory())?.walk(&mut |path, node, visit| {
         if is_stamp_or_disk(path) { Ok(()) } else { comparison.visit(path, node, visit) }
     })?;
     comparison.compare_disk(view)?;
     let entries = comparison.end()?;
-    // `End` ends the tree, and `Last` the stream.
-    Record::End { entries }.write(&mut out)?;
-    Record::Last.write(&mut out)?;
+    // `EndOfTree` ends the tree, and `EndOfStream` the stream.
+    Record::EndOfTree { entry_count: entries }.write(&mut out)?;
+    Record::EndOfStream.write(&mut out)?;
     out.end()
 }
 
@@ -76,8 +82,8 @@ impl Comparison<'_> {
         let is_root = path.as_os_str().is_empty();
         if visit == Visit::Leave {
             self.leave_directory(path)?;
-            // `Up` ends the current directory.
-            return if is_root { Ok(()) } else { Record::Up.write(self.packer.out) };
+            // `EndOfDirectory` ends the current directory.
+            return if is_root { Ok(()) } else { Record::EndOfDirectory.write(self.packer.out) };
         }
         if let Some(entries) = self.entry_counts.last_mut() {
             *entries += 1;
@@ -92,7 +98,7 @@ impl Comparison<'_> {
     fn leave_directory(&mut self, directory: &Path) -> io::Result<()> {
         let entries = self.entry_counts.pop().unwrap_or_default();
         if let ReceiverState::Tree(base_tree) = &self.receiver
-            && self.packer.out.is_holding()
+            && self.packer.out.is_held_back()
             && base_tree.count_entries(directory)? != entries
         {
             self.packer.out.release()?;
@@ -101,7 +107,7 @@ impl Comparison<'_> {
     }
 
     fn compare_entry(&mut self, path: &Path, node: &Node) -> io::Result<()> {
-        self.packer.entries += 1;
+        self.packer.entry_count += 1;
         let attributes = node.attributes();
         if let Some(link) = self.packer.hard_link_record(path, attributes) {
             if !self.has_link(path, &link)? {
@@ -123,14 +129,16 @@ impl Comparison<'_> {
         if is_known_unchanged {
             return self.write_keep_record(path, attributes);
         }
-        let mut new_record = describe(self.packer.ids, path, node)?;
+        let mut new_record = describe(self.packer.id_translation, path, node)?;
         let mut old_record = match (&mut self.receiver, &old_node) {
-            (ReceiverState::Tree(base_tree), Some(old_node)) => Some(describe(base_tree.ids, path, old_node)?),
+            (ReceiverState::Tree(base_tree), Some(old_node)) => {
+                Some(describe(base_tree.id_translation, path, old_node)?)
+            }
             (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
-        // `is_original` means that the description is of the original from which the compared state was restored.
-        if matches!(&self.receiver, ReceiverState::Described(description) if description.is_original) {
+        // `describes_restore_original` means that the description is of the original from which the compared state was restored.
+        if matches!(&self.receiver, ReceiverState::Described(description) if description.describes_restore_original) {
             old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
         match (new_record, old_record) {
@@ -147,7 +155,7 @@ impl Comparison<'_> {
             // If the old entry has other hard links, they may now be separate files, so it cannot simply be kept.
             (new_record, Some(old_record))
                 if new_record == old_record
-                    && old_node.as_ref().is_none_or(|old_node| old_node.attributes().links < 2) =>
+                    && old_node.as_ref().is_none_or(|old_node| old_node.attributes().link_count < 2) =>
             {
                 self.write_keep_record(path, attributes)
             }
@@ -162,9 +170,9 @@ impl Comparison<'_> {
     /// Whether the receiver has the same two names for one file.
     fn has_link(&mut self, path: &Path, link: &Record) -> io::Result<bool> {
         match (&mut self.receiver, link) {
-            (ReceiverState::Tree(base_tree), Record::HardLink { existing, .. }) => {
+            (ReceiverState::Tree(base_tree), Record::HardLink { existing_path: existing, .. }) => {
                 let first_node = base_tree.node(Path::new(OsStr::from_bytes(existing)))?;
-                let identity_of = |node: Option<Node>| node.map(|node| node.attributes().identity);
+                let identity_of = |node: Option<Node>| node.map(|node| node.attributes().device_and_inode);
                 Ok(identity_of(first_node) == identity_of(base_tree.node(path)?))
             }
             (ReceiverState::Described(description), link) => Ok(description.find(path)?.as_ref() == Some(link)),
@@ -191,8 +199,8 @@ impl Comparison<'_> {
         let receiver_file = match (old_node, receiver) {
             // The file is opened for reading only.
             (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
-            (None, ReceiverState::Described(description)) if description.has_sums => {
-                ReceiverFile::Sums(description, checksum_cache.find(path, attributes))
+            (None, ReceiverState::Described(description)) if description.has_checksums => {
+                ReceiverFile::Checksums(description, checksum_cache.find(path, attributes))
             }
             (None, _) => {
                 packer.out.release()?;
@@ -214,7 +222,7 @@ impl Comparison<'_> {
 
     /// Keeps an unchanged file. A changed link count counts as a difference, because hard links were added or removed.
     fn keep_unchanged_file(&mut self, path: &Path, attributes: &Attributes, old_node: Option<&Node>) -> io::Result<()> {
-        if old_node.is_some_and(|old_node| old_node.attributes().links != attributes.links) {
+        if old_node.is_some_and(|old_node| old_node.attributes().link_count != attributes.link_count) {
             self.packer.out.release()?;
         }
         self.write_keep_record(path, attributes)
@@ -227,14 +235,14 @@ impl Comparison<'_> {
         if self.unreported_bytes < PROGRESS_STEP_BYTES {
             return Ok(());
         }
-        // A `Mark` reports a number of unchanged bytes as progress.
-        Record::Mark(std::mem::take(&mut self.unreported_bytes)).write(self.packer.out)
+        // A `UnchangedBytes` reports a number of unchanged bytes as progress.
+        Record::UnchangedBytes(std::mem::take(&mut self.unreported_bytes)).write(self.packer.out)
     }
 
     /// Compares the disk or ISO image, which has no entry in the tree.
     fn compare_disk(&mut self, view: &TreeView) -> io::Result<()> {
         let Comparison { packer, receiver, checksum_cache, .. } = self;
-        let local_disk = disk::image(view)?;
+        let local_disk = disk::path_and_length(view)?;
         let is_unchanged = match (&*receiver, &local_disk) {
             (ReceiverState::Tree(base_tree), Some((path, _))) => base_tree.has_same_disk(path)?,
             (ReceiverState::Tree(_) | ReceiverState::Nothing | ReceiverState::Described(_), _) => false,
@@ -250,7 +258,7 @@ impl Comparison<'_> {
                         Some((path, size)) => checksum_cache.find_disk(path, *size)?,
                         None => None,
                     };
-                    (ReceiverFile::Sums(description, local_checksums), Some(size))
+                    (ReceiverFile::Checksums(description, local_checksums), Some(size))
                 }
                 None => (ReceiverFile::Empty, None),
             },
@@ -261,7 +269,7 @@ impl Comparison<'_> {
         };
         let mut differences = Differences::new(File::open(&path)?, size, receiver_file, packer.must_be_complete);
         if old_size == Some(size) && (is_unchanged || differences.is_empty()?) {
-            return Record::Mark(data_size(&File::open(&path)?, size)?).write(packer.out);
+            return Record::UnchangedBytes(data_size(&File::open(&path)?, size)?).write(packer.out);
         }
         packer.out.release()?;
         Record::Disk(size).write(packer.out)?;
@@ -278,8 +286,8 @@ impl Comparison<'_> {
             }
             description.end()?;
         }
-        Record::Mark(unreported_bytes).write(packer.out)?;
-        Ok(packer.entries)
+        Record::UnchangedBytes(unreported_bytes).write(packer.out)?;
+        Ok(packer.entry_count)
     }
 }
 
@@ -293,19 +301,19 @@ fn keep_basic_xattrs(record: &mut Record) {
 /// Estimates how many bytes of a file have to be compared or sent. The allocated size is used only for very sparse
 /// files, because file systems that compress allocate less than the data.
 fn estimated_bytes(attributes: &Attributes) -> u64 {
-    if attributes.allocated < attributes.size / 8 { attributes.allocated } else { attributes.size }
+    if attributes.allocated_bytes < attributes.size / 8 { attributes.allocated_bytes } else { attributes.size }
 }
 
 /// Returns the approximate number of bytes in a state, and the size of its disk.
 pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
     let mut bytes = 0u64;
-    Tree::open(view.volume())?.walk(&mut |path, node, visit| {
+    Tree::open(view.volume_directory())?.walk(&mut |path, node, visit| {
         if visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_stamp_or_disk(path) {
             bytes = bytes.saturating_add(estimated_bytes(node.attributes()));
         }
         Ok::<_, io::Error>(())
     })?;
-    let Some((path, size)) = disk::image(view)? else { return Ok((bytes, None)) };
+    let Some((path, size)) = disk::path_and_length(view)? else { return Ok((bytes, None)) };
     Ok((bytes.saturating_add(data_size(&File::open(&path)?, size)?), Some(size)))
 }
 

@@ -31,7 +31,7 @@ pub(super) enum ReceiverFile<'a> {
     File(File, Vec<u8>),
     /// The checksums that come next in the receiver's description (its list of files), and the cached checksums of the
     /// local file, if any.
-    Sums(&'a mut Description, Option<&'a mut Description>),
+    Checksums(&'a mut Description, Option<&'a mut Description>),
 }
 
 impl ReceiverFile<'_> {
@@ -44,7 +44,7 @@ impl ReceiverFile<'_> {
         match self {
             ReceiverFile::Empty => Ok(None),
             ReceiverFile::File(file, _) => Ok(next_data_extent(file, position, size)?.map(|(start, _)| start)),
-            ReceiverFile::Sums(receiver_description, _) => next_piece(receiver_description, size),
+            ReceiverFile::Checksums(receiver_description, _) => next_piece(receiver_description, size),
         }
     }
 
@@ -56,17 +56,19 @@ impl ReceiverFile<'_> {
                 read(file, position, piece.len(), buffer, false)?;
                 Ok(buffer.as_slice() == piece)
             }
-            ReceiverFile::Sums(description, _) => match description.take_sum(position / PIECE_BYTES as u64)? {
-                Some(checksum) => Ok(checksum == piece_checksum(piece)),
-                None => Ok(is_zero(piece)),
-            },
+            ReceiverFile::Checksums(description, _) => {
+                match description.take_checksum(position / PIECE_BYTES as u64)? {
+                    Some(checksum) => Ok(checksum == piece_checksum(piece)),
+                    None => Ok(is_zero(piece)),
+                }
+            }
         }
     }
 }
 
 /// Returns the offset of the next piece that has a checksum in a description.
 fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64>> {
-    let next_offset = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE_BYTES as u64));
+    let next_offset = description.next_checksum()?.map(|(piece, _)| piece.saturating_mul(PIECE_BYTES as u64));
     Ok(next_offset.filter(|start| *start < size))
 }
 
@@ -182,8 +184,8 @@ impl<'a> Differences<'a> {
     fn next_step(&mut self) -> io::Result<ComparisonStep> {
         while self.position < self.size {
             let local_start = match &mut self.receiver {
-                ReceiverFile::Sums(_, Some(local_checksums)) => next_piece(local_checksums, self.size)?,
-                ReceiverFile::Empty | ReceiverFile::File(..) | ReceiverFile::Sums(_, None) => {
+                ReceiverFile::Checksums(_, Some(local_checksums)) => next_piece(local_checksums, self.size)?,
+                ReceiverFile::Empty | ReceiverFile::File(..) | ReceiverFile::Checksums(_, None) => {
                     if self.data_extent.is_none_or(|(_, end)| end <= self.position) {
                         self.data_extent = next_data_extent(&self.file, self.position, self.size)?;
                     }
@@ -213,9 +215,9 @@ impl<'a> Differences<'a> {
 
     /// Whether the receiver has the same data in this piece. If not, the data is in `self.piece` afterwards.
     fn is_same(&mut self, start: u64, length: usize) -> io::Result<bool> {
-        if let ReceiverFile::Sums(receiver_checksums, Some(local_checksums)) = &mut self.receiver {
+        if let ReceiverFile::Checksums(receiver_checksums, Some(local_checksums)) = &mut self.receiver {
             let piece_number = start / PIECE_BYTES as u64;
-            if receiver_checksums.take_sum(piece_number)? == local_checksums.take_sum(piece_number)? {
+            if receiver_checksums.take_checksum(piece_number)? == local_checksums.take_checksum(piece_number)? {
                 return Ok(true);
             }
             read(&self.file, start, length, &mut self.piece, self.must_be_complete)?;

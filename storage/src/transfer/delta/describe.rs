@@ -72,12 +72,18 @@ pub(super) fn describe(
     let (checksum_cache, reliable_before) = match cache_update {
         _ if full_stream.is_some() => (ChecksumCache::NOTHING, None),
         Some((old_cache, reliable_before)) => (old_cache, Some(reliable_before)),
-        None => (ChecksumCache::open(view.volume()), None),
+        None => (ChecksumCache::open(view.volume_directory()), None),
     };
     let ids = Unshift::of(view.id_map());
-    let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, must_be_complete: !state.is_live };
+    let packer = Packer {
+        out: &mut out,
+        id_translation: ids,
+        first_links: HashMap::new(),
+        entry_count: 0,
+        must_be_complete: !state.is_live,
+    };
     let mut describer = Describer { packer, checksum_cache, reliable_before, full_stream };
-    Tree::open(view.volume())?.walk(&mut |path, node, visit| {
+    Tree::open(view.volume_directory())?.walk(&mut |path, node, visit| {
         if path.as_os_str().is_empty() || is_stamp_or_disk(path) {
             Ok(())
         } else {
@@ -86,12 +92,12 @@ pub(super) fn describe(
     })?;
     describer.describe_disk(view, extent_maps)?;
     if let Some(mut full_stream) = describer.full_stream {
-        // `End` ends the tree, and `Last` ends the stream.
-        Record::End { entries: describer.packer.entries }.write(&mut full_stream)?;
-        Record::Last.write(&mut full_stream)?;
+        // `EndOfTree` ends the tree, and `EndOfStream` ends the stream.
+        Record::EndOfTree { entry_count: describer.packer.entry_count }.write(&mut full_stream)?;
+        Record::EndOfStream.write(&mut full_stream)?;
         full_stream.end()?;
     }
-    Record::Last.write(&mut out)?;
+    Record::EndOfStream.write(&mut out)?;
     out.end()
 }
 
@@ -117,28 +123,28 @@ impl Describer<'_> {
 
     fn describe_node(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
         if visit == Visit::Leave {
-            return self.write_record(&Record::Up);
+            return self.write_record(&Record::EndOfDirectory);
         }
-        self.packer.entries += 1;
+        self.packer.entry_count += 1;
         let attributes = node.attributes();
         if let Some(link) = self.packer.hard_link_record(path, attributes) {
             return self.write_record(&link);
         }
-        let record = describe_entry(self.packer.ids, path, node)?;
+        let record = describe_entry(self.packer.id_translation, path, node)?;
         self.write_record(&record)?;
         let Record::File(_, size) = record else { return Ok(()) };
         if size == 0 || !self.write_version(Some(attributes))? {
             return self.end_runs();
         }
         match self.checksum_cache.find(path, attributes) {
-            Some(cached_checksums) => cached_checksums.copy_sums(self.packer.out),
+            Some(cached_checksums) => cached_checksums.copy_checksums(self.packer.out),
             // The arguments of `reopen` are `read`, `write` and `append`.
             None => self.write_checksums(&node.reopen(true, false, false)?, size, None),
         }
     }
 
     fn describe_disk(&mut self, view: &TreeView, maps: Option<(Reader, Writer)>) -> io::Result<()> {
-        let Some((path, size)) = disk::image(view)? else { return Ok(()) };
+        let Some((path, size)) = disk::path_and_length(view)? else { return Ok(()) };
         self.write_record(&Record::Disk(size))?;
         if !self.write_version(disk_attributes(&path)?.as_ref())? {
             return Ok(());
@@ -150,7 +156,7 @@ impl Describer<'_> {
             return map.end();
         }
         match self.checksum_cache.find_disk(&path, size)? {
-            Some(cached_checksums) => cached_checksums.copy_sums(self.packer.out),
+            Some(cached_checksums) => cached_checksums.copy_checksums(self.packer.out),
             None => self.write_checksums(&File::open(path)?, size, None),
         }
     }
@@ -162,7 +168,7 @@ impl Describer<'_> {
             FileVersion::UNKNOWN.write(self.packer.out)?;
             return Ok(true);
         };
-        match attributes.filter(|attributes| attributes.status_changed.0 < reliable_before) {
+        match attributes.filter(|attributes| attributes.ctime.0 < reliable_before) {
             Some(attributes) => FileVersion::of(attributes).write(self.packer.out).map(|()| true),
             None => {
                 FileVersion::UNKNOWN.write(self.packer.out)?;

@@ -38,14 +38,14 @@ pub enum Baseline {
     /// The receiver has this state, or nothing, and the file system's own send stream is used.
     Native(Option<State>),
     /// The receiver has the volume as it was at this time, and this pool has no snapshot of that content.
-    Copied(SystemTime),
+    CopiedAt(SystemTime),
 }
 
 /// Inode number, size in bytes, and modification time (seconds and nanoseconds).
 type Identity = (u64, u64, (i64, u32));
 
 fn identity(attributes: &Attributes) -> Identity {
-    (attributes.identity.1, attributes.size, attributes.modified)
+    (attributes.device_and_inode.1, attributes.size, attributes.modified)
 }
 
 struct Estimate {
@@ -81,7 +81,7 @@ fn for_each_file(
     cancellation: &Cancellation,
     mut visit_file: impl FnMut(&Path, &Node) -> io::Result<()>,
 ) -> io::Result<()> {
-    Tree::open(state.view.volume())?.walk(&mut |path, node, visit| {
+    Tree::open(state.view.volume_directory())?.walk(&mut |path, node, visit| {
         cancellation.check()?;
         let is_file = visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_stamp_or_disk(path);
         if is_file { visit_file(path, node) } else { Ok(()) }
@@ -118,11 +118,11 @@ impl Estimate {
                     Ok(())
                 })?;
             }
-            Baseline::Copied(copy_time) => {
+            Baseline::CopiedAt(copy_time) => {
                 let since_epoch = copy_time.duration_since(UNIX_EPOCH).unwrap_or_default();
                 estimate.copied_at =
                     Some((i64::try_from(since_epoch.as_secs()).unwrap_or(0), since_epoch.subsec_nanos()));
-                estimate.checksum_cache = ChecksumCache::open(new_state.view.volume());
+                estimate.checksum_cache = ChecksumCache::open(new_state.view.volume_directory());
             }
         }
         Ok(estimate)
@@ -130,7 +130,7 @@ impl Estimate {
 
     fn is_unchanged(&self, old_attributes: Option<&Attributes>, attributes: &Attributes) -> bool {
         // In a snapshot that is a copy, every ctime is the time of the copy, so use the modification time.
-        let changed_at = if self.is_live { attributes.status_changed } else { attributes.modified };
+        let changed_at = if self.is_live { attributes.ctime } else { attributes.modified };
         self.copied_at.is_some_and(|copied_at| changed_at < copied_at)
             || old_attributes.is_some_and(|old_attributes| {
                 (old_attributes.size, old_attributes.modified) == (attributes.size, attributes.modified)
@@ -142,7 +142,7 @@ impl Estimate {
         if self.seen_files.contains(&identity(attributes)) {
             return Ok(0);
         }
-        if attributes.links > 1 {
+        if attributes.link_count > 1 {
             self.seen_files.insert(identity(attributes));
         }
         let old_node = self.base_tree.as_ref().map(|tree| tree.node(path)).transpose()?.flatten();
@@ -155,7 +155,7 @@ impl Estimate {
         }
         let receiver_file = match (old_node, self.checksum_cache.find_possibly_stale(path)) {
             (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
-            (None, Some(checksums)) => ReceiverFile::Sums(checksums, None),
+            (None, Some(checksums)) => ReceiverFile::Checksums(checksums, None),
             (None, None) => ReceiverFile::Empty,
         };
         let file = node.reopen(true, false, false)?;
@@ -166,7 +166,7 @@ impl Estimate {
         let bytes = sample_content(
             &file,
             attributes.size,
-            attributes.allocated,
+            attributes.allocated_bytes,
             receiver_file,
             self.sampling,
             &self.cancellation,
@@ -175,7 +175,7 @@ impl Estimate {
     }
 
     fn disk_bytes(&self, new_state: &State) -> io::Result<u64> {
-        let Some((path, size)) = disk::image(&new_state.view)? else { return Ok(0) };
+        let Some((path, size)) = disk::path_and_length(&new_state.view)? else { return Ok(0) };
         let old_disk = self.base_tree.as_ref().and_then(|tree| tree.disk.as_ref()).map(|(path, _)| path);
         let old_attributes = old_disk.map(|old_disk| disk_attributes(old_disk)).transpose()?.flatten();
         let attributes = disk_attributes(&path)?;
@@ -183,7 +183,7 @@ impl Estimate {
             return Ok(0);
         }
         let receiver_file = old_disk.map(File::open).transpose()?.map_or(ReceiverFile::Empty, ReceiverFile::file);
-        let allocated_bytes = attributes.map_or(0, |attributes| attributes.allocated);
+        let allocated_bytes = attributes.map_or(0, |attributes| attributes.allocated_bytes);
         sample_content(&File::open(path)?, size, allocated_bytes, receiver_file, self.sampling, &self.cancellation)
     }
 }
@@ -202,7 +202,7 @@ fn sample_content(
         // Devices and some file systems report their holes as data.
         ReceiverFile::Empty if allocated_bytes < data_bytes / 8 => PAGE_SAMPLING,
         ReceiverFile::Empty => return Ok(data_bytes),
-        ReceiverFile::File(..) | ReceiverFile::Sums(..) => sampling,
+        ReceiverFile::File(..) | ReceiverFile::Checksums(..) => sampling,
     };
     // An odd step avoids aliasing with periodic structures of the guest's file system.
     let step = data_bytes.div_ceil(sample_bytes as u64).div_ceil(max_samples) | 1;
@@ -266,7 +266,7 @@ mod tests {
         write(&old.join("table"), 0, 4, 1);
         write(&old.join("program"), 0, 2, 1);
         std::fs::hard_link(old.join("program"), old.join("alias")).unwrap();
-        copy::volume(old, new, &[], &mut |_| {}).unwrap();
+        copy::copy_volume(old, new, &[], &mut |_| {}).unwrap();
         write(&new.join(disk::DISK_FILE), (1 << 30) + 7 * MIB, 3, 2);
         write(&new.join("table"), MIB, 1, 2);
         for (before, baseline) in [
@@ -286,16 +286,16 @@ mod tests {
         let table = volume.path().join("table");
         let volume = volume.path();
         write(&table, 0, 4, 1);
-        let later = Baseline::Copied(SystemTime::now() + Duration::from_secs(9));
+        let later = Baseline::CopiedAt(SystemTime::now() + Duration::from_secs(9));
         let cancellation = Cancellation::default();
         assert_eq!(bytes_to_send(&later, &state(volume), &cancellation).unwrap(), 0);
         drop(cancellation.cancel_on_drop());
         assert!(bytes_to_send(&later, &state(volume), &cancellation).is_err(), "a cancelled walk stops");
-        assert_near(&Baseline::Copied(UNIX_EPOCH), volume, 4 * MIB);
+        assert_near(&Baseline::CopiedAt(UNIX_EPOCH), volume, 4 * MIB);
         let mut description = Vec::new();
         delta::describe(state(volume), &mut description).await.unwrap();
         std::fs::write(volume.join(crate::transfer::CHECKSUMS_FILE), description).unwrap();
         write(&table, MIB, 1, 2);
-        assert_near(&Baseline::Copied(UNIX_EPOCH), volume, MIB);
+        assert_near(&Baseline::CopiedAt(UNIX_EPOCH), volume, MIB);
     }
 }

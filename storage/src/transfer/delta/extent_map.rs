@@ -67,8 +67,8 @@ impl<'a> ExtentMap<'a> {
             ChangeDetection::Extents(extents) => {
                 extents.content_identity(piece.clone())?.map(|identity| piece_checksum(&identity))
             }
-            // `state` is a hash that identifies the content of the snapshot's disk.
-            ChangeDetection::Changes(changes) => Some(changes.state),
+            // `state_hash` is a hash that identifies the content of the snapshot's disk.
+            ChangeDetection::Changes(changes) => Some(changes.state_hash),
         };
         let Some(extents_hash) = extents_hash else { return compute() };
         while self.next_entry.is_some_and(|(entry_number, ..)| entry_number < number) {

@@ -24,7 +24,7 @@ impl ChecksumCache {
     pub(super) const NOTHING: ChecksumCache = ChecksumCache { description: None, is_current: false };
 
     /// Uses a description of exactly the state that is being read.
-    pub(super) fn current(description: Reader) -> Self {
+    pub(super) fn from_current_description(description: Reader) -> Self {
         ChecksumCache { description: Some(Description::new(description)), is_current: true }
     }
 

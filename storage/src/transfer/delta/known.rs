@@ -38,7 +38,7 @@ pub(super) enum ReceiverState {
 pub(super) struct BaseTree {
     pub(super) tree: Tree,
     /// Translates the tree's owner ids into those that the guest sees.
-    pub(super) ids: Unshift,
+    pub(super) id_translation: Unshift,
     /// Path and size of the state's disk or ISO image.
     pub(super) disk: Option<(PathBuf, u64)>,
     /// Unix time in seconds. A ctime from this second on does not show that a file is unchanged.
@@ -57,11 +57,11 @@ impl BaseTree {
     /// Opens a state, to compare another one with it.
     pub(super) fn open(state: &State, other_state: &State) -> io::Result<Self> {
         block_in_place(|| {
-            let tree = Tree::open(state.view.volume())?;
-            let disk = disk::image(&state.view)?;
+            let tree = Tree::open(state.view.volume_directory())?;
+            let disk = disk::path_and_length(&state.view)?;
             let ids = Unshift::of(state.view.id_map());
             let reliable_before = ctimes_reliable_before(state).min(ctimes_reliable_before(other_state));
-            Ok(BaseTree { tree, ids, disk, reliable_before, _state: state.clone() })
+            Ok(BaseTree { tree, id_translation: ids, disk, reliable_before, _state: state.clone() })
         })
     }
 
@@ -70,7 +70,7 @@ impl BaseTree {
     /// be compared.
     pub(super) fn is_same_file(&self, old_attributes: &Attributes, new_attributes: &Attributes) -> bool {
         FileVersion::of(old_attributes) == FileVersion::of(new_attributes)
-            && old_attributes.status_changed.0.saturating_add(1) < self.reliable_before
+            && old_attributes.ctime.0.saturating_add(1) < self.reliable_before
     }
 
     pub(super) fn node(&self, path: &Path) -> io::Result<Option<Node>> {
@@ -117,17 +117,17 @@ pub(super) struct Description {
     /// Version of the current file.
     pub(super) version: FileVersion,
     /// Whether checksums of the current file follow.
-    pub(super) has_sums: bool,
+    pub(super) has_checksums: bool,
     /// The next checksum, with the number of its piece.
-    sum: Option<(u64, Checksum)>,
+    peeked_checksum: Option<(u64, Checksum)>,
     /// Size of the disk or ISO image in bytes, once its record has been read.
-    disk: Option<u64>,
+    disk_size: Option<u64>,
     has_ended: bool,
     /// Whether an entry was skipped because the sender does not have it.
     pub(super) has_extra_entries: bool,
     /// Whether this describes the original that the compared state was restored from. See
-    /// [`ReceiverContent::Original`](super::ReceiverContent::Original).
-    pub(super) is_original: bool,
+    /// [`ReceiverContent::DescribedOriginal`](super::ReceiverContent::Original).
+    pub(super) describes_restore_original: bool,
 }
 
 impl Description {
@@ -137,19 +137,19 @@ impl Description {
             directory: PathBuf::new(),
             next: None,
             version: FileVersion::UNKNOWN,
-            has_sums: false,
-            sum: None,
-            disk: None,
+            has_checksums: false,
+            peeked_checksum: None,
+            disk_size: None,
             has_ended: false,
             has_extra_entries: false,
-            is_original: false,
+            describes_restore_original: false,
         }
     }
 
     /// Returns the entry with this path. Paths must be requested in the order of the tree walk.
     pub(super) fn find(&mut self, path: &Path) -> io::Result<Option<Record>> {
         loop {
-            if self.next.is_none() && self.disk.is_none() {
+            if self.next.is_none() && self.disk_size.is_none() {
                 self.advance()?;
             }
             match self.next.take() {
@@ -165,11 +165,11 @@ impl Description {
 
     /// Skips to the end of the tree, and returns the size of the disk or ISO image, whose checksums come next.
     pub(super) fn skip_to_disk(&mut self) -> io::Result<Option<u64>> {
-        while !self.has_ended && self.disk.is_none() {
+        while !self.has_ended && self.disk_size.is_none() {
             self.has_extra_entries |= self.next.take().is_some();
             self.advance()?;
         }
-        Ok(self.disk)
+        Ok(self.disk_size)
     }
 
     /// Reads the remaining entries, and checks that nothing else follows.
@@ -183,8 +183,8 @@ impl Description {
 
     /// Reads the next entry; `next` stays empty at the end of the tree.
     fn advance(&mut self) -> io::Result<()> {
-        while self.next_sum()?.is_some() {
-            self.sum = None;
+        while self.next_checksum()?.is_some() {
+            self.peeked_checksum = None;
         }
         while !self.has_ended {
             let record = Record::read(&mut self.input)?;
@@ -194,20 +194,20 @@ impl Description {
                 }
                 Record::HardLink { name: link_name, .. } => self.directory.join(as_path(link_name)),
                 // The end of the current directory.
-                Record::Up => {
+                Record::EndOfDirectory => {
                     self.directory.pop();
                     continue;
                 }
                 Record::Disk(size) => {
-                    self.disk = Some(*size);
+                    self.disk_size = Some(*size);
                     return self.begin_sums();
                 }
-                Record::Last => {
+                Record::EndOfStream => {
                     self.has_ended = true;
                     return Ok(());
                 }
                 // These records occur only in streams of data or changes.
-                Record::End { .. } | Record::Keep(_) | Record::Patch(..) | Record::Mark(_) => {
+                Record::EndOfTree { .. } | Record::Keep(_) | Record::Patch(..) | Record::UnchangedBytes(_) => {
                     return Err(malformed_error("is not the description of a volume"));
                 }
             };
@@ -229,30 +229,32 @@ impl Description {
 
     fn begin_sums(&mut self) -> io::Result<()> {
         self.version = FileVersion::read(&mut self.input)?;
-        self.has_sums = true;
+        self.has_checksums = true;
         Ok(())
     }
 
     /// The next checksum of the current file, with the number of its piece.
-    pub(super) fn next_sum(&mut self) -> io::Result<Option<(u64, Checksum)>> {
-        if self.sum.is_none() && self.has_sums {
+    pub(super) fn next_checksum(&mut self) -> io::Result<Option<(u64, Checksum)>> {
+        if self.peeked_checksum.is_none() && self.has_checksums {
             // The stream has each piece's number plus one; 0 ends the list.
             match read_u64(&mut self.input)? {
-                0 => self.has_sums = false,
+                0 => self.has_checksums = false,
                 piece_number => {
                     let mut sum = Checksum::default();
                     self.input.read_exact(&mut sum)?;
-                    self.sum = Some((piece_number - 1, sum));
+                    self.peeked_checksum = Some((piece_number - 1, sum));
                 }
             }
         }
-        Ok(self.sum)
+        Ok(self.peeked_checksum)
     }
 
     /// Skips the checksums of earlier pieces, and returns the checksum of piece `piece_number` if it has one.
-    pub(super) fn take_sum(&mut self, piece_number: u64) -> io::Result<Option<Checksum>> {
-        while let Some((next_number, sum)) = self.next_sum()?.filter(|(next_number, _)| *next_number <= piece_number) {
-            self.sum = None;
+    pub(super) fn take_checksum(&mut self, piece_number: u64) -> io::Result<Option<Checksum>> {
+        while let Some((next_number, sum)) =
+            self.next_checksum()?.filter(|(next_number, _)| *next_number <= piece_number)
+        {
+            self.peeked_checksum = None;
             if next_number == piece_number {
                 return Ok(Some(sum));
             }
@@ -261,9 +263,9 @@ impl Description {
     }
 
     /// Writes the checksums of the current file.
-    pub(super) fn copy_sums(&mut self, out: &mut Writer) -> io::Result<()> {
-        while let Some((piece_number, sum)) = self.next_sum()? {
-            self.sum = None;
+    pub(super) fn copy_checksums(&mut self, out: &mut Writer) -> io::Result<()> {
+        while let Some((piece_number, sum)) = self.next_checksum()? {
+            self.peeked_checksum = None;
             out.put(&(piece_number + 1).to_le_bytes())?;
             out.put(&sum)?;
         }
@@ -291,8 +293,8 @@ impl FileVersion {
     pub(super) const UNKNOWN: FileVersion = FileVersion { inode: 0, ctime: (0, 0) };
 
     pub(super) fn of(attributes: &Attributes) -> Self {
-        // `identity` is the device and the inode number.
-        FileVersion { inode: attributes.identity.1, ctime: attributes.status_changed }
+        // `device_and_inode` is the device and the inode number.
+        FileVersion { inode: attributes.device_and_inode.1, ctime: attributes.ctime }
     }
 
     pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {

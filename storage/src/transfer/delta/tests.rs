@@ -16,12 +16,12 @@ fn state(volume: &Path) -> State {
 }
 
 fn files(volume: &Path) -> Attached {
-    Attached::Directory(Root { path: volume.join("rootfs"), idmap_mounts: false })
+    Attached::Directory(Root { path: volume.join("rootfs"), supports_idmap_mounts: false })
 }
 
 fn duplicate(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
-    copy::volume(from, to, &[], &mut |_| {}).unwrap();
+    copy::copy_volume(from, to, &[], &mut |_| {}).unwrap();
 }
 
 /// Gives everything an old time: a change just after a copy could have the time of the copy.
@@ -55,7 +55,7 @@ const WAYS: [Method; 3] = [Method::Nothing, Method::Tree, Method::Described];
 async fn update(way: Method, old: &Path, new: &Path, to: &Attached) -> Vec<u8> {
     let mut stream = Vec::new();
     let mut description = Vec::new();
-    let describes = TreeView::new(to.volume().to_owned(), None, None);
+    let describes = TreeView::new(to.volume_directory().to_owned(), None, None);
     describe(State { view: Arc::new(describes), is_live: false }, &mut description).await.unwrap();
     let mut description = description.as_slice();
     let before = match way {
@@ -240,7 +240,7 @@ async fn checksums_are_kept_until_a_file_changes() {
         assert!(has("rootfs/a/same") && has("rootfs/library"));
     }
     assert!(update(Method::Described, &volume, &volume, &files(&to)).await.is_empty());
-    let changed = || Tree::open(&volume).unwrap().stat("rootfs/library").unwrap().status_changed;
+    let changed = || Tree::open(&volume).unwrap().stat("rootfs/library").unwrap().ctime;
     let before = changed();
     // The clock of a file system goes in steps.
     while changed() == before {
@@ -281,7 +281,7 @@ async fn disks_are_compared_piece_by_piece() {
         disk(&old, &before);
         disk(&new, &[(0, 1), (10 << 20, 5), (30 << 20, 4), (40 << 20, 6)]);
         disk(&to, if way == Method::Nothing { &[] } else { &before });
-        let attached = Attached::Device { disk: to.join("root.img"), state: to.join("state"), size: SIZE };
+        let attached = Attached::Device { disk: to.join("root.img"), state_directory: to.join("state"), size: SIZE };
         let stream = update(way, &old, &new, &attached).await;
         assert!(stream.len() < if way == Method::Nothing { 5 << 20 } else { 3 << 20 }, "{way:?}: {}", stream.len());
         let [there, here] = [&to, &new].map(|volume| std::fs::read(volume.join("root.img")).unwrap());
@@ -326,7 +326,7 @@ fn attacks() -> Vec<Attack> {
         ("keeps a path", |out| Record::Keep(b"folder/inner".to_vec()).write(out)),
         ("keeps a stamp", |out| Record::Keep(b"volume.json".to_vec()).write(out)),
         ("another name for a stamp", |out| {
-            Record::HardLink { name: b"x".to_vec(), existing: b"volume.json".to_vec() }.write(out)
+            Record::HardLink { name: b"x".to_vec(), existing_path: b"volume.json".to_vec() }.write(out)
         }),
         ("changes what a link leads to", |out| {
             Record::Patch(meta(b"link"), 1).write(out)?;
@@ -364,8 +364,8 @@ async fn hostile_changes_are_refused() {
         std::os::unix::fs::symlink("..", to.join("up")).unwrap();
         let stream = forged(move |out| {
             attack(out)?;
-            Record::End { entries: 1 }.write(out)?;
-            Record::Last.write(out)
+            Record::EndOfTree { entry_count: 1 }.write(out)?;
+            Record::EndOfStream.write(out)
         })
         .await;
         let refused = receive_changes("test", &files(&to), &mut stream.as_slice(), &Progress::new()).await;
@@ -427,7 +427,9 @@ proptest! {
 async fn a_hostile_description_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("rootfs")).unwrap();
-    for record in [Record::Keep(b"a".to_vec()), Record::Patch(Meta { mode: 0o600, ..meta(b"a") }, 3), Record::Mark(1)] {
+    for record in
+        [Record::Keep(b"a".to_vec()), Record::Patch(Meta { mode: 0o600, ..meta(b"a") }, 3), Record::UnchangedBytes(1)]
+    {
         let description = forged(move |out| record.write(out)).await;
         let mut input = description.as_slice();
         let sent = send_changes(ReceiverContent::Described(&mut input), &state(dir.path()), &mut Vec::new()).await;

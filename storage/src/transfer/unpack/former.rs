@@ -30,7 +30,7 @@ impl Unpacker<'_> {
     pub(super) fn keep_entry(&mut self, name: &[u8]) -> Result<(), Error> {
         let node = self.open_old_entry(name)?;
         let attributes = node.attributes();
-        if attributes.links < 2 || self.kept_inodes.insert(attributes.identity) {
+        if attributes.link_count < 2 || self.kept_inodes.insert(attributes.device_and_inode) {
             return Ok(());
         }
         if attributes.kind != NodeKind::File {
@@ -48,7 +48,7 @@ impl Unpacker<'_> {
         if node.attributes().kind != NodeKind::File {
             return self.stream_context(Err(malformed_error("changes an entry that is not a file")));
         }
-        let open_result = if node.attributes().links > 1 {
+        let open_result = if node.attributes().link_count > 1 {
             self.replace_by_copy(name, &node)
         } else {
             // Open the file for writing only.
@@ -104,7 +104,7 @@ pub(super) fn clear_attributes(directory: &Node) -> io::Result<()> {
 
 /// Removes the attributes that a stream sets again.
 fn clear_xattrs(node: &Node) -> io::Result<()> {
-    let mut names = node.xattrs()?.into_iter().filter(|name| is_sent_xattr(name.as_bytes()));
+    let mut names = node.xattr_names()?.into_iter().filter(|name| is_sent_xattr(name.as_bytes()));
     names.try_for_each(|name| match node.remove_xattr(&name) {
         Err(error) if name == SELINUX_LABEL && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         result => result,

@@ -15,7 +15,7 @@ pub(super) struct Output<'a> {
     pub(super) out: &'a mut (dyn AsyncWrite + Send + Unpin),
     pub(super) progress: &'a Progress,
     /// Whether the stream is framed.
-    pub(super) in_pieces: bool,
+    pub(super) is_framed: bool,
 }
 
 impl Output<'_> {
@@ -26,7 +26,7 @@ impl Output<'_> {
     }
 
     pub(super) async fn write_piece(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.in_pieces {
+        if self.is_framed {
             let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
             self.write(&length.to_le_bytes()).await?;
         }
@@ -34,7 +34,7 @@ impl Output<'_> {
     }
 
     pub(super) async fn end_part(&mut self) -> io::Result<()> {
-        if self.in_pieces { self.write(&[0; 4]).await } else { self.out.flush().await }
+        if self.is_framed { self.write(&[0; 4]).await } else { self.out.flush().await }
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Input<'a> {
     pub(super) from: &'a mut (dyn AsyncRead + Send + Unpin),
     pub(super) progress: &'a Progress,
     /// Whether the stream is framed.
-    pub(super) in_pieces: bool,
+    pub(super) is_framed: bool,
     /// Unread bytes of the current piece.
     pub(super) remaining_in_piece: usize,
 }
@@ -52,7 +52,7 @@ impl Input<'_> {
     /// Reads some bytes of the current part. Returns 0 at its end.
     pub(super) async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut max_bytes = buffer.len();
-        if self.in_pieces {
+        if self.is_framed {
             if self.remaining_in_piece == 0 {
                 let mut length = [0; 4];
                 self.from.read_exact(&mut length).await?;
@@ -65,7 +65,7 @@ impl Input<'_> {
             return Ok(0);
         }
         let bytes_read = self.from.read(&mut buffer[..max_bytes]).await?;
-        if self.in_pieces && bytes_read == 0 {
+        if self.is_framed && bytes_read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.remaining_in_piece = self.remaining_in_piece.saturating_sub(bytes_read);
@@ -104,7 +104,7 @@ mod tests {
     async fn parts_are_distinguished() {
         let mut stream = Vec::new();
         let progress = Progress::new();
-        let mut out = Output { out: &mut stream, progress: &progress, in_pieces: true };
+        let mut out = Output { out: &mut stream, progress: &progress, is_framed: true };
         for part in [&b"volume"[..], b"disk"] {
             out.write_piece(part).await.unwrap();
             out.write_piece(b"!").await.unwrap();
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(progress.done_and_total().0, stream.len() as u64);
         for length in [stream.len(), stream.len() - 1] {
             let mut from = &stream[..length];
-            let mut input = Input { from: &mut from, progress: &progress, in_pieces: true, remaining_in_piece: 0 };
+            let mut input = Input { from: &mut from, progress: &progress, is_framed: true, remaining_in_piece: 0 };
             let mut volume = Vec::new();
             let mut disk = Vec::new();
             assert!(input.pipe_part_to(b"a ", &mut volume).await.unwrap());

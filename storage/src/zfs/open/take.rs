@@ -11,7 +11,11 @@ use crate::{Error, StorageHost, zpool};
 
 /// Transfers the pool to this state directory. The pool's stamps, the ZFS properties `basalt:member`,
 /// `basalt:state-dir` and `basalt:pool`, record whom it belongs to.
-pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
+pub(crate) async fn take_over(
+    host: &StorageHost,
+    name: &PoolName,
+    config: &BTreeMap<String, String>,
+) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if let Some(vdev) = setup.storage.vdev() {
         let old_name = zpool::name_on(vdev).map_err(|error| setup.io_error("read label", error))?;
@@ -48,16 +52,16 @@ impl PoolSetup {
 
     /// Refuses a zpool that is stamped with another pool name, or that another agent uses.
     fn check_can_take_over(&self, properties: &parse::Properties) -> Result<(), Error> {
-        match properties.local(POOL) {
+        match properties.local_value(POOL) {
             Some(pool) if pool == self.owner.pool => {}
             Some(_) | None => return Err(self.invalid_error(self.foreign_owner_message(properties))),
         }
-        let Some(directory) = properties.local(STATE_DIR).filter(|directory| **directory != self.owner.state_dir)
+        let Some(directory) = properties.local_value(STATE_DIR).filter(|directory| **directory != self.owner.state_dir)
         else {
             return Ok(());
         };
         if state_id::is_in_use(Path::new(directory)).map_err(|error| self.io_error("look for its basaltd", error))? {
-            Err(Error::Busy { what: self.zfs.error_context.clone(), why: format!("basaltd in {directory} uses it") })
+            Err(Error::Busy { object: self.zfs.error_context.clone(), why: format!("basaltd in {directory} uses it") })
         } else {
             Ok(())
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basalt_runtime::{Answer, ScriptedRunner, chain};
+use basalt_runtime::{Answer, ScriptedRunner, error_chain};
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn setup(directory: &Path, source: &str) -> (PoolSetup, Arc<ScriptedRunner>) {
     let runner = Arc::new(ScriptedRunner::new());
     runner.on_prefix(&["zpool", "list"], Answer::fail(1, "cannot open 'basalt-n1-fast': no such pool"));
     let member = MemberName::new("n1").unwrap();
-    let host = StorageHost { state_dir: directory.into(), runner: runner.clone(), member, engine: None };
+    let host = StorageHost { state_dir: directory.into(), runner: runner.clone(), member_name: member, engine: None };
     let name = PoolName::new("fast").unwrap();
     let mut storage = read_storage(&host, &name, &BTreeMap::new()).unwrap();
     if !source.is_empty() {
@@ -22,10 +22,15 @@ fn setup(directory: &Path, source: &str) -> (PoolSetup, Arc<ScriptedRunner>) {
         storage.import_directory = directory.join("disks/fast.import");
     }
     let location = LocationRecord::new(&host, &name, storage.vdev().unwrap());
-    let names = Names { root: ZPOOL.into(), mounts: host.pool_dir(&name) };
-    let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool fast".into() };
+    let names = Names { root_dataset: ZPOOL.into(), mount_directory: host.pool_dir(&name) };
+    let zfs = Zfs {
+        flavour: Flavour::Kernel,
+        runner: runner.clone(),
+        dataset_names: names,
+        error_context: "pool fast".into(),
+    };
     let owner = Owner { member: "n1".into(), state_dir: path_text(directory), pool: "fast".into() };
-    (PoolSetup { zfs, storage, owner, location }, runner)
+    (PoolSetup { zfs, storage, owner, location_record: location }, runner)
 }
 
 /// Writes the beginning of a label whose only entry is the name of the zpool.
@@ -69,7 +74,7 @@ async fn only_a_file_of_ours_is_imported_from_another_system_without_asking() {
         label(&directory.path().join(vdev), ZPOOL);
         runner.on_prefix(&["zpool", "import"], Answer::fail(1, FOREIGN));
         runner.on_prefix(&["zpool", "import", "-f"], Answer::ok(""));
-        let found = setup.find_or_import().await.map_err(|error| chain(&error));
+        let found = setup.find_or_import().await.map_err(|error| error_chain(&error));
         match source {
             "" => assert_eq!(found, Ok(true)),
             _ => assert!(found.as_ref().unwrap_err().contains("run `zpool import -f "), "{found:?}"),
@@ -91,7 +96,7 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
     label(&at("by-id/clone"), ZPOOL);
     std::os::unix::fs::symlink("../sdb", at("by-id/ours")).unwrap();
     assert_eq!(imported().await, at("sdb"));
-    setup.location.save().unwrap();
+    setup.location_record.save().unwrap();
     setup.storage.remember_disk(directory.path()).unwrap();
 
     std::fs::rename(at("sdb"), at("sdc")).unwrap();
@@ -104,7 +109,7 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
         setup.storage.remember_disk(directory.path()).unwrap();
         assert_eq!(imported().await, at("by-id/ours"), "a disk with {other} has its former name");
     }
-    setup.location.forget().unwrap();
+    setup.location_record.forget().unwrap();
     setup.storage.remove().unwrap();
     assert_eq!(std::fs::read_dir(at("disks")).unwrap().count(), 0);
 }
@@ -112,6 +117,6 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
 #[test]
 fn the_udev_rules_know_all_directories_with_disks() {
     let rules = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/debian/basaltd.udev")).unwrap();
-    let patterns = DIRECTORIES.map(|directory| crate::zfs::names::disk(&format!("*/{directory}/*")) + "*");
+    let patterns = DIRECTORIES.map(|directory| crate::zfs::names::zvol_of(&format!("*/{directory}/*")) + "*");
     assert!(rules.contains(&format!("RESULT==\"{}\"", patterns.join("|"))), "{patterns:?}");
 }

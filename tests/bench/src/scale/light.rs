@@ -105,7 +105,7 @@ impl LightMembers {
     /// The largest number of instances on one member, including the agents.
     pub(super) fn most_instances(&self) -> usize {
         let view = self.host.replica.view();
-        view.members.keys().map(|node| view.assigned_to(*node).count()).max().unwrap_or(0)
+        view.members.keys().map(|node| view.instances_owned_by(*node).count()).max().unwrap_or(0)
     }
 
     /// Waits until all have received what is committed now.
@@ -113,7 +113,7 @@ impl LightMembers {
         let replica = Arc::clone(&self.host.replica);
         let version = self.runtime.block_on(self.runtime.spawn(async move { replica.linearizable().await }))??.version;
         wait::until_true("the spare members have the log", limit, || {
-            Ok(self.host.followers.read().iter().all(|member| member.received() >= version))
+            Ok(self.host.followers.read().iter().all(|member| member.last_received_index() >= version))
         })
     }
 }
@@ -128,9 +128,9 @@ impl Host {
             cluster_address: internal.local_addr()?.to_string(),
             feature_level: FEATURE_LEVEL,
             architecture: std::env::consts::ARCH.into(),
-            drivers: testing::map(&[("container", "fake")]),
+            engine_versions: testing::map(&[("container", "fake")]),
             // As the agents announce them: the scheduler would otherwise prefer those.
-            memory: host_info::meminfo("MemTotal").context("no MemTotal")?,
+            memory_bytes: host_info::meminfo("MemTotal").context("no MemTotal")?,
             cpus: u32::try_from(std::thread::available_parallelism()?.get())?,
             ..testing::member(NodeId(0), "light").announced
         };
@@ -164,7 +164,7 @@ impl Host {
 
         propose(&*member, Command::Member(MemberCommand::Announce { id: me, announcement: announcement.into() })).await;
         let name = PoolName::new("default")?;
-        let status = PoolStatus::Ready { total: DISK };
+        let status = PoolStatus::Ready { total_bytes: DISK };
         propose(&*member, Command::Pool(PoolCommand::Status { name, node: me, status })).await;
         Ok(())
     }
@@ -196,7 +196,8 @@ impl Host {
         let stop = self.supervisor.shutdown().token();
         tokio::spawn(basalt_api::serve_cluster(listener, reception, routes, Limits::for_open_file_limit(1024), stop));
         let has_state = || {
-            member.view().members.contains_key(&identity.node_id) && light.as_ref().is_none_or(|l| l.received().0 > 0)
+            member.view().members.contains_key(&identity.node_id)
+                && light.as_ref().is_none_or(|l| l.last_received_index().0 > 0)
         };
         while !has_state() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -229,9 +230,17 @@ impl Host {
 fn created(instance: &Instance, members: &BTreeMap<NodeId, Arc<dyn Cluster>>) -> Option<(Arc<dyn Cluster>, Command)> {
     let (owner, epoch) = instance.placement.owner()?;
     let generation = instance.generation;
-    let request = instance.run.request;
+    let request = instance.desired_run.request_number;
     let at = instance.created_at;
-    let report = Report { epoch, generation, phase: Phase::Stopped, made: true, request, reason: None, at };
+    let report = Report {
+        epoch,
+        generation,
+        phase: Phase::Stopped,
+        is_root_created: true,
+        request_number: request,
+        reason: None,
+        at,
+    };
     Some((Arc::clone(members.get(&owner)?), Command::Instance(InstanceCommand::Report { id: instance.id, report })))
 }
 

@@ -34,7 +34,7 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, step: HostSt
         HostStep::Volume(VolumeStep::RemoveSnapshot(_)) => {
             world.node(at).tasks.remove(&id);
         }
-        _ if target.run.intent == Intent::Deleted => {
+        _ if target.run_request.intent == Intent::Deleted => {
             world.node(at).tasks.remove(&id);
         }
         // The instance is unchanged, and later requests proceed.
@@ -44,7 +44,7 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, step: HostSt
         }
         _ => {
             end(world);
-            report(world, at, target, target.run.request, failure);
+            report(world, at, target, target.run_request.request_number, failure);
         }
     }
 }
@@ -56,7 +56,7 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
     let command = match message {
         Message::Report { phase, made, reason } => {
             let reason = reason.map(|problem| problem.text).unwrap_or_default();
-            return report(world, at, target, target.run.request, Observed { phase, made, reason });
+            return report(world, at, target, target.run_request.request_number, Observed { phase, made, reason });
         }
         Message::JobEnded(request) => {
             let stopped = Observed { phase: Phase::Stopped, made: true, reason: String::new() };
@@ -66,7 +66,7 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
         Message::DeleteEphemeral => {
             world.client.may_vanish(id);
             let instance = world.nodes[&at].replica.state.instances.get(&id);
-            if let Some(target_epoch) = instance.and_then(|i| Some(i.placement.moving()?.target_epoch)) {
+            if let Some(target_epoch) = instance.and_then(|i| Some(i.placement.current_move()?.target_epoch)) {
                 let reason = "it is ephemeral and has stopped".into();
                 let abort = Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason });
                 world.propose(Proposer::Background(at), at, abort);
@@ -74,7 +74,7 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
             let intent = Intent::Deleted;
             let stop = StopMode::default();
             let now = world.clock(at);
-            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: now })
+            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode: stop, at: now })
         }
         Message::SnapshotTaken(snapshot) => {
             Command::Snapshot(SnapshotCommand::Taken { instance: id, id: snapshot, epoch, size: 1 })
@@ -169,7 +169,7 @@ fn injected(target: &Desired, step: HostStep) -> Option<Observed> {
         HostStep::Volume(VolumeStep::TakeSnapshot(_)) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) => {
             failed(true, "the pool is full")
         }
-        HostStep::Destroy(_) => failed(target.last_report.as_ref().is_some_and(|r| r.made), "is busy"),
+        HostStep::Destroy(_) => failed(target.last_report.as_ref().is_some_and(|r| r.is_root_created), "is busy"),
         HostStep::Stop(_) | HostStep::Pause | HostStep::Resume => None,
     }
 }
@@ -197,7 +197,7 @@ fn image_is_there(world: &World, at: NodeId, id: InstanceId) -> bool {
     let view = &world.nodes[&at].replica.state;
     view.instances.get(&id).is_none_or(|i| match &i.spec.origin {
         Origin::Empty => true,
-        Origin::Image(fingerprint) => view.image_with(fingerprint).is_some(),
+        Origin::Image(fingerprint) => view.image_with_fingerprint(fingerprint).is_some(),
         Origin::Copy(_) | Origin::External => true,
     })
 }
@@ -208,8 +208,8 @@ fn report(world: &mut World, at: NodeId, target: &Desired, request: u64, observe
         epoch: target.epoch,
         generation: target.generation,
         phase: observed.phase,
-        made: observed.made,
-        request,
+        is_root_created: observed.made,
+        request_number: request,
         reason: Some(observed.reason).filter(|reason| !reason.is_empty()).map(Into::into),
         at: world.clock(at).max(after_last),
     };

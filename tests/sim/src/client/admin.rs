@@ -37,14 +37,18 @@ pub(super) fn evacuate_or_restore(world: &mut World) {
     let head = world.log.head();
     let members: Vec<NodeId> = head.members.keys().copied().collect();
     let evacuated: Vec<NodeId> = head.members.values().filter(|m| m.duty == Duty::Evacuated).map(|m| m.id).collect();
-    let modes = [Mode::Own, Mode::Own, Mode::Migrate, Mode::Stop];
+    let modes = [Mode::PerInstance, Mode::PerInstance, Mode::Migrate, Mode::Stop];
     let wanted = match world.pick(&evacuated).filter(|_| world.chance(60)) {
         Some(id) => Some((id, Task::Restore)),
         None => world.pick(&members).zip(world.pick(&modes).map(Task::Evacuate)),
     };
     let Some((id, task)) = wanted else { return };
-    let order = Order { task, at: Timestamp(world.now) };
-    request(world, Goal::Other, Command::Member(MemberCommand::Order { id, order, planned: Default::default() }));
+    let order = Order { task, ordered_at: Timestamp(world.now) };
+    request(
+        world,
+        Goal::Other,
+        Command::Member(MemberCommand::OrderEvacuationOrRestore { id, order, planned_members: Default::default() }),
+    );
 }
 
 /// Gives a member the role `database-client`, or takes it back.
@@ -70,13 +74,17 @@ pub(super) fn change_roles(world: &mut World, at: NodeId) {
 pub(super) fn change_voters(world: &mut World) {
     let number = world.pick(&["3", "5"]).expect("there are some");
     let set = [("cluster.max_voters".to_owned(), Some(number.to_owned()))].into();
-    request(world, Goal::Other, Command::Cluster(ClusterCommand::SetConfig { set, expect: None }));
+    request(
+        world,
+        Goal::Other,
+        Command::Cluster(ClusterCommand::SetConfig { changes: set, expected_generation: None }),
+    );
 }
 
 /// Removes a member in good order: one without instances.
 pub(super) fn remove_empty_member(world: &mut World, at: NodeId) {
     let view = &world.nodes[&at].replica.state;
-    let empty = |id: &NodeId| view.assigned_to(*id).next().is_none();
+    let empty = |id: &NodeId| view.instances_owned_by(*id).next().is_none();
     let able: Vec<NodeId> = view.members.keys().copied().filter(empty).collect();
     if view.members.len() > 1
         && let Some(id) = world.pick(&able)

@@ -36,11 +36,11 @@ pub(super) fn create(world: &mut World, at: NodeId) {
     let mut instance = testing::instance(name(world).as_str());
     instance.id = id;
     instance.created_at = Timestamp(world.now);
-    instance.target = target;
+    instance.placement_target = target;
     instance.spec.origin = origin;
     instance.spec.config = config;
     instance.spec.ephemeral = world.chance(15);
-    instance.run.intent = if world.chance(60) { Intent::Running } else { Intent::Stopped };
+    instance.desired_run.intent = if world.chance(60) { Intent::Running } else { Intent::Stopped };
     world.client.known.insert(id, Known::default());
     request(world, Goal::Create(id), Command::Instance(InstanceCommand::Create(Box::new(instance))));
 }
@@ -81,7 +81,7 @@ pub(super) fn set_run(world: &mut World, id: InstanceId, intent: Intent, restart
     if intent == Intent::Deleted {
         world.client.may_vanish(id);
     }
-    let command = InstanceCommand::SetRun { id, intent, restart, stop, at: Timestamp(world.now) };
+    let command = InstanceCommand::SetRun { id, intent, restart, stop_mode: stop, at: Timestamp(world.now) };
     request(world, Goal::Other, Command::Instance(command));
 }
 
@@ -94,12 +94,12 @@ pub(super) fn relocate(world: &mut World, at: NodeId) {
     let to = if world.chance(50) { world.pick(&members) } else { None };
     world.client.known.entry(instance.id).or_default().may_be_reverted = true;
     let plan = MovePlan {
-        target: Target::Any,
+        placement_target: Target::Any,
         project: instance.project,
         name: if world.chance(20) { name(world) } else { instance.name },
         spec: instance.spec,
     };
-    let command = InstanceCommand::Move { id: instance.id, to, plan: Box::new(plan), expect: None };
+    let command = InstanceCommand::Move { id: instance.id, to, plan: Box::new(plan), expected_generation: None };
     request(world, Goal::Other, Command::Instance(command));
 }
 
@@ -112,18 +112,23 @@ fn origin(world: &mut World, at: NodeId) -> Origin {
         return if world.chance(30) { Origin::Image(fingerprint(world.rng.random_range(0..8))) } else { Origin::Empty };
     };
     let ready: Vec<SnapshotId> =
-        world.nodes[&at].replica.state.snapshots_of(source).filter(|s| s.is_ready()).map(|s| s.id).collect();
+        world.nodes[&at].replica.state.snapshots_of_instance(source).filter(|s| s.is_ready()).map(|s| s.id).collect();
     let point = world.pick(&ready).filter(|_| world.chance(30));
     let fresh = |old| (old, SnapshotId(uuid::Uuid::from_u128(u128::from(world.rng.random::<u64>()))));
     let snapshots = if point.is_some() { Vec::new() } else { ready.into_iter().map(fresh).collect() };
-    Origin::Copy(Box::new(CopyOf { source, point, snapshots }))
+    Origin::Copy(Box::new(CopyOf { source, source_snapshot: point, snapshot_id_pairs: snapshots }))
 }
 
 /// Creates, renames, deletes or restores a snapshot.
 pub(super) fn snapshot(world: &mut World, at: NodeId) {
     let Some(instance) = some_instance(world, at) else { return };
-    let existing: Vec<SnapshotId> =
-        world.nodes[&at].replica.state.snapshots_of(instance.id).filter(|s| s.is_ready()).map(|s| s.id).collect();
+    let existing: Vec<SnapshotId> = world.nodes[&at]
+        .replica
+        .state
+        .snapshots_of_instance(instance.id)
+        .filter(|s| s.is_ready())
+        .map(|s| s.id)
+        .collect();
     let name = world.pick(&["s0", "s1", "s2", "s3"]).expect("there are some");
     let name = SnapshotName::new(name).expect("a valid name");
     let id = instance.id;
@@ -144,7 +149,12 @@ pub(super) fn snapshot(world: &mut World, at: NodeId) {
         (Some(existing), _) => {
             world.client.known.entry(id).or_default().may_be_reverted = true;
             let stop = StopMode { force: true, timeout_secs: None };
-            Command::Instance(InstanceCommand::Restore { id, snapshot: existing, spec: Box::new(instance.spec), stop })
+            Command::Instance(InstanceCommand::Restore {
+                id,
+                snapshot: existing,
+                spec: Box::new(instance.spec),
+                stop_mode: stop,
+            })
         }
     };
     request(world, Goal::Other, command);
@@ -156,7 +166,7 @@ pub(super) fn edit(world: &mut World, at: NodeId) {
     let mut spec = instance.spec;
     spec.config.insert("user.marker".into(), marker.to_string());
     let expect = Some(instance.generation);
-    let command = InstanceCommand::UpdateSpec { id: instance.id, expect, spec: Box::new(spec) };
+    let command = InstanceCommand::UpdateSpec { id: instance.id, expected_generation: expect, spec: Box::new(spec) };
     request(world, Goal::Edit(instance.id, marker), Command::Instance(command));
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn reconcile(world: &mut World) -> Result<(), String> {
     let Some(leader) = world.log.leader.filter(|leader| world.quorum(*leader)) else { return Ok(()) };
     let now = world.now;
     world.removals.retain(|_, begun| now - *begun <= VALIDITY);
-    world.group.removing = world.removals.keys().copied().collect();
+    world.group.pending_removals = world.removals.keys().copied().collect();
     let end = world.log.entries.len();
     let caught_up = |id: u64| {
         let lag = |id: &NodeId| end - world.nodes[id].replica.applied;

@@ -68,17 +68,17 @@ fn record(world: &mut World, command: &Command) -> Result<(), String> {
         && let Some(new) = after.instances.get(&id)
         && (restart || matches!(old.phase(), Some(Phase::Failed)))
     {
-        world.restarts.insert((id, new.run.start));
+        world.restarts.insert((id, new.desired_run.start_number));
     }
     let owners = after.instances.values().filter_map(|i| i.placement.owner().map(|(node, epoch)| (i.id, node, epoch)));
     world.owners.extend(owners);
     for id in before.instances.keys().filter(|id| !after.instances.contains_key(*id)) {
         world.has_run.remove(id);
     }
-    let order_done = after
-        .members
-        .values()
-        .any(|m| m.order.is_none() && before.members.get(&m.id).is_some_and(|before| before.order.is_some()));
+    let order_done = after.members.values().any(|m| {
+        m.evacuation_order.is_none()
+            && before.members.get(&m.id).is_some_and(|before| before.evacuation_order.is_some())
+    });
     let returned = after.instances.values().filter(|i| has_returned(before, i)).count();
     for _ in 0..returned {
         world.count("came back");
@@ -94,7 +94,7 @@ fn has_returned(before: &ClusterState, instance: &Instance) -> bool {
     let owner = instance.placement.owner().map(|(owner, _)| owner);
     let trip = before.instances.get(&instance.id).and_then(|old| old.pending.evacuation.as_ref());
     instance.pending.evacuation.is_none()
-        && trip.is_some_and(|trip| Some(trip.origin) == owner && trip.stage == evacuation::Stage::Arrived)
+        && trip.is_some_and(|trip| Some(trip.origin_member) == owner && trip.stage == evacuation::Stage::Arrived)
 }
 
 /// The instance that a command starts, and whether a running guest will be replaced.
@@ -104,7 +104,7 @@ fn asked_to_run(command: &Command) -> Option<(InstanceId, bool)> {
             Some((*id, *restart))
         }
         Command::Instance(InstanceCommand::Evacuate { id, step }) => {
-            step.run.filter(|(intent, _)| *intent == Intent::Running).map(|_| (*id, false))
+            step.run_request.filter(|(intent, _)| *intent == Intent::Running).map(|_| (*id, false))
         }
         _ => None,
     }
@@ -113,18 +113,18 @@ fn asked_to_run(command: &Command) -> Option<(InstanceId, bool)> {
 /// When a member's evacuation or restore is done, every instance is where it should be, or has a recorded failure.
 fn check_evacuations(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     for member in before.members.values() {
-        let done = after.members.get(&member.id).is_some_and(|m| m.order.is_none());
-        let Some(order) = member.order.filter(|_| done) else { continue };
-        let kept = |i: &&Instance| i.run.intent != Intent::Deleted;
+        let done = after.members.get(&member.id).is_some_and(|m| m.evacuation_order.is_none());
+        let Some(order) = member.evacuation_order.filter(|_| done) else { continue };
+        let kept = |i: &&Instance| i.desired_run.intent != Intent::Deleted;
         for instance in after.instances.values().filter(kept) {
             let trip = instance.pending.evacuation.as_ref();
-            let explained = trip.is_some_and(|trip| trip.order == order.at && trip.failed.is_some());
+            let explained = trip.is_some_and(|trip| trip.ordered_at == order.ordered_at && trip.failure.is_some());
             let here = instance.placement.owner().is_some_and(|(owner, _)| owner == member.id);
             let runs = instance.is_settled() && matches!(instance.phase(), Some(Phase::Running | Phase::Frozen));
             let wrong = match order.task {
                 // A user may have started it again in the meantime.
-                Task::Evacuate(_) => here && runs && trip.is_none_or(|trip| trip.order != order.at),
-                Task::Restore => trip.is_some_and(|trip| trip.origin == member.id),
+                Task::Evacuate(_) => here && runs && trip.is_none_or(|trip| trip.ordered_at != order.ordered_at),
+                Task::Restore => trip.is_some_and(|trip| trip.origin_member == member.id),
             };
             if wrong && !explained {
                 let name = &instance.name;
@@ -144,7 +144,7 @@ fn check_move(
     id: InstanceId,
     target_epoch: Epoch,
 ) -> Result<(), String> {
-    let Some(moving) = before.instances.get(&id).and_then(|i| i.placement.moving()) else { return Ok(()) };
+    let Some(moving) = before.instances.get(&id).and_then(|i| i.placement.current_move()) else { return Ok(()) };
     let Some((owner, epoch)) = after.instances.get(&id).and_then(|i| i.placement.owner()) else { return Ok(()) };
     // A target that was lost after it proposed the commit has no volume left to compare.
     if epoch != target_epoch || world.nodes[&owner].state == AgentState::Gone {
@@ -165,7 +165,9 @@ fn check_move(
 
 /// Whether the instance should exist, on a host that is not lost: late reports about others prove nothing.
 fn should_exist(world: &World, state: &ClusterState, id: InstanceId) -> bool {
-    let Some(instance) = state.instances.get(&id).filter(|i| i.run.intent != Intent::Deleted) else { return false };
+    let Some(instance) = state.instances.get(&id).filter(|i| i.desired_run.intent != Intent::Deleted) else {
+        return false;
+    };
     let owner = instance.placement.owner().and_then(|(owner, _)| world.nodes.get(&owner));
     owner.is_some_and(|node| node.state != AgentState::Gone)
 }
@@ -186,7 +188,7 @@ fn check_snapshots(world: &World, before: &ClusterState, after: &ClusterState) -
     }
     for (id, old) in before.instances.iter() {
         let Some((restore, new)) = old.pending_restore().zip(after.instances.get(id)) else { continue };
-        let failed = new.pending.restore_failed.is_some();
+        let failed = new.pending.restore_failure.is_some();
         if failed || new.pending_restore().is_some() || new.phase() != Some(Phase::Stopped) {
             continue;
         }
@@ -211,7 +213,7 @@ fn check_kept(old: &Instance, new: &Instance) -> Result<(), String> {
             Some(_) => {}
         }
         if let Some(last) = old.current_report()
-            && new.current_report().is_none_or(|now| now.request < last.request)
+            && new.current_report().is_none_or(|now| now.request_number < last.request_number)
         {
             return Err(format!("instance {name} has lost its last report"));
         }
@@ -255,7 +257,7 @@ fn check_acknowledged(world: &World, state: &ClusterState) -> Result<(), String>
     }
     // An image is lost with the only member that held it.
     let lost = |(image, holder): &(&Fingerprint, &NodeId)| {
-        state.image_with(image).is_none() && state.members.contains_key(*holder)
+        state.image_with_fingerprint(image).is_none() && state.members.contains_key(*holder)
     };
     match world.client.images.iter().find(lost) {
         Some((image, _)) => Err(format!("image {image} was acknowledged, but lost")),

@@ -59,14 +59,14 @@ fn check_instance(world: &World, instance: &Instance) -> Result<(), String> {
     let records: BTreeMap<SnapshotId, u64> = world
         .log
         .head()
-        .snapshots_of(instance.id)
+        .snapshots_of_instance(instance.id)
         .filter(|s| s.is_ready())
         .filter_map(|s| Some((s.id, *world.snapshot_contents.get(&s.id)?)))
         .collect();
-    if report.made && volume.is_some_and(|v| v.snapshots != records) {
+    if report.is_root_created && volume.is_some_and(|v| v.snapshots != records) {
         return Err(format!("instance {name} has snapshots {records:?}, but its volume is {volume:?}"));
     }
-    if report.made && volume.is_none_or(|v| !v.complete || v.epoch != epoch) {
+    if report.is_root_created && volume.is_none_or(|v| !v.complete || v.epoch != epoch) {
         return Err(format!("instance {name} is reported as created, but its volume is {volume:?}"));
     }
     Ok(())
@@ -94,12 +94,15 @@ pub(crate) fn unfinished(world: &World) -> Option<String> {
     if let Some(snapshot) = head.snapshots.values().find(busy) {
         return Some(format!("snapshot {} of {} is {:?}", snapshot.name, snapshot.instance(), snapshot.stage));
     }
-    let waiting = |i: &&Instance| i.placement.owner().is_none() || i.run.intent == Intent::Deleted;
-    if let Some(instance) = head.instances.values().find(|i| i.placement.moving().is_some()) {
+    let waiting = |i: &&Instance| i.placement.owner().is_none() || i.desired_run.intent == Intent::Deleted;
+    if let Some(instance) = head.instances.values().find(|i| i.placement.current_move().is_some()) {
         return Some(format!("instance {} is being moved: {:?}", instance.name, instance.placement));
     }
-    if let Some(member) = head.members.values().find(|m| m.order.is_some()) {
-        return Some(format!("member {} is still being evacuated or restored: {:?}", member.name, member.order));
+    if let Some(member) = head.members.values().find(|m| m.evacuation_order.is_some()) {
+        return Some(format!(
+            "member {} is still being evacuated or restored: {:?}",
+            member.name, member.evacuation_order
+        ));
     }
     let evacuating = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
     if let Some(instance) = head.instances.values().find(evacuating) {
@@ -108,5 +111,5 @@ pub(crate) fn unfinished(world: &World) -> Option<String> {
     head.instances
         .values()
         .find(waiting)
-        .map(|i| format!("instance {} is waiting: {:?} {:?}", i.name, i.placement, i.run))
+        .map(|i| format!("instance {} is waiting: {:?} {:?}", i.name, i.placement, i.desired_run))
 }

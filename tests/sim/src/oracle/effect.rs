@@ -43,7 +43,7 @@ pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(
     if instance.placement.owner() != Some((at, target.epoch)) {
         return Err(format!("{at} starts {id}, whose owner is {:?}", instance.placement));
     }
-    let stopped = instance.run.intent == Intent::Stopped && instance.is_settled();
+    let stopped = instance.desired_run.intent == Intent::Stopped && instance.is_settled();
     if stopped && target.autostart != Some(true) {
         Err(format!("{at} starts {}, which the user has stopped", instance.name))
     } else {
@@ -56,10 +56,10 @@ pub(crate) fn may_stop(world: &World, at: NodeId, target: &Desired) -> Result<()
     // A restore gives up the guest's present state anyway.
     let running = |g: &&basalt_driver::GuestStatus| g.state == State::Running && target.job.is_none();
     let Some(guest) = world.nodes[&at].host.guests.get(&target.id).filter(running) else { return Ok(()) };
-    let from = guest.start + 1;
-    let to = target.run.start;
+    let from = guest.start_number + 1;
+    let to = target.run_request.start_number;
     let asked = world.restarts.range((target.id, from)..=(target.id, to.max(from))).next().is_some();
-    if target.run.intent == Intent::Running && !asked && target.autostart != Some(true) {
+    if target.run_request.intent == Intent::Running && !asked && target.autostart != Some(true) {
         Err(format!("{at} replaces the running guest of {}, without a request", target.id))
     } else {
         Ok(())

@@ -58,7 +58,7 @@ pub(crate) struct Grant {
 }
 
 fn groups_path() -> Path {
-    Path::of("auth/groups")
+    Path::of_collection("auth/groups")
 }
 
 fn path(name: &str) -> Path {
@@ -75,8 +75,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             let permission = role.map(|role| Permission::new(project, &role));
             let role_text = permission.as_ref().map_or_else(|| "no role".to_owned(), describe);
             let group = Group { name, description, permissions: permission.into_iter().collect(), ..Group::default() };
-            client.apply(Method::POST, groups_path(), Some(&group)).await?;
-            context.report(format!("Created group {}, with {role_text}", group.name))
+            client.submit_and_wait(Method::POST, groups_path(), Some(&group)).await?;
+            context.report_success(format!("Created group {}, with {role_text}", group.name))
         }
         Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
         Command::Edit { name } => object::edit(context, path(&name), editable_fields).await,
@@ -84,7 +84,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
         Command::Permission(Change::Add(Grant { group, permission })) => {
             let patch = GroupPut { permissions: vec![parse(context, &permission)?], ..GroupPut::default() };
-            Ok(client.apply(Method::PATCH, path(&group), Some(&patch)).await?)
+            Ok(client.submit_and_wait(Method::PATCH, path(&group), Some(&patch)).await?)
         }
         Command::Permission(Change::Remove(Grant { group, permission })) => {
             let removed_permission = parse(context, &permission)?;

@@ -71,7 +71,7 @@ impl IdentityArgs {
     fn path(&self) -> Result<Path> {
         match self.identity.split_once('/') {
             Some((method @ ("tls" | "oidc" | "local" | "bearer"), name)) if !name.is_empty() => {
-                Ok(Path::of("auth/identities").segment(method).segment(name))
+                Ok(Path::of_collection("auth/identities").segment(method).segment(name))
             }
             _ => bail!("{:?} is not METHOD/NAME, such as local/NAME: see `basalt auth identity list`", self.identity),
         }
@@ -81,11 +81,11 @@ impl IdentityArgs {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     let patch = async |args: &IdentityArgs, change: IdentityPut| -> Result<()> {
-        Ok(client.apply(Method::PATCH, args.path()?, Some(&change)).await?)
+        Ok(client.submit_and_wait(Method::PATCH, args.path()?, Some(&change)).await?)
     };
     match command {
-        Command::List(list) => list.run(&client, Path::of("auth/identities"), table).await,
-        Command::Info => object::show::<Current>(&client, Path::of("auth/identities/current")).await,
+        Command::List(list) => list.run(&client, Path::of_collection("auth/identities"), table).await,
+        Command::Info => object::show::<Current>(&client, Path::of_collection("auth/identities/current")).await,
         Command::Show(args) => object::show::<Identity>(&client, args.path()?).await,
         Command::Create { identity, file, groups } => create(context, &identity, file, groups).await,
         Command::Disable(args) => patch(&args, IdentityPut { disabled: Some(true), ..IdentityPut::default() }).await,
@@ -125,8 +125,8 @@ async fn create(context: &Context, identity: &str, file: Option<PathBuf>, groups
     };
     let pem = crate::edit::read_file(&file)?;
     let request = TlsPost { certificate: der_base64(&pem)?, ..request };
-    client.apply(Method::POST, Path::of("auth/identities/tls"), Some(&request)).await?;
-    context.report(format!("Created identity {identity}"))
+    client.submit_and_wait(Method::POST, Path::of_collection("auth/identities/tls"), Some(&request)).await?;
+    context.report_success(format!("Created identity {identity}"))
 }
 
 /// Returns the text of the STATE column. The maker of an API token is the identity that created it.

@@ -26,14 +26,14 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let logins_path = Path::of("auth/logins");
+    let logins_path = Path::of_collection("auth/logins");
     match command {
         Command::List { all, list } => {
             list.run(&client, logins_path.with_optional_query("all", all.then_some("true")), table).await
         }
         Command::End { id } => {
-            client.apply(Method::DELETE, logins_path.segment(&id), None::<&()>).await?;
-            context.report(format!("Ended login {id}"))
+            client.submit_and_wait(Method::DELETE, logins_path.segment(&id), None::<&()>).await?;
+            context.report_success(format!("Ended login {id}"))
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) enum Command {
 pub(super) async fn run(context: &Context, Command::List { output }: Command) -> Result<()> {
     let client = context.client()?.in_project(context.explicit_project());
     let permissions: Vec<PermissionInfo> =
-        client.get(Path::of("auth/permissions").with_query("recursion", "1")).await?;
+        client.get(Path::of_collection("auth/permissions").with_query("recursion", "1")).await?;
     output.print_list(&permissions, || {
         let mut table = Table::new(["ON", "ROLE", "GROUPS"]);
         for PermissionInfo { permission, groups } in &permissions {

@@ -43,7 +43,7 @@ pub(crate) enum Change {
 }
 
 fn mappings_path() -> Path {
-    Path::of("auth/identity-provider-groups")
+    Path::of_collection("auth/identity-provider-groups")
 }
 
 fn path(name: &str) -> Path {
@@ -55,8 +55,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List(list) => list.run(&client, mappings_path(), table).await,
         Command::Create { name, groups } => {
-            client.apply(Method::POST, mappings_path(), Some(&ProviderGroup { name: name.clone(), groups })).await?;
-            context.report(format!("Created identity provider group {name}"))
+            client
+                .submit_and_wait(Method::POST, mappings_path(), Some(&ProviderGroup { name: name.clone(), groups }))
+                .await?;
+            context.report_success(format!("Created identity provider group {name}"))
         }
         Command::Show { name } => object::show::<ProviderGroup>(&client, path(&name)).await,
         Command::Rename(rename) => rename.run(&client, path).await,
@@ -65,7 +67,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Group(Change::Add { name, group }) => {
             let patch = ProviderGroup { groups: vec![group], ..ProviderGroup::default() };
-            Ok(client.apply(Method::PATCH, path(&name), Some(&patch)).await?)
+            Ok(client.submit_and_wait(Method::PATCH, path(&name), Some(&patch)).await?)
         }
         Command::Group(Change::Remove { name, group }) => {
             let mut tagged_mapping = client.get_tagged::<ProviderGroup>(path(&name)).await?;

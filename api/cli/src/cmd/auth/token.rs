@@ -35,7 +35,7 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let tokens_path = Path::of("auth/identities/bearer");
+    let tokens_path = Path::of_collection("auth/identities/bearer");
     match command {
         Command::Create { name, groups, expiry, subnets } => {
             let request = ApiTokenPost { name, groups, expiry: expiry.unwrap_or_default(), subnets };

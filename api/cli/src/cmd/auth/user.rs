@@ -36,7 +36,7 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let users_path = Path::of("auth/identities/local");
+    let users_path = Path::of_collection("auth/identities/local");
     match command {
         Command::Create { name, groups } => {
             let link: Link = client.post(users_path, &UserPost { name: name.clone(), groups }).await?;
@@ -50,23 +50,26 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             let request =
                 PasswordPut { password: read_secret("Current password")?, new_password: read_secret("New password")? };
             ensure!(read_secret("Repeat the new password")? == request.new_password, "the new passwords differ");
-            client.apply(Method::PUT, Path::of("auth/account/password"), Some(&request)).await?;
-            context.report("Changed your password, and ended your other logins")
+            client.submit_and_wait(Method::PUT, Path::of_collection("auth/account/password"), Some(&request)).await?;
+            context.report_success("Changed your password, and ended your other logins")
         }
         Command::EnableTotp => {
             let mut request = TotpPost { password: read_secret("Password")?, ..TotpPost::default() };
-            let secret_response: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
+            let secret_response: TotpResult = client.post(Path::of_collection("auth/account/totp"), &request).await?;
             (request.totp_secret, request.code) =
                 enrol_totp(secret_response.totp.context("the server has offered no secret")?)?;
-            let enrolment_response: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
+            let enrolment_response: TotpResult =
+                client.post(Path::of_collection("auth/account/totp"), &request).await?;
             print_recovery_codes(&enrolment_response.recovery_codes)
         }
         Command::DisableTotp => {
             let password = read_secret("Password")?;
             let code = read_secret("Code, or a recovery code")?;
             let request = TotpPost { password, code, ..TotpPost::default() };
-            client.apply(Method::POST, Path::of("auth/account/totp/disable"), Some(&request)).await?;
-            context.report("Removed your second factor")
+            client
+                .submit_and_wait(Method::POST, Path::of_collection("auth/account/totp/disable"), Some(&request))
+                .await?;
+            context.report_success("Removed your second factor")
         }
     }
 }

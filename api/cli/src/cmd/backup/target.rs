@@ -12,7 +12,7 @@ use crate::pairs;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a target", "Remove an unused target; its backups are kept")))]
+#[command(mut_subcommands(object::set_help_texts("a target", "Remove an unused target; its backups are kept")))]
 #[command(mut_subcommand("show", |show| show.about("Print a target as YAML, with the latest backup results")))]
 pub(crate) enum Command {
     /// List backup targets
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Create { name, driver, pairs, target, description } => {
             let request = Post { name: name.clone(), description, driver, config: pairs::parse(&pairs)? };
             client.with_target(target.as_deref()).create::<BackupTarget>(&request).await?;
-            context.report(format!("Created backup target {name}"))
+            context.report_success(format!("Created backup target {name}"))
         }
         Command::Object(command) => {
             let format_label = |id: &object::Name| format!("backup target {}", id.name);

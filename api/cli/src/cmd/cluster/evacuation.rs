@@ -18,7 +18,7 @@ pub(super) async fn wait_and_report(
 ) -> Result<()> {
     let client = context.client()?;
     let (final_operation, outcome) = match context.wait_for(&client, operation, activity).await {
-        Ok(finished_operation) => (Some(finished_operation), context.report(success_message)),
+        Ok(finished_operation) => (Some(finished_operation), context.report_success(success_message)),
         Err(error) => (client.operation(&operation.id).await.ok(), Err(error)),
     };
     let results = final_operation

@@ -43,16 +43,16 @@ pub(crate) enum Command {
 }
 
 fn path(name: &str) -> Path {
-    Path::of("cluster/groups").segment(name)
+    Path::of_collection("cluster/groups").segment(name)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List(list) => list.run(&client, Path::of("cluster/groups"), table).await,
+        Command::List(list) => list.run(&client, Path::of_collection("cluster/groups"), table).await,
         Command::Create { name, description } => {
-            client.create_group(&Group { name: name.clone(), description, ..Group::default() }).await?;
-            context.report(format!("Created group {name}"))
+            client.create_member_group(&Group { name: name.clone(), description, ..Group::default() }).await?;
+            context.report_success(format!("Created group {name}"))
         }
         Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
         Command::Edit { name } => object::edit(context, path(&name), editable_fields).await,

@@ -67,7 +67,7 @@ pub(super) async fn run(context: &Context, output: Output) -> Result<()> {
 }
 
 async fn read_collection<T: DeserializeOwned>(client: &Client, collection: &'static str) -> Result<Vec<T>> {
-    Ok(client.get(Path::of(collection).with_query("recursion", "1")).await?)
+    Ok(client.get(Path::of_collection(collection).with_query("recursion", "1")).await?)
 }
 
 fn config_value<'a>(config: &'a Map, key: &str) -> &'a str {

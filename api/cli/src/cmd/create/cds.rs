@@ -56,9 +56,9 @@ impl IsoVolumes {
         }
         volumes.sort_by_key(|cd| cd.pool != pool);
         let members = match target.and_then(|target| target.strip_prefix('@')) {
-            Some(group) => {
-                Some(client.get::<Group>(Path::of("cluster").segment("groups").segment(group)).await?.members)
-            }
+            Some(group) => Some(
+                client.get::<Group>(Path::of_collection("cluster").segment("groups").segment(group)).await?.members,
+            ),
             None => target.map(|member| vec![member.to_owned()]),
         };
         Ok(IsoVolumes { volumes, allowed_members: members })
@@ -73,7 +73,7 @@ impl IsoVolumes {
     }
 
     /// Returns the Windows driver volume. If there is an `installer` CD, the volume must be on the same member.
-    pub(super) fn find_drivers(&self, installer: Option<&IsoVolume>) -> Option<&IsoVolume> {
+    pub(super) fn find_windows_drivers(&self, installer: Option<&IsoVolume>) -> Option<&IsoVolume> {
         let is_on_same_member = |cd: &&IsoVolume| {
             installer
                 .and_then(|installer| installer.member.as_ref())
@@ -82,7 +82,7 @@ impl IsoVolumes {
         self.usable_with_name(DRIVERS_VOLUME).find(is_on_same_member)
     }
 
-    /// Explains how to add the drivers to a VM in this pool, for when [`Self::find_drivers`] finds none.
+    /// Explains how to add the drivers to a VM in this pool, for when [`Self::find_windows_drivers`] finds none.
     pub(super) fn missing_drivers_advice(&self, pool: &str, installer: Option<&IsoVolume>) -> String {
         let member = installer
             .and_then(|installer| installer.member.as_ref())
@@ -97,7 +97,7 @@ impl IsoVolumes {
 
     /// Finds a volume by name. With `wants_drivers`, prefers a member that also has the driver volume.
     pub(super) fn find(&self, name: &str, wants_drivers: bool) -> Result<IsoVolume> {
-        let lacks_drivers = |cd: &&IsoVolume| wants_drivers && self.find_drivers(Some(cd)).is_none();
+        let lacks_drivers = |cd: &&IsoVolume| wants_drivers && self.find_windows_drivers(Some(cd)).is_none();
         if let Some(volume) = self.usable_with_name(name).min_by_key(lacks_drivers) {
             return Ok(volume.clone());
         }
@@ -123,7 +123,7 @@ impl IsoVolumes {
         if self.usable_with_name(name).next().is_some() {
             bail!("ISO volume {name} already exists: use it with --iso {name}, or delete it first");
         }
-        let drivers = if wants_drivers { self.find_drivers(None) } else { None };
+        let drivers = if wants_drivers { self.find_windows_drivers(None) } else { None };
         let drivers_member = drivers.and_then(|drivers| drivers.member.as_ref());
         let member = drivers_member.or_else(|| self.allowed_members.as_ref()?.first()).cloned();
         Ok(IsoVolume { pool: pool.to_owned(), name: name.to_owned(), member })
@@ -143,7 +143,7 @@ impl IsoVolumes {
         let upload_result = Box::pin(client.upload_iso(pool, &cd.name, file, on_progress)).await;
         bar.finish_and_clear();
         context.wait_for(&client, &upload_result?, &format!("Creating {}", cd.name)).await?;
-        context.report(format!("Created storage volume {}", cd.name))?;
+        context.report_success(format!("Created storage volume {}", cd.name))?;
         Ok(cd)
     }
 }
@@ -167,8 +167,8 @@ mod tests {
         assert_eq!(isos(&[]).find("win", false).unwrap(), cd("win", "n1"));
         assert_eq!(isos(&[]).find("win", true).unwrap(), cd("win", "n2"));
         assert_eq!(isos(&["n1"]).find("win", true).unwrap(), cd("win", "n1"));
-        assert_eq!(isos(&["n1"]).find_drivers(None), None);
-        assert_eq!(isos(&[]).find_drivers(Some(&cd("old", "n3"))), None);
+        assert_eq!(isos(&["n1"]).find_windows_drivers(None), None);
+        assert_eq!(isos(&[]).find_windows_drivers(Some(&cd("old", "n3"))), None);
         assert!(
             isos(&[])
                 .missing_drivers_advice("fast", Some(&cd("old", "n3")))

@@ -24,7 +24,7 @@ pub(super) struct VmOptions {
     /// The value for `image.os`, if the guest is Windows.
     pub(super) windows_os: Option<String>,
     /// A member, or @GROUP.
-    pub(super) target: Option<String>,
+    pub(super) placement_target: Option<String>,
 }
 
 /// Warnings for the user. Which one is printed depends on whether the VM is created.
@@ -55,7 +55,7 @@ pub(super) async fn apply_options(
     request: &mut Post,
     options: &VmOptions,
 ) -> Result<PendingWarnings> {
-    let VmOptions { iso, windows_os, target } = options;
+    let VmOptions { iso, windows_os, placement_target: target } = options;
     let is_windows = windows_os.is_some();
     let client = context.client()?;
     let mut merged_profiles = Profile::default();
@@ -85,7 +85,7 @@ pub(super) async fn apply_options(
     }
     if let Some(os_name) = windows_os {
         configure_for_windows(request, &merged_profiles, os_name);
-        match isos.find_drivers(installer.as_ref()) {
+        match isos.find_windows_drivers(installer.as_ref()) {
             Some(drivers) => _ = add_cd_drive(request, "drivers", drivers, true),
             None => warnings.drivers_advice = Some(isos.missing_drivers_advice(&pool, installer.as_ref())),
         }

@@ -50,7 +50,7 @@ pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
     let mut images = match server_url(&remotes, &context.remote_name(&remotes)) {
         // The remote is an image server. The default cluster fetches its list of images.
         Some(server) => {
-            let cluster_context = context.at_remote(remotes.default.as_deref().unwrap_or(LOCAL));
+            let cluster_context = context.at_remote(remotes.default_remote.as_deref().unwrap_or(LOCAL));
             cluster_context.client()?.remote_images(server).await?
         }
         None if args.all_projects => context.client()?.images_of_all_projects().await?,

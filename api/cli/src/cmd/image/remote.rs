@@ -125,7 +125,7 @@ async fn find_in_cluster(client: &Client, remote: &str, name: &str, is_vm: bool)
 }
 
 async fn request_download_secret(client: &Client, fingerprint: &str) -> Result<String> {
-    let path = Path::of("images").segment(fingerprint).segment("secret");
+    let path = Path::of_collection("images").segment(fingerprint).segment("secret");
     let operation = client.start_operation(basalt_client::Method::POST, path, Some(&serde_json::json!({}))).await?;
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());
     Ok(secret.context("the other cluster returned no secret for the image")?.to_owned())
@@ -175,9 +175,10 @@ fn alias_named(name: &str) -> ImageAlias {
 /// Has the cluster download an image, and prints its fingerprint.
 pub(crate) async fn pull(context: &Context, post: &Post, activity: &str) -> Result<()> {
     let client = context.client()?;
-    let operation = client.start_operation(basalt_client::Method::POST, Path::of("images"), Some(post)).await?;
+    let operation =
+        client.start_operation(basalt_client::Method::POST, Path::of_collection("images"), Some(post)).await?;
     let final_operation = context.wait_for(&client, &operation, activity).await?;
-    context.report(format!("Imported {}", super::fingerprint_of(&final_operation)?))
+    context.report_success(format!("Imported {}", super::fingerprint_of(&final_operation)?))
 }
 
 /// The request for an image from a URL.

@@ -42,7 +42,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     let envelope = Element::parse(text)?;
     ensure!(envelope.name == "Envelope", "is not an OVF description");
     let system_parent = envelope.find("VirtualSystemCollection").unwrap_or(&envelope);
-    let systems: Vec<&Element> = system_parent.all("VirtualSystem").collect();
+    let systems: Vec<&Element> = system_parent.children_named("VirtualSystem").collect();
     let [system] = systems[..] else {
         bail!("describes {} VMs: export them separately", systems.len());
     };
@@ -58,10 +58,10 @@ pub(super) fn read(text: &str) -> Result<Vm> {
         let quantity = || item.text_of("VirtualQuantity").parse::<u64>().ok();
         let model = item.text_of("ResourceSubType").to_lowercase();
         match item.text_of("ResourceType") {
-            CPU => vm.cpus = quantity(),
+            CPU => vm.cpu_count = quantity(),
             MEMORY => {
                 let unit = unit_bytes(item.text_of("AllocationUnits"), 1 << 20);
-                vm.memory = quantity().and_then(|count| count.checked_mul(unit));
+                vm.memory_bytes = quantity().and_then(|count| count.checked_mul(unit));
             }
             NIC => add_nic(&mut vm, item, virtualbox),
             DISK => add_disk(&mut vm, &envelope, &items, item)?,
@@ -78,8 +78,8 @@ pub(super) fn read(text: &str) -> Result<Vm> {
             },
         }
     }
-    vm.is_isolated = vm.nics.is_empty();
-    if hardware.all("ExtraConfig").any(|setting| setting.attribute("key").starts_with("pciPassthru")) {
+    vm.is_without_network = vm.nics.is_empty();
+    if hardware.children_named("ExtraConfig").any(|setting| setting.attribute("key").starts_with("pciPassthru")) {
         vm.record_omitted("a PCI device");
     }
     if let Some(virtualbox) = virtualbox {
@@ -94,8 +94,9 @@ pub(super) fn read(text: &str) -> Result<Vm> {
 
 /// Returns the hardware items of the default deployment configuration. An appliance may offer several sizes.
 fn hardware_items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a Element> {
-    let configurations =
-        envelope.find("DeploymentOptionSection").map(|section| section.all("Configuration").collect::<Vec<_>>());
+    let configurations = envelope
+        .find("DeploymentOptionSection")
+        .map(|section| section.children_named("Configuration").collect::<Vec<_>>());
     let configurations = configurations.unwrap_or_default();
     let default_configuration = configurations
         .iter()
@@ -116,7 +117,7 @@ fn hardware_items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a E
 /// The VM's firmware, and whether Secure Boot is enabled.
 fn read_firmware(hardware: &Element, virtualbox: Option<&Element>) -> (Option<Firmware>, bool) {
     let find_setting = |name: &str| {
-        let mut settings = hardware.all("Config").chain(hardware.all("ExtraConfig"));
+        let mut settings = hardware.children_named("Config").chain(hardware.children_named("ExtraConfig"));
         settings.find(|setting| setting.attribute("key") == name).map(|setting| setting.attribute("value"))
     };
     if let Some(virtualbox) = virtualbox {
@@ -142,7 +143,7 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     let resource = item.text_of("HostResource");
     let id = resource.rsplit('/').next().unwrap_or_default();
     let disks = envelope.find("DiskSection");
-    let disk = disks.and_then(|disks| disks.all("Disk").find(|disk| disk.attribute("diskId") == id));
+    let disk = disks.and_then(|disks| disks.children_named("Disk").find(|disk| disk.attribute("diskId") == id));
     let size = disk.and_then(|disk| {
         let capacity = disk.attribute("capacity").parse::<u64>().ok()?;
         Some(capacity.saturating_mul(unit_bytes(disk.attribute("capacityAllocationUnits"), 1)))
@@ -165,8 +166,9 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
         None => id,
     };
     let files = envelope.find("References");
-    let file_reference =
-        files.and_then(|files| files.all("File").find(|file_reference| file_reference.attribute("id") == file_id));
+    let file_reference = files.and_then(|files| {
+        files.children_named("File").find(|file_reference| file_reference.attribute("id") == file_id)
+    });
     let file_reference = file_reference.with_context(|| format!("does not say which file contains disk {id:?}"))?;
     let href = file_reference.attribute("href");
     ensure!(!href.is_empty(), "does not say which file contains disk {id:?}");
@@ -199,7 +201,7 @@ fn controller_bus(items: &[&Element], disk: &Element) -> Option<Bus> {
 /// Adds the next network interface, and keeps its model if Basalt supports it.
 fn add_nic(vm: &mut Vm, item: &Element, virtualbox: Option<&Element>) {
     let network = virtualbox.and_then(|virtualbox| virtualbox.find("Hardware/Network"));
-    let adapters = network.into_iter().flat_map(|network| network.all("Adapter"));
+    let adapters = network.into_iter().flat_map(|network| network.children_named("Adapter"));
     let adapter = adapters.filter(|adapter| adapter.attribute("enabled") == "true").nth(vm.nics.len());
     let mac = parse_mac(item.text_of("Address")).or_else(|| parse_mac(adapter?.attribute("MACAddress")));
     let number = (vm.nics.len() + 1).to_string();
@@ -213,7 +215,7 @@ fn add_nic(vm: &mut Vm, item: &Element, virtualbox: Option<&Element>) {
         vm.record_omitted(format!("model {model} of interface {number}"));
     }
     let keys = bus.map(|bus| ("io.bus".to_owned(), bus.to_owned())).into_iter().collect();
-    vm.nics.push(Nic { mac, network, is_disconnected: false, keys });
+    vm.nics.push(Nic { mac, network, is_disconnected: false, device_keys: keys });
 }
 
 fn add_tpm(vm: &mut Vm) {
@@ -246,7 +248,7 @@ fn add_virtualbox_settings(vm: &mut Vm, virtualbox: &Element) {
         add_tpm(vm);
     }
     let directories = virtualbox.find("Hardware/SharedFolders");
-    for directory in directories.into_iter().flat_map(|directories| directories.all("SharedFolder")) {
+    for directory in directories.into_iter().flat_map(|directories| directories.children_named("SharedFolder")) {
         vm.record_omitted(format!("the shared directory {}", directory.attribute("name")));
     }
     if virtualbox.find("Hardware/HostPci/Devices/Device").is_some() {

@@ -36,7 +36,7 @@ pub(super) struct ImportOptions {
     pub(super) profiles: Vec<String>,
     pub(super) pool: Option<String>,
     /// Maps the VM's network names to networks of the cluster. The empty name matches all networks not listed.
-    pub(super) networks: Map,
+    pub(super) network_mapping: Map,
     pub(super) bus: Option<Bus>,
 }
 
@@ -66,14 +66,15 @@ pub(super) struct Plan {
 /// A storage volume for an additional disk.
 #[derive(Debug, Serialize)]
 pub(super) struct DiskVolume {
-    pub(super) device: String,
+    #[serde(rename = "device")]
+    pub(super) device_name: String,
     pub(super) volume: String,
     size: String,
     #[serde(rename = "io.bus", skip_serializing_if = "Option::is_none")]
     bus: Option<String>,
     /// Additional keys of the disk device.
     #[serde(flatten)]
-    keys: Map,
+    device_keys: Map,
 }
 
 impl Plan {
@@ -87,7 +88,7 @@ impl Plan {
         cluster: &ClusterInfo,
         warnings: &mut Vec<String>,
     ) -> Result<Self> {
-        let ImportOptions { name, profiles, pool, networks, bus } = options;
+        let ImportOptions { name, profiles, pool, network_mapping: networks, bus } = options;
         let name = name.or_else(|| instance_name(&vm.name));
         let name = name.context("the VM has no name: specify one with --name")?;
         let mut config = instance_config(vm, firmware, &cluster.supported_keys)?;
@@ -102,10 +103,16 @@ impl Plan {
                 warnings,
             );
             let device = format!("disk{number}");
-            disks.push(DiskVolume { volume: format!("{name}-{device}"), device, size: format_size(*bytes), bus, keys });
+            disks.push(DiskVolume {
+                volume: format!("{name}-{device}"),
+                device_name: device,
+                size: format_size(*bytes),
+                bus,
+                device_keys: keys,
+            });
         }
         let mut disks = disks.into_iter();
-        let DiskVolume { bus, size, keys, .. } = disks.next().context("the VM has no disk")?;
+        let DiskVolume { bus, size, device_keys: keys, .. } = disks.next().context("the VM has no disk")?;
         let has_virtio = bus.as_deref().is_none_or(|bus| bus == Bus::VirtioBlk.as_str());
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
         let root = root.into_iter().chain([("pool", pool), (BUS_KEY, bus)]);
@@ -184,7 +191,7 @@ impl DiskVolume {
     pub(super) fn disk_device(&self, pool: &str) -> Map {
         let keys = [("type", "disk"), ("pool", pool), ("source", self.volume.as_str())];
         let keys = keys.into_iter().chain(self.bus.as_deref().map(|bus| (BUS_KEY, bus)));
-        keys.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(self.keys.clone()).collect()
+        keys.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(self.device_keys.clone()).collect()
     }
 }
 
@@ -205,7 +212,7 @@ fn supported_keys(
 
 /// Returns the device keys of a disk, without `readonly` where that is not supported.
 fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<String>) -> Map {
-    let mut keys = disk.keys.clone();
+    let mut keys = disk.device_keys.clone();
     if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY_KEY).is_some() {
         let disk_description = if is_root { "a root disk" } else { "a disk on sata" };
         warnings.push(format!("disk {} is no longer read-only: {disk_description} cannot be read-only", disk.id));
@@ -231,8 +238,8 @@ fn none_device() -> Map {
 
 fn instance_config(vm: &Vm, firmware: Firmware, key_tables: &Configuration) -> Result<Map> {
     let mut config = Map::new();
-    config.extend(vm.cpus.map(|count| ("limits.cpu".to_owned(), count.to_string())));
-    config.extend(vm.memory.map(|bytes| ("limits.memory".to_owned(), format_size(bytes))));
+    config.extend(vm.cpu_count.map(|count| ("limits.cpu".to_owned(), count.to_string())));
+    config.extend(vm.memory_bytes.map(|bytes| ("limits.memory".to_owned(), format_size(bytes))));
     if firmware == Firmware::Bios {
         ensure!(
             reference::find(key_tables, INSTANCE_KEYS, CSM_KEY).is_some(),
@@ -300,8 +307,8 @@ fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Dev
     let needs_default_nic = vm.nics.is_empty() && !networks.is_empty();
     let nics = if needs_default_nic { default_nic.as_slice() } else { vm.nics.as_slice() };
     let mut devices = Devices::new();
-    // `is_isolated`: the VM is known to have no network interfaces.
-    if vm.is_isolated && nics.is_empty() && profile_nic.is_some() {
+    // `is_without_network`: the VM is known to have no network interfaces.
+    if vm.is_without_network && nics.is_empty() && profile_nic.is_some() {
         devices.insert(first_name.to_owned(), none_device());
     }
     for nic in nics {
@@ -315,7 +322,9 @@ fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Dev
         };
         device.retain(|key, _| !PER_INTERFACE_KEYS.contains(&key.as_str()));
         if !nic.is_disconnected {
-            device.extend(nic.mac.clone().map(|mac| ("hwaddr".to_owned(), mac)).into_iter().chain(nic.keys.clone()));
+            device.extend(
+                nic.mac.clone().map(|mac| ("hwaddr".to_owned(), mac)).into_iter().chain(nic.device_keys.clone()),
+            );
         }
         let mut name = first_name.to_owned();
         let mut number = 1;

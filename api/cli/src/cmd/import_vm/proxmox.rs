@@ -32,7 +32,7 @@ const DRIVE_KINDS: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
 /// # Errors
 /// The error text continues a sentence that begins with the file name.
 pub(super) fn read(text: &str) -> Result<Vm> {
-    let ConfigFile { description, mut keys, left_out } = ConfigFile::parse(text);
+    let ConfigFile { description, mut keys, omissions: left_out } = ConfigFile::parse(text);
     ensure!(!keys.contains_key("rootfs"), "describes a container, not a virtual machine");
     let architecture = keys.remove("arch").unwrap_or("x86_64");
     ensure!(architecture == "x86_64", "describes a VM for {architecture}, but only x86_64 is supported");
@@ -48,7 +48,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     for (key, value) in file::take_numbered(&mut keys, "net") {
         devices::add_nic(&mut vm, key, value);
     }
-    vm.is_isolated = vm.nics.is_empty();
+    vm.is_without_network = vm.nics.is_empty();
     apply_boot_order(&mut vm, keys.remove("boot"), keys.remove("bootdisk"));
     read_cpus_and_memory(&mut vm, &mut keys);
     vm.name = keys.remove("name").unwrap_or_default().to_owned();
@@ -57,7 +57,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     vm.is_old_windows = matches!(os_type, "wxp" | "w2k" | "w2k3" | "w2k8" | "wvista" | "win7");
     vm.firmware = Some(if keys.remove("bios") == Some("ovmf") { Firmware::Uefi } else { Firmware::Bios });
     for (key, value) in keys {
-        settings::read(&mut vm, key, value);
+        settings::convert_line(&mut vm, key, value);
     }
     vm.omitted.extend(left_out);
     Ok(vm)
@@ -72,14 +72,14 @@ fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     };
     let total_cpus =
         take_number("cores").unwrap_or(1).saturating_mul(take_number("sockets").or(take_number("smp")).unwrap_or(1));
-    vm.cpus = Some(take_number("vcpus").unwrap_or(total_cpus));
+    vm.cpu_count = Some(take_number("vcpus").unwrap_or(total_cpus));
     let Some(memory) = keys.remove("memory") else {
-        vm.memory = Some(DEFAULT_MEMORY_MIB << 20);
+        vm.memory_bytes = Some(DEFAULT_MEMORY_MIB << 20);
         return;
     };
     // A value without a name is the option `current`.
     let mut options = Options::parse(memory, "current");
-    vm.memory = options.take_as("current", |mib| mib.parse::<u64>().ok()?.checked_mul(1 << 20));
+    vm.memory_bytes = options.take_as("current", |mib| mib.parse::<u64>().ok()?.checked_mul(1 << 20));
     options.report_as_omitted(vm, "memory");
 }
 

@@ -139,7 +139,7 @@ impl SourceVm {
             // The standard requires URL encoding, but not all exporters follow it.
             location
                 .find_file(&disk.source)
-                .or_else(|| location.find_file(&basalt_client::Path::last_name(&disk.source)))
+                .or_else(|| location.find_file(&basalt_client::Path::last_segment_of(&disk.source)))
         })?;
         let checksums = match location.find_file(&format!("{stem}.mf")) {
             Some(file) => {
@@ -292,7 +292,7 @@ mod tests {
             for bytes in [text.replace('\n', "\r").into_bytes(), marked.into_bytes(), wide] {
                 std::fs::write(directory.path().join(name), bytes).unwrap();
                 let vm = read(&directory.path().join(name), &[]).unwrap().vm;
-                assert_eq!((vm.name.as_str(), vm.memory, vm.disks.len()), ("lab", Some(2 << 30), 1), "{name}");
+                assert_eq!((vm.name.as_str(), vm.memory_bytes, vm.disks.len()), ("lab", Some(2 << 30), 1), "{name}");
             }
             std::fs::write(directory.path().join(name), [text.as_bytes(), b"\n\xe9"].concat()).unwrap();
             let refused = read(&directory.path().join(name), &[]).unwrap_err();

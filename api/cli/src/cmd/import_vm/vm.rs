@@ -12,9 +12,9 @@ pub(super) struct Vm {
     /// The original name, which may not be a valid instance name.
     pub(super) name: String,
     pub(super) description: String,
-    pub(super) cpus: Option<u64>,
+    pub(super) cpu_count: Option<u64>,
     /// In bytes.
-    pub(super) memory: Option<u64>,
+    pub(super) memory_bytes: Option<u64>,
     pub(super) firmware: Option<Firmware>,
     /// Whether Secure Boot was enabled.
     pub(super) secure_boot: bool,
@@ -23,7 +23,7 @@ pub(super) struct Vm {
     pub(super) is_old_windows: bool,
     pub(super) has_tpm: bool,
     /// Whether the VM is known to have no network interfaces.
-    pub(super) is_isolated: bool,
+    pub(super) is_without_network: bool,
     /// Additional configuration keys for the instance.
     pub(super) config: Map,
     /// The boot disk comes first.
@@ -44,7 +44,7 @@ pub(super) struct Disk {
     /// The original bus, if Basalt supports it.
     pub(super) bus: Option<Bus>,
     /// Additional keys for the disk device.
-    pub(super) keys: Map,
+    pub(super) device_keys: Map,
 }
 
 /// A network interface.
@@ -56,7 +56,7 @@ pub(super) struct Nic {
     /// Whether the interface was disconnected.
     pub(super) is_disconnected: bool,
     /// Additional keys for the NIC device.
-    pub(super) keys: Map,
+    pub(super) device_keys: Map,
 }
 
 /// The boot firmware of a VM.
@@ -98,7 +98,7 @@ impl Vm {
     pub(super) fn add_disconnected_nic(&mut self, id: &str, mac: Option<String>, network: String) {
         let address = mac.as_ref().map(|mac| format!(" ({mac})")).unwrap_or_default();
         self.record_omitted(format!("the disconnected interface {id}{address}"));
-        self.nics.push(Nic { mac, network, is_disconnected: true, keys: Map::new() });
+        self.nics.push(Nic { mac, network, is_disconnected: true, device_keys: Map::new() });
     }
 
     /// Records a device or setting that is not imported, unless it is already listed.

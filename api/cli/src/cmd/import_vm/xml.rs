@@ -93,7 +93,7 @@ impl Element {
     }
 
     /// Returns the direct children with this name.
-    pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Element> {
+    pub(super) fn children_named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Element> {
         self.children.iter().filter(move |child| child.name == name)
     }
 
@@ -142,7 +142,7 @@ mod tests {
                     <a:Name>R&amp;D &#x2f; lab&#33;</a:Name><Name><![CDATA[<b>]]></Name><Empty/>\r\n</a:Top>\r\n";
         let top = Element::parse(text).unwrap();
         assert_eq!((top.name.as_str(), top.attribute("x"), top.attribute("y")), ("Top", "1 < 2", ""));
-        assert_eq!(top.all("Name").map(Element::text).collect::<Vec<_>>(), ["R&D / lab!", "<b>"]);
+        assert_eq!(top.children_named("Name").map(Element::text).collect::<Vec<_>>(), ["R&D / lab!", "<b>"]);
         assert_eq!((top.text_of("Name"), top.text_of("Empty/Name")), ("R&D / lab!", ""));
     }
 

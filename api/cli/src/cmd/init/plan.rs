@@ -46,7 +46,7 @@ pub(crate) struct Resources {
     pub(crate) volumes: Vec<Volume>,
     pub(crate) certificates: Vec<CertificatePost>,
     /// Groups of members.
-    pub(crate) groups: Vec<Group>,
+    pub(crate) member_groups: Vec<Group>,
 }
 
 /// A storage volume with its pool and its project.

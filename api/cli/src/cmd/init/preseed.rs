@@ -119,7 +119,7 @@ impl Preseed {
             projects: self.projects.into_iter().map(to_project).collect(),
             volumes: self.storage_volumes,
             certificates: self.certificates,
-            groups: self.cluster_groups,
+            member_groups: self.cluster_groups,
         };
         if matches!(membership, Membership::Join { .. }) && resources != Resources::default() {
             bail!("preseed: a joining host is configured by the cluster; remove all sections except `cluster`");

@@ -9,7 +9,7 @@ pub(super) struct Column {
     pub(super) heading: String,
     source: CellSource,
     /// Maximum number of characters in a cell.
-    width: Option<usize>,
+    max_width: Option<usize>,
 }
 
 enum CellSource {
@@ -78,7 +78,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
                     columns.push(Column {
                         heading: (*heading).to_owned(),
                         source: CellSource::BuiltIn(*format_cell),
-                        width: None,
+                        max_width: None,
                     });
                 }
                 None => bail!("unknown column {letter:?}: see `basalt list --help`"),
@@ -111,7 +111,7 @@ fn parse_key_column(entry: &str) -> Result<Column> {
         (true, Some((name, key))) => CellSource::Device { name: name.to_owned(), key: key.to_owned() },
         (true, None) => bail!("column {entry:?} must be devices:DEVICE.KEY"),
     };
-    Ok(Column { heading, source, width })
+    Ok(Column { heading, source, max_width: width })
 }
 
 impl Column {
@@ -126,7 +126,7 @@ impl Column {
                 instance.expanded_devices.get(name).and_then(|device| device.get(key)).cloned().unwrap_or_default()
             }
         };
-        match self.width {
+        match self.max_width {
             Some(width) => text.chars().take(width).collect(),
             None => text,
         }

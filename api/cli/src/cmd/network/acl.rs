@@ -14,7 +14,7 @@ use crate::pairs;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("an access control list", "Delete an unused access control list")))]
+#[command(mut_subcommands(object::set_help_texts("an access control list", "Delete an unused access control list")))]
 pub(crate) enum Command {
     /// List access control lists
     List(object::ListArgs),
@@ -75,17 +75,17 @@ impl Direction {
 }
 
 fn path(name: &str) -> Path {
-    Path::of("network-acls").segment(name)
+    Path::of_collection("network-acls").segment(name)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List(list) => list.run(&client, Path::of("network-acls"), table).await,
+        Command::List(list) => list.run(&client, Path::of_collection("network-acls"), table).await,
         Command::Create { name, pairs, description } => {
             let acl = Acl { name: name.clone(), ..resource::read_new_object(&pairs, description)? };
-            resource::create(&client, Path::of("network-acls"), &acl).await?;
-            context.report(format!("Created network ACL {name}"))
+            resource::create(&client, Path::of_collection("network-acls"), &acl).await?;
+            context.report_success(format!("Created network ACL {name}"))
         }
         Command::Object(command) => {
             command.run::<Acl>(context, |id| path(&id.name), |id| format!("network ACL {}", id.name)).await

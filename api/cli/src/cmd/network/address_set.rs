@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("an address set", "Delete an unused address set")))]
+#[command(mut_subcommands(object::set_help_texts("an address set", "Delete an unused address set")))]
 pub(crate) enum Command {
     /// List address sets
     List(object::ListArgs),
@@ -42,17 +42,17 @@ pub(crate) enum Command {
 }
 
 fn path(name: &str) -> Path {
-    Path::of("network-address-sets").segment(name)
+    Path::of_collection("network-address-sets").segment(name)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List(list) => list.run(&client, Path::of("network-address-sets"), table).await,
+        Command::List(list) => list.run(&client, Path::of_collection("network-address-sets"), table).await,
         Command::Create { name, pairs, description } => {
             let request = AddressSet { name: name.clone(), ..resource::read_new_object(&pairs, description)? };
-            resource::create(&client, Path::of("network-address-sets"), &request).await?;
-            context.report(format!("Created network address set {name}"))
+            resource::create(&client, Path::of_collection("network-address-sets"), &request).await?;
+            context.report_success(format!("Created network address set {name}"))
         }
         Command::Object(command) => {
             command

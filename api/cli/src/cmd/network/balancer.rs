@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a load balancer", "Delete a load balancer")))]
+#[command(mut_subcommands(object::set_help_texts("a load balancer", "Delete a load balancer")))]
 pub(crate) enum Command {
     /// List load balancers of a network
     List {
@@ -95,7 +95,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             // Build the other fields from the options and, if there is any, from standard input.
             let request = Balancer { listen_address, ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, resource::collection_path(&network, "load-balancers"), &request).await?;
-            context.report(format!("Created load balancer {address_text}"))
+            context.report_success(format!("Created load balancer {address_text}"))
         }
         Command::Object(command) => {
             let format_label = |id: &resource::ListenerArgs| format!("load balancer {}", id.listen_address);
@@ -109,13 +109,13 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 async fn print_health(context: &Context, client: &Client, path: Path) -> Result<()> {
     let state: BalancerState = client.get(path.segment("state")).await?;
     if state.backend_health.is_empty() {
-        return context.report("Health checks are off: set healthcheck=true to enable them (IPv4 only)");
+        return context.report_success("Health checks are off: set healthcheck=true to enable them (IPv4 only)");
     }
-    context.report("Backend health:")?;
+    context.report_success("Backend health:")?;
     for (name, backend) in state.backend_health {
-        context.report(format!("  {name} ({}):", backend.address))?;
+        context.report_success(format!("  {name} ({}):", backend.address))?;
         for port in backend.ports {
-            context.report(format!("    - {}/{}: {}", port.protocol, port.port, port.status))?;
+            context.report_success(format!("    - {}/{}: {}", port.protocol, port.port, port.status))?;
         }
     }
     Ok(())

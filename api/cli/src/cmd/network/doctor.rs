@@ -6,7 +6,7 @@ use basalt_types::diagnosis::{Diagnosis, Trace};
 use clap::{Args, ValueEnum};
 
 use crate::cmd::doctor::print_findings;
-use crate::number::number;
+use crate::number::parse_number;
 use crate::output::{self, Output};
 
 /// The exit code when a network has errors, or a packet is dropped.
@@ -23,7 +23,7 @@ pub(crate) struct TraceArgs {
     #[arg(long, value_enum, default_value_t)]
     protocol: Protocol,
     /// Destination port for tcp and udp
-    #[arg(long, value_parser = number::<u16>)]
+    #[arg(long, value_parser = parse_number::<u16>)]
     port: Option<u16>,
     /// Also print the output of ovn-trace
     #[arg(short, long)]
@@ -40,7 +40,7 @@ enum Protocol {
 
 /// Prints the diagnosis of a network.
 pub(super) async fn doctor(client: &Client, name: &str, output: Output) -> Result<u8> {
-    let diagnosis: Diagnosis = client.get(Path::of("networks").segment(name).segment("doctor")).await?;
+    let diagnosis: Diagnosis = client.get(Path::of_collection("networks").segment(name).segment("doctor")).await?;
     print_findings(output, &diagnosis, &diagnosis.findings, || format_report(name, &diagnosis))?;
     Ok(if diagnosis.healthy { 0 } else { FAILURE_EXIT_CODE })
 }
@@ -64,7 +64,9 @@ pub(super) async fn trace(client: &Client, args: &TraceArgs) -> Result<u8> {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
     };
-    let path = Path::of("network-trace").with_query("instance", &args.instance).with_query("address", &args.address);
+    let path = Path::of_collection("network-trace")
+        .with_query("instance", &args.instance)
+        .with_query("address", &args.address);
     let path = path.with_query("protocol", protocol).with_optional_query("device", args.device.as_deref());
     let port = args.port.map(|port| port.to_string());
     let trace: Trace = client.get(path.with_optional_query("port", port.as_deref())).await?;

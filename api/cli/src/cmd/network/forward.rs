@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a forward", "Delete a forward")))]
+#[command(mut_subcommands(object::set_help_texts("a forward", "Delete a forward")))]
 pub(crate) enum Command {
     /// List forwards of a network
     List {
@@ -70,7 +70,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             let address_text = listen_address.clone();
             let request = Forward { listen_address, ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, resource::collection_path(&network, "forwards"), &request).await?;
-            context.report(format!("Created forward {address_text}"))
+            context.report_success(format!("Created forward {address_text}"))
         }
         Command::Object(command) => {
             let format_label = |id: &resource::ListenerArgs| format!("forward {}", id.listen_address);

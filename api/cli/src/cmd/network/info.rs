@@ -11,7 +11,7 @@ use crate::table::Table;
 
 /// Prints the state of a network.
 pub(super) async fn info(client: &Client, name: &str) -> Result<()> {
-    let state: State = client.get(Path::of("networks").segment(name).segment("state")).await?;
+    let state: State = client.get(Path::of_collection("networks").segment(name).segment("state")).await?;
     output::print(&format_state(name, &state))
 }
 

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a peering", "Delete one side of a peering")))]
+#[command(mut_subcommands(object::set_help_texts("a peering", "Delete one side of a peering")))]
 pub(crate) enum Command {
     /// List peerings of a network
     List {
@@ -59,7 +59,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             };
             resource::create(&client, resource::collection_path(&network, "peers"), &request).await?;
             let created_peer: Peer = client.get(path(&network, &name)).await?;
-            context.report(format!("Peering {name} is {}", created_peer.status.to_lowercase()))
+            context.report_success(format!("Peering {name} is {}", created_peer.status.to_lowercase()))
         }
         Command::Object(command) => {
             command.run::<Peer>(context, |id| path(&id.network, &id.name), |id| format!("peering {}", id.name)).await

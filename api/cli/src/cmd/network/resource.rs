@@ -16,7 +16,7 @@ pub(crate) struct ListenerArgs {
 
 /// Path of a collection below a network.
 pub(super) fn collection_path(network: &str, collection: &str) -> Path {
-    Path::of("networks").segment(network).segment(collection)
+    Path::of_collection("networks").segment(network).segment(collection)
 }
 
 /// Builds a new object from the YAML on standard input, if any, and from arguments, which take precedence.
@@ -32,5 +32,5 @@ pub(super) fn read_new_object<T: Configurable + Default>(pairs: &[String], descr
 
 /// Creates an object.
 pub(super) async fn create<T: Configurable + Sync>(client: &Client, collection: Path, object: &T) -> Result<()> {
-    Ok(client.apply(basalt_client::Method::POST, collection, Some(object)).await?)
+    Ok(client.submit_and_wait(basalt_client::Method::POST, collection, Some(object)).await?)
 }

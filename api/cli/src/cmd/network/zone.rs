@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a zone", "Delete an unused zone")))]
+#[command(mut_subcommands(object::set_help_texts("a zone", "Delete an unused zone")))]
 pub(crate) enum Command {
     /// List zones
     List {
@@ -44,21 +44,27 @@ pub(crate) struct ZoneName {
 }
 
 fn path(zone: &str) -> Path {
-    Path::of("network-zones").segment(zone)
+    Path::of_collection("network-zones").segment(zone)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { all_projects: false, list } => list.run(&client, Path::of("network-zones"), table).await,
+        Command::List { all_projects: false, list } => {
+            list.run(&client, Path::of_collection("network-zones"), table).await
+        }
         Command::List { all_projects: true, list } => {
-            list.run(&client.in_project(None), Path::of("network-zones").with_query("all-projects", "true"), table)
-                .await
+            list.run(
+                &client.in_project(None),
+                Path::of_collection("network-zones").with_query("all-projects", "true"),
+                table,
+            )
+            .await
         }
         Command::Create { zone, pairs, description } => {
             let request = Zone { name: zone.clone(), ..resource::read_new_object(&pairs, description)? };
-            resource::create(&client, Path::of("network-zones"), &request).await?;
-            context.report(format!("Created network zone {zone}"))
+            resource::create(&client, Path::of_collection("network-zones"), &request).await?;
+            context.report_success(format!("Created network zone {zone}"))
         }
         Command::Object(command) => {
             command.run::<Zone>(context, |id| path(&id.zone), |id| format!("network zone {}", id.zone)).await

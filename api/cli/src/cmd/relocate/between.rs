@@ -23,7 +23,7 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let (instance, snapshot) =
         source.split_once('/').map_or((source, None), |(name, snapshot_name)| (name, Some(snapshot_name)));
     let mut source_instance = from.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
-    let mut path = Path::of("instances").segment(instance);
+    let mut path = Path::of_collection("instances").segment(instance);
     if let Some(snapshot) = snapshot {
         let source_snapshot = from.snapshot(instance, snapshot).await?.value;
         source_instance.config = source_snapshot.config;
@@ -45,7 +45,11 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let name = if name.is_empty() { instance } else { name };
     let original = Original { client: &from, path, instance: source_instance };
     Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
-    context.report(format!("Copied {} to {}", args.source, remote_copy::with_remote_prefix(args.name.as_deref(), name)))
+    context.report_success(format!(
+        "Copied {} to {}",
+        args.source,
+        remote_copy::with_remote_prefix(args.name.as_deref(), name)
+    ))
 }
 
 pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
@@ -63,7 +67,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     }
     let name = if name.is_empty() { source } else { name };
     let options = Source { instance_only: args.instance_only, ..Source::default() };
-    let path = Path::of("instances").segment(source);
+    let path = Path::of_collection("instances").segment(source);
     let is_container = source_instance.kind == "container";
     // Between Basalt and LXD or Incus, a container moves as a backup file. All other moves use the migration protocol.
     match MoveDirection::detect(&from, &to).await? {
@@ -78,7 +82,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             let without_snapshots = args.instance_only;
             let transfer = FileTransfer {
                 source_client: &from,
-                source: path,
+                source_path: path,
                 target_client: &to,
                 target_collection: collection,
                 name,
@@ -95,7 +99,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let delete_original = async { from.wait(&from.delete_instance(source, false).await?).await };
     let copy_name = remote_copy::with_remote_prefix(args.new_name.as_deref(), name);
     delete_original.await.with_context(|| format!("{copy_name} is complete, but {} still exists", args.name))?;
-    context.report(format!("Moved {} to {copy_name}", args.name))
+    context.report_success(format!("Moved {} to {copy_name}", args.name))
 }
 
 fn target_client(to: &Client, destination: &DestinationArgs) -> Client {
@@ -113,7 +117,7 @@ async fn import_path(
     destination: &DestinationArgs,
     mut source_instance: Instance,
 ) -> Result<Path> {
-    let instances_path = Path::of("instances");
+    let instances_path = Path::of_collection("instances");
     if direction == MoveDirection::FromBasalt {
         if !destination.config.is_empty() || !destination.devices.is_empty() || destination.profiles().is_some() {
             bail!(

@@ -45,7 +45,7 @@ impl Snapshots<'_> {
         } else {
             take_snapshot(name).await?
         };
-        self.context.report(format!("Created snapshot {created_name}"))
+        self.context.report_success(format!("Created snapshot {created_name}"))
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {

@@ -24,7 +24,7 @@ pub(crate) async fn publish_events_until<T>(call: &Call, member: NodeId, complet
     let mut view = call.view.clone();
     let is_affected = |instance: &&Instance| {
         let is_evacuated_from_member =
-            instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
+            instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin_member == member);
         is_evacuated_from_member || instance.placement.owner().is_some_and(|(owner, _)| owner == member)
     };
     let affected_instances = view.instances.values().filter(is_affected);
@@ -45,13 +45,13 @@ pub(crate) async fn publish_events_until<T>(call: &Call, member: NodeId, complet
 
 fn instance_status(instance: &Instance) -> Option<InstanceStatus> {
     let (owner, epoch) = instance.placement.owner()?;
-    Some(InstanceStatus { owner, epoch, may_run: instance.may_run() })
+    Some(InstanceStatus { owner, epoch, may_run: instance.is_running_or_starting() })
 }
 
-/// Whether the instance has been moved from one member to another. A failover, which adds the old epoch to `abandoned`,
+/// Whether the instance has been moved from one member to another. A failover, which adds the old epoch to `abandoned_epochs`,
 /// is not a move: the leader reports it.
 fn is_moved(instance: &Instance, old_status: InstanceStatus, new_status: InstanceStatus) -> bool {
-    old_status.owner != new_status.owner && !instance.pending.abandoned.contains(&old_status.epoch)
+    old_status.owner != new_status.owner && !instance.pending.abandoned_epochs.contains(&old_status.epoch)
 }
 
 fn publish_changes(call: &Call, view: &StateView, last_statuses: &mut InstanceStatuses) {
@@ -63,7 +63,7 @@ fn publish_changes(call: &Call, view: &StateView, last_statuses: &mut InstanceSt
             publish("instance-migrated");
         }
         match (last_status.may_run, status.may_run) {
-            (true, false) if instance.run.stop.force => publish("instance-stopped"),
+            (true, false) if instance.desired_run.stop_mode.force => publish("instance-stopped"),
             (true, false) => publish("instance-shutdown"),
             (false, true) => publish("instance-started"),
             (true, true) | (false, false) => {}
@@ -86,7 +86,7 @@ mod tests {
         let again = status(1, 2);
         let there = status(2, 3);
         assert!(is_moved(&web, here, there) && !is_moved(&web, here, again));
-        web.pending.abandoned.insert(here.epoch);
+        web.pending.abandoned_epochs.insert(here.epoch);
         assert!(!is_moved(&web, here, there) && is_moved(&web, there, here));
     }
 }

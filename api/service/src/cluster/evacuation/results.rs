@@ -15,17 +15,22 @@ pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, n
         let new_instance = new_view.instances.get(&forecast.id)?;
         let (source, _) = old_instance.placement.owner()?;
         let (target, _) = new_instance.placement.owner()?;
-        let guest_effect = match (old_instance.runs(), new_instance.runs()) {
-            // `run.start` counts the requests that need a fresh guest.
-            (true, true) if old_instance.run.start == new_instance.run.start => Guest::Runs,
+        let guest_effect = match (old_instance.is_running_or_frozen(), new_instance.is_running_or_frozen()) {
+            // `run.start_number` counts the requests that need a fresh guest.
+            (true, true) if old_instance.desired_run.start_number == new_instance.desired_run.start_number => {
+                Guest::Runs
+            }
             (_, true) => Guest::Restarts,
             (true, false) => Guest::Stops,
             (false, false) => Guest::Down,
         };
-        let failure = new_instance.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failed.clone());
+        let failure = new_instance.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failure.clone());
         // The state records no reason for an instance that stays as planned, so the reason is taken from the forecast.
-        let forecast_reason =
-            if forecast.to.is_none() && source == target && !new_instance.runs() { forecast.why } else { None };
+        let forecast_reason = if forecast.to.is_none() && source == target && !new_instance.is_running_or_frozen() {
+            forecast.why
+        } else {
+            None
+        };
         Some(Plan {
             instance: new_instance.name.to_string(),
             project: new_instance.project.to_string(),

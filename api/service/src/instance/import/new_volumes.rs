@@ -42,7 +42,7 @@ pub(crate) type InstanceToRestore = (Instance, Vec<Snapshot>, Box<dyn BackupFile
 pub(crate) struct NewVolume {
     pub(crate) record: CustomVolume,
     /// The volume's entry in the backup of the instance.
-    saved: AttachedVolume,
+    backup_entry: AttachedVolume,
     snapshots: Vec<Snapshot<VolumeSpec>>,
     file: Box<dyn BackupFile>,
 }
@@ -50,7 +50,7 @@ pub(crate) struct NewVolume {
 /// The volumes that a restore will create.
 pub(crate) struct NewVolumes {
     /// The request, with a view in which the volumes already exist.
-    pub(crate) preview: Call,
+    pub(crate) simulated_call: Call,
     /// The index of the instance, whose devices refer to the new volumes.
     pub(crate) index: Index,
     pub(crate) volumes: Vec<NewVolume>,
@@ -58,7 +58,7 @@ pub(crate) struct NewVolumes {
     addresses: Addresses,
     warnings: Vec<String>,
     /// The command that restores the instance without its volumes, which error messages suggest.
-    alternative_command: &'static str,
+    command_without_volumes: &'static str,
 }
 
 impl NewVolumes {
@@ -77,8 +77,14 @@ impl NewVolumes {
         } else {
             index.addresses.clone()
         };
-        let mut new_volumes =
-            NewVolumes { preview, index, addresses, volumes: Vec::new(), warnings: Vec::new(), alternative_command };
+        let mut new_volumes = NewVolumes {
+            simulated_call: preview,
+            index,
+            addresses,
+            volumes: Vec::new(),
+            warnings: Vec::new(),
+            command_without_volumes: alternative_command,
+        };
         for (volume, file) in saved_volumes.iter().zip(files) {
             new_volumes.plan_volume(options, volume, file)?;
         }
@@ -107,7 +113,7 @@ impl NewVolumes {
         saved_volume: &AttachedVolume,
         file: Box<dyn BackupFile>,
     ) -> Result<(), Error> {
-        let call = &self.preview;
+        let call = &self.simulated_call;
         let pool = super::choose_pool(&call.view, &options.project, &options.pool, file.index())?;
         let instance_name = if options.name.is_empty() { &self.index.name } else { &options.name };
         let replaces_original = !coexists_with_original(&call.view, options, &self.index);
@@ -133,14 +139,14 @@ impl NewVolumes {
             snapshots: snapshots.clone(),
         }))?;
         self.apply_to_preview(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
-        self.volumes.push(NewVolume { record: volume, saved: saved_volume.clone(), snapshots, file });
+        self.volumes.push(NewVolume { record: volume, backup_entry: saved_volume.clone(), snapshots, file });
         Ok(())
     }
 
     fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
-        let mut state = ClusterState::clone(&self.preview.view);
+        let mut state = ClusterState::clone(&self.simulated_call.view);
         state.apply(command)?;
-        self.preview.view = StateView::new(self.preview.view.version, Arc::new(state));
+        self.simulated_call.view = StateView::new(self.simulated_call.view.version, Arc::new(state));
         Ok(())
     }
 
@@ -152,7 +158,7 @@ impl NewVolumes {
     ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
         let new_volume_ids: Vec<VolumeId> = self.volumes.iter().map(|volume| volume.record.id).collect();
         let (mut instance, snapshots, mut warnings) =
-            records_without_shared_disks(&self.preview, options, &self.index, &new_volume_ids)?;
+            records_without_shared_disks(&self.simulated_call, options, &self.index, &new_volume_ids)?;
         // Interfaces that had to be disconnected get their addresses back when they are connected again.
         set_aside::remember_addresses(&mut instance.spec, &self.addresses);
         warnings.extend_from_slice(&self.warnings);
@@ -201,11 +207,11 @@ impl NewVolumes {
         call: &Call,
         handle: &OperationHandle,
     ) -> Result<Vec<VolumeId>, Error> {
-        let NewVolumes { volumes, addresses, alternative_command, .. } = self;
+        let NewVolumes { volumes, addresses, command_without_volumes: alternative_command, .. } = self;
         let mut created_volumes = Vec::new();
         let restore_steps = async {
             let (instance, snapshots, file) = instance_to_restore;
-            for NewVolume { mut record, saved, snapshots, file } in volumes {
+            for NewVolume { mut record, backup_entry: saved, snapshots, file } in volumes {
                 created_volumes.push(record.id);
                 record.config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
                 let restore = Restore { record: RestoredRecord::Volume(Box::new(record), snapshots), file };

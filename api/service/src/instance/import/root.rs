@@ -8,7 +8,7 @@ use basalt_model::{ProjectName, StateView};
 use basalt_types::Devices;
 use basalt_types::backup_file::Index;
 
-use super::translate::is_root;
+use super::translate::is_root_disk;
 
 /// Removes the root devices that were only saved as copies of a profile's root device. `snapshots` are in the order of
 /// the index.
@@ -21,7 +21,7 @@ pub(super) fn restore_root_inheritance(
     // Files of LXD and Incus list an inherited root disk only among the expanded devices.
     let was_inherited = |name: &str, local_devices: &Devices, expanded_devices: &Devices| {
         index.inherited_roots.iter().any(|listed_name| listed_name == name)
-            || (!local_devices.values().any(is_root) && expanded_devices.values().any(is_root))
+            || (!local_devices.values().any(is_root_disk) && expanded_devices.values().any(is_root_disk))
     };
     // The empty name stands for the instance itself, and `config.container` describes it, even if it is a VM.
     if index

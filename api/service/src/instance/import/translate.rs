@@ -28,7 +28,7 @@ pub(crate) struct ForeignSpec<'a> {
 pub(crate) struct Translated {
     pub(crate) spec: Spec,
     /// Settings that were dropped because this cluster does not support them, or lacks the objects that they refer to.
-    pub(crate) left_out: Vec<String>,
+    pub(crate) omissions: Vec<String>,
 }
 
 /// The project and pool that the instance is imported into.
@@ -55,7 +55,9 @@ impl ImportDestination<'_> {
             devices: Devices::new(),
             profiles: self.existing_profiles(foreign_spec.profiles, &mut omissions),
         };
-        for (name, device_config) in foreign_spec.devices.iter().filter(|(_, device_config)| !is_root(device_config)) {
+        for (name, device_config) in
+            foreign_spec.devices.iter().filter(|(_, device_config)| !is_root_disk(device_config))
+        {
             let single_device = Devices::from([(name.clone(), device_config.clone())]);
             let why = match spec::validate_devices(self.view, single_device, &Devices::new()) {
                 Err(why) => why.to_string(),
@@ -68,22 +70,22 @@ impl ImportDestination<'_> {
                 },
             };
             omissions.push(why);
-            set_aside::device(self.view, self.project, &mut spec, name, device_config);
+            set_aside::disconnect_or_detach(self.view, self.project, &mut spec, name, device_config);
         }
         self.keep_security_settings(&mut spec, foreign_spec, &mut omissions);
         let broken_devices = adapt::devices_with_deleted_targets(self.view, self.project, &spec);
-        set_aside::devices(self.view, self.project, &mut spec, broken_devices.keys());
+        set_aside::disable_own_devices(self.view, self.project, &mut spec, broken_devices.keys());
         omissions.extend(adapt::describe_omissions(&[], &broken_devices));
         self.add_root_disk(&mut spec, foreign_spec, &mut omissions);
-        Translated { spec, left_out: omissions }
+        Translated { spec, omissions }
     }
 
     /// Copies into `spec` the security settings that the instance had from its profiles, and would lose with the
     /// profiles of this cluster.
     fn keep_security_settings(&self, spec: &mut Spec, foreign_spec: &ForeignSpec<'_>, omissions: &mut Vec<String>) {
         let original_devices = spec.devices.clone();
-        protection::keep_filters(self.view, self.project, spec, foreign_spec.expanded_devices);
-        protection::keep_security(self.view, self.project, spec, foreign_spec.expanded_config);
+        protection::keep_traffic_filters(self.view, self.project, spec, foreign_spec.expanded_devices);
+        protection::keep_security_keys(self.view, self.project, spec, foreign_spec.expanded_config);
         let mut added_devices = spec.devices.clone();
         added_devices.retain(|name, _| !original_devices.contains_key(name));
         for (name, device_config) in added_devices {
@@ -91,7 +93,7 @@ impl ImportDestination<'_> {
                 spec::validate_devices(self.view, [(name.clone(), device_config.clone())].into(), &Devices::new())
             {
                 omissions.push(why.to_string());
-                set_aside::device(self.view, self.project, spec, &name, &device_config);
+                set_aside::disconnect_or_detach(self.view, self.project, spec, &name, &device_config);
             }
         }
     }
@@ -133,7 +135,7 @@ impl ImportDestination<'_> {
     /// Gives the instance its root disk in the destination pool, unless a profile has an identical root disk.
     fn add_root_disk(&self, spec: &mut Spec, foreign_spec: &ForeignSpec<'_>, omissions: &mut Vec<String>) {
         let mut devices = foreign_spec.devices.iter().chain(foreign_spec.expanded_devices);
-        let (name, mut root_device) = match devices.find(|(_, device_config)| is_root(device_config)) {
+        let (name, mut root_device) = match devices.find(|(_, device_config)| is_root_disk(device_config)) {
             Some((name, device_config)) => (name.clone(), device_config.clone()),
             None => ("root".to_owned(), Map::new()),
         };
@@ -196,7 +198,7 @@ fn generated_macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
 }
 
 /// Whether a device is the root disk of another server, whatever its pool is called.
-pub(super) fn is_root(device_config: &Map) -> bool {
+pub(super) fn is_root_disk(device_config: &Map) -> bool {
     disk::TYPE.text(device_config) == Some("disk") && disk::PATH.text(device_config) == Some("/")
 }
 
@@ -264,7 +266,7 @@ mod tests {
             expanded_devices: &Devices::new(),
             profiles: &profiles,
         };
-        let Translated { spec, left_out } = translated("fast", &foreign);
+        let Translated { spec, omissions: left_out } = translated("fast", &foreign);
         assert_eq!(left_out.len(), 4, "{left_out:?}");
         assert_eq!(spec.architecture, "x86_64");
         assert_eq!(spec.profiles, [ProfileName::default_profile()]);

@@ -63,7 +63,7 @@ pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &Cust
             && ProjectName::new(index.project()).is_ok_and(|project| uses_other_volumes(&project))
     } else {
         // A move gives a volume a new id.
-        let was_moved = matches!(&volume.origin, Origin::Copy(copy) if copy.moves);
+        let was_moved = matches!(&volume.origin, Origin::Copy(copy) if copy.replaces_source);
         !was_moved && !index.volume_ids.contains(&volume.id.to_string())
     };
     let key = keys::instance::VOLATILE_UUID.name();

@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn the_last_changes_get_what_a_restart_leaves() {
-        let known = |stop_ms, start_ms| Downtime { stop_ms, changes_ms: Some(9000), start_ms };
+        let known = |stop_ms, start_ms| Downtime { stop_ms, final_transfer_ms: Some(9000), start_ms };
         let restarted = known(Some(1500), Some(300));
         assert_eq!(final_transfer_budget(Some(2000), restarted).unwrap(), Some(200));
         assert_eq!(final_transfer_budget(None, restarted).unwrap(), None);

@@ -156,8 +156,8 @@ async fn add_size_estimate(
 /// Returns the size of a VM's memory. All of it counts, since a guest soon fills what is free with its page cache.
 fn vm_memory_bytes(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
     let limit = LIMITS_MEMORY.read(state.config_value(&instance.project, &instance.spec, LIMITS_MEMORY.name()));
-    let host_memory = state.members.get(&owner).map_or(0, |member| member.announced.memory);
-    limit.map_or(DEFAULT_VM_MEMORY, |limit| limit.on_host(host_memory))
+    let host_memory = state.members.get(&owner).map_or(0, |member| member.announced.memory_bytes);
+    limit.map_or(DEFAULT_VM_MEMORY, |limit| limit.bytes_on_host(host_memory))
 }
 
 /// Returns what the move would do.
@@ -172,7 +172,7 @@ fn simulate_move(
 ) -> Result<wire::Plan, Error> {
     let mut state = ClusterState::clone(&call.view);
     let base_plan = render::base_move_plan(&call.view, instance, live_states);
-    let (base_plan, obstacle) = match proposal.guest {
+    let (base_plan, obstacle) = match proposal.guest_effect {
         GuestEffect::KeepsRunning => match call.view.live_migration_blocker(instance) {
             Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..base_plan }, Some(why)),
             None => (render::with_running_guest(base_plan, instance, live_states), None),

@@ -22,7 +22,7 @@ use request::ReceiveRequest;
 /// Handles a request to receive an instance. The request is forwarded to the owner of the copy to refresh, or to the
 /// member chosen for a new instance.
 pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
-    let refreshed_copy = if body.source.refresh { refresh::find_target(&call, &body)? } else { None };
+    let refreshed_copy = if body.source.refresh { refresh::find_copy_to_refresh(&call, &body)? } else { None };
     let owner = match &refreshed_copy {
         Some(refreshed_copy) => refreshed_copy.placement.owner().map(|(owner, _)| owner),
         None => {

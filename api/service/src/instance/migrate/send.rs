@@ -19,7 +19,7 @@ pub(crate) fn targets_other_server(call: &Call, body: &Rename) -> bool {
 /// Sends an instance with its snapshots. Only its owner can do that, so any other member forwards the whole request.
 pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcome {
     let instance = call.find_instance_or_forward(name).await?;
-    if instance.runs() {
+    if instance.is_running_or_frozen() {
         if instance.spec.kind == Kind::VirtualMachine {
             let why = format!("Virtual machine {name} is running: stop it first, or copy one of its snapshots");
             return Err(Error::Refused(why));

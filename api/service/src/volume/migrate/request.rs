@@ -39,7 +39,7 @@ pub(crate) struct ReceiveRequest {
 pub(crate) struct Record {
     volume: CustomVolume,
     /// Job number, if this is a refresh.
-    job: Option<u64>,
+    job_number: Option<u64>,
 }
 
 /// The snapshots to receive from the other server, and the local ones to delete.
@@ -85,7 +85,7 @@ impl ReceiveRequest {
             return Ok(ChosenSnapshots { names: Vec::new(), records: Vec::new(), obsolete: Vec::new() });
         }
         let local_snapshots =
-            self.earlier_copy.iter().flat_map(|earlier_copy| call.view.snapshots_of_any(earlier_copy.id));
+            self.earlier_copy.iter().flat_map(|earlier_copy| call.view.snapshots_of_any_volume(earlier_copy.id));
         let (missing_snapshots, obsolete) = compare_snapshots(offered_snapshots, local_snapshots, self.exclude_older);
         let records = missing_snapshots.iter().map(provisional_snapshot).collect::<Result<_, _>>()?;
         Ok(ChosenSnapshots {
@@ -127,9 +127,12 @@ impl ReceiveRequest {
         obsolete: Vec<SnapshotId>,
     ) -> VolumeCommand {
         match &self.earlier_copy {
-            Some(earlier_copy) => {
-                VolumeCommand::Begin { id: earlier_copy.id, work: Work::Receive, snapshots, obsolete }
-            }
+            Some(earlier_copy) => VolumeCommand::BeginJob {
+                id: earlier_copy.id,
+                work: Work::Receive,
+                snapshots,
+                obsolete_snapshots: obsolete,
+            },
             None => VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots },
         }
     }
@@ -140,7 +143,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
     type Record = Record;
 
     fn payload_kind(&self) -> PayloadKind {
-        payload::custom_kind(self.content)
+        payload::kind_for_custom_volume(self.content)
     }
 
     fn operation_spec(&self, call: &Call) -> Result<OperationSpec, Error> {
@@ -192,7 +195,12 @@ impl receive::ReceiveRequest for ReceiveRequest {
                 None
             }
         };
-        Ok(PendingRecords { volume: volume.id, record: Record { volume, job }, snapshots: snapshot_ids, warnings })
+        Ok(PendingRecords {
+            volume: volume.id,
+            record: Record { volume, job_number: job },
+            snapshots: snapshot_ids,
+            warnings,
+        })
     }
 
     async fn await_content(
@@ -201,7 +209,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
         delivery: Delivery<'_>,
         handle: &OperationHandle,
     ) -> Result<(), Error> {
-        let Record { volume, job } = record;
+        let Record { volume, job_number: job } = record;
         let event = match job {
             Some(job) => {
                 wait::job::received(&call.tasks, volume.id, job, delivery).await?;

@@ -13,13 +13,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Record>(),
         Route::post("/1.0/network-zones/{zone}/records", Access::Admin, Need::Cluster, create, "Creates a record.")
-            .takes::<wire::Record>()
-            .creates(),
+            .takes_json::<wire::Record>()
+            .creates_object(),
         Route::get("/1.0/network-zones/{zone}/records/{name}", Access::Projects, Need::View, get, "A record.")
             .returns_editable::<wire::Record>(),
         Route::put("/1.0/network-zones/{zone}/records/{name}", Access::Admin, Need::Cluster, put, "Replaces a record.")
-            .takes::<wire::RecordPut>()
-            .edits(),
+            .takes_json::<wire::RecordPut>()
+            .edits_object(),
         Route::patch(
             "/1.0/network-zones/{zone}/records/{name}",
             Access::Admin,
@@ -27,8 +27,8 @@ pub(crate) fn routes() -> Vec<Route> {
             patch,
             "Changes a record.",
         )
-        .takes::<wire::RecordPut>()
-        .edits(),
+        .takes_json::<wire::RecordPut>()
+        .edits_object(),
         Route::delete(
             "/1.0/network-zones/{zone}/records/{name}",
             Access::Admin,

@@ -24,11 +24,11 @@ pub(super) fn routes() -> Vec<Route> {
             create,
             "Creates a backup of a volume for download.",
         )
-        .takes::<wire::Post>()
+        .takes_json::<wire::Post>()
         .starts_operation(),
         Route::get(ITEM_PATH, Access::Projects, Need::View, get, "A backup of a volume.").returns::<wire::Backup>(),
         Route::post(ITEM_PATH, VOLUME_EDITORS, Need::Protect, rename, "Renames a backup.")
-            .takes::<wire::Rename>()
+            .takes_json::<wire::Rename>()
             .starts_operation(),
         Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::Protect, delete, "Deletes a backup.").starts_operation(),
         Route::get(

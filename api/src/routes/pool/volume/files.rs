@@ -20,12 +20,12 @@ pub(super) fn routes() -> Vec<Route> {
         .returns_raw(OCTET_STREAM)
         .returns::<Vec<String>>(),
         Route::post(FILES_PATH, VOLUME_EDITORS, Need::Guest, post, "Writes a file, a link or a directory.")
-            .without_quorum()
+            .works_without_quorum()
             .with_parameters(&[Parameter::Path])
             .takes_raw(OCTET_STREAM)
             .returns_nothing(),
         Route::delete(FILES_PATH, VOLUME_EDITORS, Need::Guest, delete, "Removes a file or an empty directory.")
-            .without_quorum()
+            .works_without_quorum()
             .with_parameters(&[Parameter::Path])
             .returns_nothing(),
         Route::get(
@@ -39,6 +39,6 @@ pub(super) fn routes() -> Vec<Route> {
         .returns_raw(OCTET_STREAM)
         .returns::<Vec<String>>(),
         Route::get("/{kind}/{volume}/sftp", VOLUME_EDITORS, Need::Guest, sftp, "The volume's files by SFTP.")
-            .upgrades("SFTP"),
+            .upgrades_to_protocol("SFTP"),
     ]
 }

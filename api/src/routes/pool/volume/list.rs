@@ -9,7 +9,7 @@ use basalt_model::volume::CustomVolume;
 use basalt_model::{Fingerprint, NodeId, ProjectName, Timestamp, VolumeName};
 use basalt_port::clock;
 use basalt_service::filter::Filter;
-use basalt_service::members::metadata;
+use basalt_service::members::parse_response_metadata;
 use basalt_service::volume::{Kind, VolumeParams, compute_etag, find, notes};
 use basalt_service::{etag, render};
 use basalt_types::volume as wire;
@@ -34,7 +34,7 @@ impl Scope {
             None => None,
         };
         let with_used_by = call.recursion() > 0 || call.query("filter").is_some();
-        Ok(Scope { projects: call.projects()?, member, with_used_by })
+        Ok(Scope { projects: call.listed_projects()?, member, with_used_by })
     }
 
     fn includes_member(&self, owner: Option<NodeId>) -> bool {
@@ -81,7 +81,7 @@ fn volume_url(pool: &Pool, volume: &wire::Volume) -> String {
 pub(super) async fn get(call: HttpCall, volume_path: VolumeParams) -> Reply {
     let image_volume = match volume_path.kind()? {
         Kind::Custom => {
-            let volume = find::custom(&call, &volume_path)?;
+            let volume = find::custom_volume(&call, &volume_path)?;
             return reply::sync_with_etag(render_custom_volume(&call, &volume, true), &compute_etag(&volume));
         }
         Kind::Root(kind) => {
@@ -108,13 +108,13 @@ pub(super) fn render_custom_volume(call: &HttpCall, volume: &CustomVolume, with_
         content_type: volume.content.as_str().into(),
         description: volume.description.clone(),
         config: volume.config.clone(),
-        used_by: if with_used_by { call.visible_urls(call.view.volume_users(volume.id)) } else { Vec::new() },
+        used_by: if with_used_by { call.visible_urls(call.view.volume_user_urls(volume.id)) } else { Vec::new() },
         location: render::member_name(
             &call.view,
             if call.view.is_shared_pool(&volume.pool) { None } else { Some(volume.owner) },
         ),
         project: volume.project.to_string(),
-        created_at: clock::text(volume.created_at),
+        created_at: clock::to_rfc3339(volume.created_at),
     }
 }
 
@@ -122,7 +122,7 @@ pub(super) fn render_custom_volume(call: &HttpCall, volume: &CustomVolume, with_
 fn render_snapshot(parent: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Volume {
     wire::Volume {
         name: format!("{}/{name}", parent.name),
-        created_at: clock::text(created_at),
+        created_at: clock::to_rfc3339(created_at),
         used_by: Vec::new(),
         ..parent.clone()
     }
@@ -134,7 +134,7 @@ fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire:
     // A volume that holds its name is visible to users. The target of a move is hidden until it is complete.
     let is_listed = |volume: &&CustomVolume| {
         volume.pool == pool.name
-            && volume.holds_name()
+            && volume.is_not_being_deleted()
             && !volume.is_move_target()
             && projects.contains(&volume.project)
             && scope.includes_member(Some(volume.owner))
@@ -157,7 +157,7 @@ fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire:
 
 fn render_root_volume(call: &HttpCall, instance: &Instance) -> wire::Volume {
     // `notes` are the description and the `user.*` keys of a root volume, which its instance stores.
-    let (description, config) = notes::read(instance);
+    let (description, config) = notes::description_and_config(instance);
     wire::Volume {
         description,
         config,
@@ -167,7 +167,7 @@ fn render_root_volume(call: &HttpCall, instance: &Instance) -> wire::Volume {
         used_by: vec![render::instance_url(instance)],
         location: render::location(&call.view, instance),
         project: instance.project.to_string(),
-        created_at: clock::text(instance.created_at),
+        created_at: clock::to_rfc3339(instance.created_at),
     }
 }
 
@@ -189,7 +189,7 @@ fn list_root_volumes(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<K
     };
     let render_with_snapshots = |instance: &Instance| {
         let volume_entry = render_root_volume(call, instance);
-        let snapshots = view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready());
+        let snapshots = view.snapshots_of_instance(instance.id).filter(|snapshot| snapshot.is_ready());
         let mut entries: Vec<wire::Volume> =
             snapshots.map(|s| render_snapshot(&volume_entry, s.name.as_str(), s.created_at)).collect();
         entries.push(volume_entry);
@@ -214,7 +214,7 @@ async fn list_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::V
             format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={target}&{project_query}", pool.name);
         scope.includes_member(Some(node)).then_some(path)
     };
-    let responses = call.query_other_members(path_for_member, metadata::<Vec<wire::Volume>>).await;
+    let responses = call.query_other_members(path_for_member, parse_response_metadata::<Vec<wire::Volume>>).await;
     images.extend(responses.into_iter().flatten());
     images
 }
@@ -230,7 +230,7 @@ async fn list_local_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<w
             content_type: content_type_of(image.kind).into(),
             location: render::member_name(view, Some(call.local_member_id())),
             project: image.project.to_string(),
-            created_at: clock::text(image.created_at),
+            created_at: clock::to_rfc3339(image.created_at),
             ..wire::Volume::default()
         })
     };

@@ -21,13 +21,13 @@ pub(super) fn routes() -> Vec<Route> {
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Snapshot>(),
         Route::post(COLLECTION_PATH, VOLUME_EDITORS, Need::Protect, create, "Takes a snapshot of a volume.")
-            .takes::<wire::SnapshotPost>()
+            .takes_json::<wire::SnapshotPost>()
             .starts_operation(),
         Route::get(ITEM_PATH, Access::Projects, Need::View, get, "A snapshot of a volume.")
             .returns_editable::<wire::Snapshot>(),
         Route::put(ITEM_PATH, VOLUME_EDITORS, Need::Protect, put, "Sets the description and the expiry of a snapshot.")
-            .takes::<wire::SnapshotPut>()
-            .edits(),
+            .takes_json::<wire::SnapshotPut>()
+            .edits_object(),
         Route::patch(
             ITEM_PATH,
             VOLUME_EDITORS,
@@ -35,8 +35,8 @@ pub(super) fn routes() -> Vec<Route> {
             patch,
             "Changes the description or the expiry of a snapshot.",
         )
-        .takes::<wire::SnapshotPut>()
-        .edits(),
+        .takes_json::<wire::SnapshotPut>()
+        .edits_object(),
         Route::post(
             ITEM_PATH,
             VOLUME_EDITORS,
@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
             rename,
             "Renames a snapshot, or sends it to another server.",
         )
-        .takes::<wire::SnapshotChange>()
+        .takes_json::<wire::SnapshotChange>()
         .starts_operation(),
         Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::Protect, delete, "Deletes a snapshot.").starts_operation(),
     ]
@@ -60,7 +60,7 @@ fn list_entry(volume: &str, snapshot: wire::Snapshot, expires_at: Timestamp) -> 
 async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
     let snapshots: Vec<wire::Snapshot> = match volume_path.kind()? {
         Kind::Custom => {
-            let volume = find::custom(&call, &volume_path)?;
+            let volume = find::custom_volume(&call, &volume_path)?;
             let ready_snapshots = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
             ready_snapshots
                 .map(|snapshot| list_entry(&volume_path.volume, to_wire(&volume, snapshot), snapshot.expires_at))
@@ -68,7 +68,7 @@ async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
         }
         Kind::Root(kind) => {
             let instance = find::instance_of_root(&call, &volume_path, kind)?;
-            let ready_snapshots = call.view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready());
+            let ready_snapshots = call.view.snapshots_of_instance(instance.id).filter(|snapshot| snapshot.is_ready());
             ready_snapshots
                 .map(|snapshot| list_entry(&volume_path.volume, root_to_wire(snapshot), snapshot.expires_at))
                 .collect()

@@ -15,7 +15,7 @@ async fn an_interface_comes_back_as_it_was() {
     client.patch(RIGID, json!({"devices": {"lan": {"type": "nic", "nictype": "p2p"}}})).await.ok();
     let id = *world.state().instances.keys().next().unwrap();
     let set = [("volatile.lan.name".to_owned(), Some("eth7".to_owned()))].into();
-    world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch: Epoch(1), set })).await;
+    world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch: Epoch(1), changes: set })).await;
     let before = client.get(RIGID).await.ok();
     let mut changed = before.clone();
     changed["devices"].as_object_mut().unwrap().remove("lan");

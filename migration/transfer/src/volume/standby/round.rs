@@ -9,7 +9,8 @@ use uuid::{Builder, Uuid, Version};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundRequest {
     /// The member that keeps the standby copies.
-    pub keeper: NodeId,
+    #[serde(rename = "keeper")]
+    pub standby_member: NodeId,
     /// An instance of the group, and the epoch of its owner.
     pub instance: InstanceId,
     pub epoch: Epoch,
@@ -21,21 +22,23 @@ pub struct RoundRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundState {
     pub volume: VolumeId,
-    /// The id for the new snapshot, from [`RoundState::new_id`].
-    pub state: SnapshotId,
+    /// The id for the new snapshot, from [`RoundState::new_snapshot_id`].
+    #[serde(rename = "state")]
+    pub new_snapshot: SnapshotId,
     /// The snapshots that the standby copy has. The owner may remove all other snapshots of earlier rounds.
-    pub have: Vec<SnapshotId>,
+    #[serde(rename = "have")]
+    pub standby_snapshots: Vec<SnapshotId>,
 }
 
 impl RoundState {
     /// Returns an id that marks a snapshot as part of a round. A transfer never takes such a snapshot itself if it is
     /// missing, because the new snapshot would be from another point in time than the others.
-    pub fn new_id() -> SnapshotId {
+    pub fn new_snapshot_id() -> SnapshotId {
         SnapshotId(Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid())
     }
 
-    /// Whether a snapshot id was made by `new_id`.
-    pub(super) fn is_round_state(state: SnapshotId) -> bool {
+    /// Whether a snapshot id was made by `new_snapshot_id`.
+    pub(super) fn is_round_snapshot(state: SnapshotId) -> bool {
         state.0.get_version() == Some(Version::Custom)
     }
 }

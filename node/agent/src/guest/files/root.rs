@@ -52,7 +52,7 @@ const STORAGE_FILE_SYSTEMS: [u64; 26] = [
 pub(super) struct Root {
     chroot: Chroot,
     /// The guest's mappings of uids and gids.
-    owners: Arc<OwnerMappings>,
+    id_mappings: Arc<OwnerMappings>,
     /// Whether this is the root of a running guest, whose mounts include kernel file systems.
     is_running_guest: bool,
     /// Keeps a snapshot mounted.
@@ -88,7 +88,7 @@ impl Root {
         let owners = OwnerMappings { uids: read_id_map(process, "uid_map")?, gids: read_id_map(process, "gid_map")? };
         Ok(Root {
             chroot: Chroot::of_process(process)?,
-            owners: Arc::new(owners),
+            id_mappings: Arc::new(owners),
             is_running_guest: true,
             _snapshot_mount: None,
         })
@@ -96,22 +96,22 @@ impl Root {
 
     /// Returns the root directory of a volume on which no guest runs.
     pub(super) fn of_volume(chroot: Chroot, owners: OwnerMappings, snapshot_mount: Option<Arc<TreeView>>) -> Root {
-        Root { chroot, owners: Arc::new(owners), is_running_guest: false, _snapshot_mount: snapshot_mount }
+        Root { chroot, id_mappings: Arc::new(owners), is_running_guest: false, _snapshot_mount: snapshot_mount }
     }
 
-    pub(super) fn owners(&self) -> Arc<OwnerMappings> {
-        Arc::clone(&self.owners)
+    pub(super) fn id_mappings(&self) -> Arc<OwnerMappings> {
+        Arc::clone(&self.id_mappings)
     }
 
     /// Whether a file is on the guest's root file system, rather than on another mount.
     pub(super) fn is_on_root_file_system(&self, file: &File) -> bool {
-        let device_number = |node: io::Result<Node>| node.ok().map(|node| node.attributes().identity.0);
-        let root_device = device_number(self.node(Path::new("/"), true));
+        let device_number = |node: io::Result<Node>| node.ok().map(|node| node.attributes().device_and_inode.0);
+        let root_device = device_number(self.open_entry(Path::new("/"), true));
         root_device.is_some() && root_device == device_number(Node::of_file(file))
     }
 
     /// Returns an entry, for reading its attributes.
-    pub(super) fn node(&self, path: &Path, follow: bool) -> io::Result<Node> {
+    pub(super) fn open_entry(&self, path: &Path, follow: bool) -> io::Result<Node> {
         self.chroot.node(path, follow)
     }
 
@@ -134,7 +134,7 @@ impl Root {
     pub(super) fn open(&self, path: &Path, options: OpenOptions) -> io::Result<File> {
         let mut path = path.to_owned();
         for _ in 0..MAX_LINKS {
-            match (self.chroot.node(&path, true), options.create) {
+            match (self.chroot.node(&path, true), options.create_mode) {
                 (Ok(_), Some(_)) if options.exclusive => return Err(Errno::EXIST.into()),
                 (Ok(node), _) => return self.open_node(&node, options),
                 (Err(error), Some(mode)) if error.kind() == io::ErrorKind::NotFound => {
@@ -188,14 +188,14 @@ impl Root {
         self.check_may_act_as_owner(node)?;
         if changes.uid.is_some() || changes.gid.is_some() {
             let attributes = node.attributes();
-            let uid = changes.uid.map_or(Ok(attributes.uid), |uid| self.owners.uids.to_host(uid))?;
-            let gid = changes.gid.map_or(Ok(attributes.gid), |gid| self.owners.gids.to_host(gid))?;
+            let uid = changes.uid.map_or(Ok(attributes.uid), |uid| self.id_mappings.uids.to_host(uid))?;
+            let gid = changes.gid.map_or(Ok(attributes.gid), |gid| self.id_mappings.gids.to_host(gid))?;
             node.chown(uid, gid)?;
         }
         if let Some(mode) = changes.mode {
             node.chmod(mode)?;
         }
-        if let Some((accessed_at, modified_at)) = changes.times {
+        if let Some((accessed_at, modified_at)) = changes.access_and_modify_times {
             node.set_times(accessed_at, modified_at)?;
         }
         Ok(())
@@ -205,7 +205,7 @@ impl Root {
     /// must not be on a kernel file system.
     pub(super) fn check_may_act_as_owner(&self, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
-        if self.owners.are_mapped(attributes.uid, attributes.gid) {
+        if self.id_mappings.are_mapped(attributes.uid, attributes.gid) {
             self.check_file_system(node)
         } else {
             Err(Errno::PERM.into())
@@ -224,7 +224,7 @@ impl Root {
             AccessKind::Read => 0o4,
             AccessKind::Write => 0o2,
         };
-        if self.owners.are_mapped(attributes.uid, attributes.gid) || attributes.mode & others_bit != 0 {
+        if self.id_mappings.are_mapped(attributes.uid, attributes.gid) || attributes.mode & others_bit != 0 {
             Ok(())
         } else {
             Err(Errno::ACCESS.into())
@@ -232,7 +232,7 @@ impl Root {
     }
 
     fn check_file_system(&self, node: &Node) -> io::Result<()> {
-        if !self.is_running_guest || STORAGE_FILE_SYSTEMS.contains(&node.filesystem()?) {
+        if !self.is_running_guest || STORAGE_FILE_SYSTEMS.contains(&node.filesystem_magic()?) {
             Ok(())
         } else {
             Err(Errno::ACCESS.into())

@@ -12,7 +12,7 @@ use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
 use basalt_model::reason::{Cause, Problem};
 use basalt_model::volume::{Content, Job, Volume};
 use basalt_model::{Cluster, Generation, InstanceId, PoolName, StateView};
-use basalt_pools::layout::{self, root_accounting};
+use basalt_pools::layout::{self, root_size_accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
@@ -43,7 +43,7 @@ pub(super) async fn perform(
         HostStep::Start => start(agent, view, instance, desired, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::should_save_on_stop(desired) => {
             // This lock excludes snapshots: resuming the VM after a snapshot would discard the saved memory.
-            let _lock = agent.migration.paused.lock(instance.id).await;
+            let _lock = agent.migration_context.pause_locks.lock(instance.id).await;
             memory::suspend(
                 &**require_driver(ctx, instance)?,
                 view,
@@ -66,26 +66,26 @@ pub(super) async fn perform(
                         }
             downtime::record_stop_time(&ctx.pools, instance, started_at.elapsed());
             // Flush the shared volumes, because the host may be shut down next.
-            if let Err(error) = ctx.pools.flush(view, instance).await {
+            if let Err(error) = ctx.pools.flush_shared_volumes(view, instance).await {
                 tracing::warn!(instance = %instance.name, why = %error, "cannot flush its shared volumes");
             }
             Ok(())
         }
         HostStep::Pause => {
             // Record for migration plans whether the VM can be migrated while it is paused.
-            spec::report_paused_migration(ctx, view, desired, instance).await?;
+            spec::report_migratable_while_paused(ctx, view, desired, instance).await?;
             Ok(require_driver(ctx, instance)?.pause(desired.id).await?)
         }
         HostStep::Resume => {
             match require_driver(ctx, instance)?.resume(desired.id).await {
                 // The guest has just been moved here, and the migration has paused it, not its user. So retry instead
                 // of reporting a failure.
-                Err(error) if agent.migration.downtimes.is_down(desired.id) => {
+                Err(error) if agent.migration_context.downtimes.is_down(desired.id) => {
                     return Err(StepError::Busy(error.user_message()));
                 }
                 result => result?,
             }
-            agent.migration.downtimes.end(&agent.migration, instance, None);
+            agent.migration_context.downtimes.end(&agent.migration_context, instance, None);
             Ok(())
         }
         HostStep::Volume(VolumeStep::TakeSnapshot(id)) => snapshot::take(agent, Volume::root(view, instance), id).await,
@@ -109,14 +109,16 @@ pub(super) async fn perform(
 /// Waits until a newer request for the instance arrives, or a request for a snapshot. A request to keep running does
 /// not count: the guest may already have been asked to stop.
 async fn wait_for_newer_request(cluster: &dyn Cluster, desired: &Desired) {
-    let is_new_snapshot =
-        |request: &SnapshotRequest| matches!(request, SnapshotRequest::Take(_)) && !desired.snapshots.contains(request);
+    let is_new_snapshot = |request: &SnapshotRequest| {
+        matches!(request, SnapshotRequest::Take(_)) && !desired.snapshot_requests.contains(request)
+    };
     let supersedes = |run: &Run| {
-        let keeps_running = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == desired.run.start;
-        run.request > desired.run.request && !keeps_running
+        let keeps_running = matches!(run.intent, Intent::Running | Intent::Frozen)
+            && run.start_number == desired.run_request.start_number;
+        run.request_number > desired.run_request.request_number && !keeps_running
     };
     let mut view = cluster.view();
-    while view.instances.get(&desired.id).is_some_and(|instance| !supersedes(&instance.run))
+    while view.instances.get(&desired.id).is_some_and(|instance| !supersedes(&instance.desired_run))
         && !snapshot_requests(&view, desired.id.into()).iter().any(is_new_snapshot)
     {
         view = cluster.changed_since(view.version).await;
@@ -134,7 +136,7 @@ async fn check_before_stop(
     if let Some(restored_snapshot) = desired.job.as_ref().and_then(Job::restored_snapshot) {
         return snapshot::check_exists(&agent.ctx, view, instance, restored_snapshot).await;
     }
-    if desired.run.intent != Intent::Running || desired.job.is_some() {
+    if desired.run_request.intent != Intent::Running || desired.job.is_some() {
         return Ok(());
     }
     requirements::check(view, instance)?;
@@ -231,7 +233,7 @@ async fn update_running_guest(
 
 /// Waits until the block volumes of a running VM have been resized. Returns an error for the first one that times out.
 async fn wait_for_disk_sizes(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
-    for (_, _, volume) in layout::attached_volumes(view, agent.ctx.me, instance) {
+    for (_, _, volume) in layout::attached_volumes(view, agent.ctx.local_member, instance) {
         let is_disk = volume.content == Content::Block;
         if is_disk
             && tokio::time::timeout(VOLUME_TIMEOUT, agent.wait_for_resize(volume.id, volume.generation)).await.is_err()
@@ -268,7 +270,7 @@ async fn start(
     let started_at = Instant::now();
     require_driver(ctx, instance)?;
     requirements::check(view, instance)?;
-    ctx.pools.repair(view, instance).await?;
+    ctx.pools.repair_shared_volumes(view, instance).await?;
     let spec = spec::build(agent, view, instance, desired, Purpose::Start).await?;
     device::check_interfaces(ctx, view, instance, &spec)?;
     if !is_root_size_applied(instance, desired, guest_status)
@@ -292,7 +294,7 @@ async fn start(
     }
     templates::render(ctx, view, instance, &spec).await?;
     // While this lock of the root volume is held, no move of the instance can begin: see `volume`.
-    let lock_result = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.lock(desired.id).read()).await;
+    let lock_result = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.volume_lock(desired.id).read()).await;
     let _guard =
         lock_result.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
     let _volume_guards = device::volume::lock_attached_volumes(ctx, desired.id, VOLUME_TIMEOUT).await?;
@@ -308,22 +310,22 @@ async fn start(
     // This member may have lost ownership during the steps above.
     let latest_view = ctx.cluster.view();
     let owner = latest_view.instances.get(&desired.id).and_then(|instance| instance.placement.owner());
-    if owner != Some((ctx.me, desired.epoch)) {
+    if owner != Some((ctx.local_member, desired.epoch)) {
         return Err(StepError::Superseded);
     }
-    if !fencing::may_start(&agent.migration, &latest_view, instance) {
+    if !fencing::may_start(&agent.migration_context, &latest_view, instance) {
         return Err(StepError::NoQuorum("this member has no contact with the cluster".into()));
     }
-    let resumes_from_memory = match &spec.guest {
+    let resumes_from_memory = match &spec.kind_settings {
         Guest::Vm(vm) => {
-            memory::keep_or_discard(&ctx.drivers, instance, desired, guest_status, &vm.state_directory).await?
+            memory::keep_if_resuming(&ctx.drivers, instance, desired, guest_status, &vm.state_directory).await?
         }
         Guest::Container(_) => false,
     };
     ctx.drivers.start(&spec).await?;
     // Drop the usage samples of the guest's previous run.
     ctx.samples.reset_after_start(desired.id);
-    agent.migration.downtimes.end(&agent.migration, instance, Some(started_at));
+    agent.migration_context.downtimes.end(&agent.migration_context, instance, Some(started_at));
     if instance.spec.kind == Kind::VirtualMachine
         && !resumes_from_memory
         && let Err(error) = templates::record_delivery(ctx, instance).await
@@ -350,7 +352,7 @@ fn is_root_size_applied(instance: &Instance, desired: &Desired, guest_status: Op
 async fn resize_root_volume(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     let Root { pool, size } = layout::root_disk(view, instance)?;
     let volumes = ctx.pools.get(&pool)?.volumes;
-    let result = volumes.resize(instance.id.into(), size, root_accounting(view, &pool)).await;
+    let result = volumes.resize(instance.id.into(), size, root_size_accounting(view, &pool)).await;
     result.map_err(|error| resize_error(view, instance, error))
 }
 
@@ -358,7 +360,7 @@ async fn resize_root_volume(ctx: &Context, view: &StateView, instance: &Instance
 fn resize_error(view: &StateView, instance: &Instance, error: basalt_storage::Error) -> StepError {
     let is_refused = error.kind() == basalt_storage::ErrorKind::Invalid;
     match view.root_device(&instance.project, &instance.spec) {
-        Some((name, _)) if is_refused => StepError::from(error).of_device(&name),
+        Some((name, _)) if is_refused => StepError::from(error).with_device_name(&name),
         Some(_) | None => error.into(),
     }
 }
@@ -412,17 +414,17 @@ async fn ensure_volume(
             ctx.images.ensure_unpacked(&*ctx.cluster, view, &root.pool, &store, fingerprint).await?
         }
         Origin::Copy(copy) => {
-            let _guard = ctx.pools.lock(desired.id).write().await;
+            let _guard = ctx.pools.volume_lock(desired.id).write().await;
             let target = new_volume_spec(view, instance, desired, &root);
             return volume::copy_volume(ctx, Volume::root(view, instance), &copy.as_ref().into(), &target).await;
         }
         Origin::External => {
-            let _guard = ctx.pools.lock(desired.id).write().await;
+            let _guard = ctx.pools.volume_lock(desired.id).write().await;
             let volume = new_volume_spec(view, instance, desired, &root);
             return ctx.incoming_volumes.accept(&store, &volume).await;
         }
     };
-    let _guard = ctx.pools.lock(desired.id).write().await;
+    let _guard = ctx.pools.volume_lock(desired.id).write().await;
     let volume = new_volume_spec(view, instance, desired, &root);
     store.volumes.ensure(&volume, origin).await?;
     Ok(())
@@ -475,7 +477,7 @@ async fn destroy_volumes(
     root_disk_pool: Option<PoolName>,
     pools: Vec<(PoolName, Store)>,
 ) -> Result<(), StepError> {
-    let _guard = ctx.pools.lock(id).write().await;
+    let _guard = ctx.pools.volume_lock(id).write().await;
     let mut overall_result = Ok(());
     for (pool, store) in pools {
         let pool_result = match store.volumes.find(id.into()).await {

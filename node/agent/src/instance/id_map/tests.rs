@@ -21,7 +21,8 @@ fn running(mut instance: Instance) -> Instance {
     let generation = Generation(1);
     let at = Timestamp(1);
     let phase = Phase::Running;
-    instance.report = Some(Report { epoch, generation, phase, made: true, request: 9, reason: None, at });
+    instance.report =
+        Some(Report { epoch, generation, phase, is_root_created: true, request_number: 9, reason: None, at });
     instance
 }
 

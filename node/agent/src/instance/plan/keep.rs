@@ -55,7 +55,7 @@ pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<S
 fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -> bool {
     let should_start = match last_report.starts_by_itself() {
         // An earlier autostart failed for a missing dependency, which may be available now.
-        true => desired.autostart.unwrap_or(desired.run.intent == Intent::Running),
+        true => desired.autostart.unwrap_or(desired.run_request.intent == Intent::Running),
         false => desired.may_start_at_boot && desired.autostart == Some(true),
     };
     should_start && actual.guest.as_ref().is_some_and(ended_before_boot)
@@ -63,13 +63,13 @@ fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -
 
 /// Whether the guest has not run since the host has booted, but did before.
 pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
-    // `guest.start` is the number of the guest's last start, or 0 if it never started.
-    guest.state == State::Stopped && !guest.started_in_this_boot && guest.start > 0
+    // `guest.start_number` is the number of the guest's last start, or 0 if it never started.
+    guest.state == State::Stopped && !guest.started_in_this_boot && guest.start_number > 0
 }
 
 /// Plans for a guest that has ended without a request to stop.
 fn plan_after_exit(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let should_run = desired.run.intent == Intent::Running;
+    let should_run = desired.run_request.intent == Intent::Running;
     let should_restart = if actual.ended_with_host() {
         desired.autostart.unwrap_or(should_run)
     } else {

@@ -27,7 +27,7 @@ fn wanted(intent: Intent, request: u64, start: u64) -> Desired {
         epoch: Epoch(1),
         generation: Generation(1),
         combined_generation: Generation(1),
-        run: Run { intent, request, start, ..Run::stopped() },
+        run_request: Run { intent, request_number: request, start_number: start, ..Run::stopped() },
         last_report: None,
         autostart: None,
         may_start_at_boot: true,
@@ -36,7 +36,7 @@ fn wanted(intent: Intent, request: u64, start: u64) -> Desired {
         replaces_root_volume: false,
         kept_volume_epoch: None,
         job: None,
-        snapshots: Vec::new(),
+        snapshot_requests: Vec::new(),
     }
 }
 
@@ -45,8 +45,8 @@ fn reported(mut desired: Desired, phase: Phase, request: u64) -> Desired {
         epoch: Epoch(1),
         generation: Generation(1),
         phase,
-        made: true,
-        request,
+        is_root_created: true,
+        request_number: request,
         reason: None,
         at: Timestamp(1),
     });
@@ -58,7 +58,7 @@ fn guest(state: State, start: u64) -> GuestStatus {
         id: id(),
         epoch: Epoch(1),
         state,
-        start,
+        start_number: start,
         generation: Generation(1),
         pid: None,
         started_at: None,
@@ -135,8 +135,8 @@ fn a_root_that_is_recreated_takes_the_place_of_that_of_an_earlier_epoch() {
         epoch: Epoch(2),
         generation: Generation(1),
         phase: Phase::Failed,
-        made: false,
-        request,
+        is_root_created: false,
+        request_number: request,
         reason: None,
         at: Timestamp(1),
     };
@@ -145,7 +145,7 @@ fn a_root_that_is_recreated_takes_the_place_of_that_of_an_earlier_epoch() {
     desired.last_report = Some(failed(2));
     assert_eq!(plan(&desired, &actual(None, volume(1, true)))[0], ENSURE_VOLUME);
     // Once the volume was made, a volume of an earlier epoch is no reason to make another one.
-    desired.last_report = Some(Report { made: true, phase: Phase::Stopped, ..failed(3) });
+    desired.last_report = Some(Report { is_root_created: true, phase: Phase::Stopped, ..failed(3) });
     assert_eq!(last_phase(&plan(&desired, &actual(None, volume(1, true)))), Some(Phase::Failed));
     // Unless the cluster knows that the rebuild has failed, and this volume is in use again.
     desired = Desired { replaces_root_volume: false, kept_volume_epoch: Some(Epoch(1)), ..desired };
@@ -244,7 +244,7 @@ fn a_start_after_the_boot_is_tried_again_until_the_user_makes_a_request() {
         desired.last_report.as_mut().unwrap().reason = Some("this member has no bridge br0".into());
         assert_eq!(plan(&desired, &before).contains(&START), again, "{intent:?} {autostart:?}");
         // The user stops it.
-        desired.run = Run { intent: Intent::Stopped, request: 2, ..desired.run };
+        desired.run_request = Run { intent: Intent::Stopped, request_number: 2, ..desired.run_request };
         assert_eq!(plan(&desired, &before), [report(Phase::Stopped)]);
         assert_eq!(plan(&reported(desired, Phase::Stopped, 2), &before), []);
     }
@@ -259,7 +259,7 @@ fn a_changed_configuration_reaches_a_running_guest() {
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     desired.combined_generation = Generation(2);
     assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), [PREPARE]);
-    desired.run.intent = Intent::Stopped;
+    desired.run_request.intent = Intent::Stopped;
     let desired = reported(desired, Phase::Stopped, 1);
     assert_eq!(plan(&desired, &host(Some(guest(State::Stopped, 1)))), [], "the next start prepares it anyway");
 }
@@ -357,7 +357,7 @@ fn an_edit_of_a_running_guest_is_confirmed() {
 }
 
 fn perform(step: &Step, desired: &mut Desired, actual: &mut Actual) {
-    let mut set = |state| actual.guest = Some(guest(state, desired.run.start));
+    let mut set = |state| actual.guest = Some(guest(state, desired.run_request.start_number));
     match step {
         Step::Host(HostStep::Volume(VolumeStep::Create)) => {
             actual.volume = Some(FoundVolume { epoch: Epoch(1), is_complete: true })
@@ -369,7 +369,7 @@ fn perform(step: &Step, desired: &mut Desired, actual: &mut Actual) {
         Step::Host(HostStep::Destroy(Leftover::Volume)) => actual.volume = None,
         Step::Host(HostStep::UpdateRunning | HostStep::Volume(_) | HostStep::Destroy(Leftover::StrayVolumes)) => {}
         Step::Notify(Message::Report { phase, .. }) => {
-            let request = desired.run.request;
+            let request = desired.run_request.request_number;
             *desired = reported(desired.clone(), *phase, request);
         }
         Step::Notify(_) => {}
@@ -383,16 +383,18 @@ fn snapshot() -> SnapshotId {
 #[test]
 fn a_snapshot_is_taken_before_a_later_request_and_removed_after_all_else() {
     let mut desired = reported(wanted(Intent::Running, 4, 3), Phase::Stopped, 3);
-    desired.snapshots = vec![SnapshotRequest::Remove(snapshot()), SnapshotRequest::Take(snapshot())];
+    desired.snapshot_requests = vec![SnapshotRequest::Remove(snapshot()), SnapshotRequest::Take(snapshot())];
     let steps = plan(&desired, &host(None));
     assert_eq!(
         steps,
         [HostStep::Volume(VolumeStep::TakeSnapshot(snapshot())).into(), Message::SnapshotTaken(snapshot()).into()]
     );
-    desired.snapshots.pop();
+    desired.snapshot_requests.pop();
     assert!(plan(&desired, &host(None)).contains(&START));
-    let desired =
-        Desired { snapshots: desired.snapshots, ..reported(wanted(Intent::Stopped, 3, 3), Phase::Stopped, 3) };
+    let desired = Desired {
+        snapshot_requests: desired.snapshot_requests,
+        ..reported(wanted(Intent::Stopped, 3, 3), Phase::Stopped, 3)
+    };
     let steps = plan(&desired, &host(None));
     assert_eq!(steps, remove_snapshot_steps(snapshot()));
 }
@@ -433,7 +435,7 @@ fn a_refresh_is_settled_before_the_guest_starts() {
 #[test]
 fn who_waits_for_a_snapshot_of_a_lost_volume_is_reported() {
     let mut desired = reported(wanted(Intent::Stopped, 1, 1), Phase::Failed, 1);
-    desired.snapshots = vec![SnapshotRequest::Take(snapshot())];
+    desired.snapshot_requests = vec![SnapshotRequest::Take(snapshot())];
     assert!(matches!(plan(&desired, &Actual::default())[..], [Step::Notify(Message::SnapshotFailed(..))]));
     // The view is older than the host's state: leave the instance alone.
     let newer = Actual {

@@ -63,7 +63,7 @@ pub(super) fn get_or_renew_instance_id(
 /// Returns a checksum of the cloud-init data and the interface names, which detects their changes.
 fn seed_checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
     let devices = view.expanded_devices(&instance.project, &instance.spec);
-    let interfaces = view.interfaces(&instance.project, &instance.spec);
+    let interfaces = view.interface_names(&instance.project, &instance.spec);
     let names: BTreeMap<&String, Option<&str>> = interfaces
         .iter()
         .map(|device| (device, devices.get(device).and_then(|device_config| nic::NAME.text(device_config))))
@@ -89,7 +89,7 @@ pub(super) async fn create_cd_disks(
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let Data { user, vendor, network } = Data::of(config);
+    let Data { user_data: user, vendor_data: vendor, network_config: network } = Data::of(config);
     let or_default = |text: Option<String>, default: &str| text.unwrap_or_else(|| default.to_owned());
     let files = [
         ("meta-data", cloud_init::metadata(config, cloud_init_id, instance.name.as_str())),

@@ -56,25 +56,27 @@ pub(super) async fn choose_id_map(
     let wants_privilege = keys::SECURITY_PRIVILEGED.of(config);
     let is_running = running_guest.is_some();
     let has_privilege = running_guest.and_then(is_privileged);
-    if !root.idmap_mounts && has_privilege.is_some_and(|is_privileged_now| is_privileged_now != wants_privilege) {
+    if !root.supports_idmap_mounts
+        && has_privilege.is_some_and(|is_privileged_now| is_privileged_now != wants_privilege)
+    {
         check_may_change_owners(config)?;
     }
     // A running guest keeps its privilege, and the devices that depend on it.
     if has_privilege.unwrap_or(wants_privilege) {
         return Ok(RootAndIdMap { root, id_map: None, is_running });
     }
-    if keys::RAW_IDMAP.of(config).is_some() && !root.idmap_mounts {
+    if keys::RAW_IDMAP.of(config).is_some() && !root.supports_idmap_mounts {
         let reason = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
         return Err(StepError::Refused(reason));
     }
-    let options = IdMapOptions::from_config(config, !root.idmap_mounts);
-    let mut id_range = agent.id_maps.choose(view, ctx.me, instance, &options)?;
+    let options = IdMapOptions::from_config(config, !root.supports_idmap_mounts);
+    let mut id_range = agent.id_maps.choose(view, ctx.local_member, instance, &options)?;
     if is_running
         && let Some(recorded_range) =
             id_map::recorded_range(instance).filter(|recorded_range| *recorded_range != id_range)
     {
         id_range = agent.id_maps.keep_running_range(instance.id, recorded_range);
-        if !root.idmap_mounts {
+        if !root.supports_idmap_mounts {
             check_may_change_owners(config)?;
         }
     }
@@ -91,7 +93,7 @@ pub(super) fn reject_or_drop_forbidden_keys(
     config: &mut Config,
     keeps_running: bool,
 ) -> Result<(), StepError> {
-    for (key, reason) in view.forbidden_escapes(&instance.project, config) {
+    for (key, reason) in view.forbidden_container_keys(&instance.project, config) {
         if !keeps_running {
             return Err(StepError::Refused(format!("{key}: {reason}")));
         }
@@ -118,8 +120,9 @@ pub(super) async fn build(
         host_ids,
         syscalls,
         // Without effect on other architectures, as in LXD and Incus.
-        deny_compat: keys::SECURITY_SYSCALLS_DENY_COMPAT.of(config) && instance.spec.architecture == "x86_64",
-        apparmor: keys::RAW_APPARMOR.of(config),
+        denies_compat_syscalls: keys::SECURITY_SYSCALLS_DENY_COMPAT.of(config)
+            && instance.spec.architecture == "x86_64",
+        raw_apparmor: keys::RAW_APPARMOR.of(config),
         kernel_modules: keys::LINUX_KERNEL_MODULES.of(config).unwrap_or_default(),
     };
     Ok(Container {
@@ -170,8 +173,8 @@ fn syscall_filter(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls,
         }
         (None, Some(rules)) => Syscalls::Allow(rules),
         (None, None) => Syscalls::Deny {
-            default: keys::SECURITY_SYSCALLS_DENY_DEFAULT.of(config),
-            more: deny_key.of(config).unwrap_or_default() + imposed_rules,
+            includes_default_list: keys::SECURITY_SYSCALLS_DENY_DEFAULT.of(config),
+            extra_rules: deny_key.of(config).unwrap_or_default() + imposed_rules,
         },
     })
 }
@@ -185,23 +188,24 @@ async fn shift_root_files(
 ) -> Result<(RootFs, Option<IdMap>), StepError> {
     let path = root.path;
     // An upgrade of the file system may have added id-mapped mounts since the files were shifted.
-    let desired_shift = if root.idmap_mounts { None } else { ids };
+    let desired_shift = if root.supports_idmap_mounts { None } else { ids };
     // `None` if a shift was interrupted, and `Some(None)` if the files are not shifted.
-    let shift_on_disk =
-        shift::current_map(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
+    let shift_on_disk = shift::current_map(&path)
+        .await?
+        .map(|map| (map.first_host_id != 0).then_some(IdMap { base: map.first_host_id, size: map.id_count }));
     if shift_on_disk == Some(desired_shift) {
-        return Ok((RootFs { path, shifted: desired_shift }, ids));
+        return Ok((RootFs { path, on_disk_id_map: desired_shift }, ids));
     }
     check_may_change_owners(config)?;
     if is_running && let Some(shift_on_disk) = shift_on_disk {
-        return Ok((RootFs { path, shifted: shift_on_disk }, shift_on_disk));
+        return Ok((RootFs { path, on_disk_id_map: shift_on_disk }, shift_on_disk));
     }
-    let _guard = ctx.pools.lock(instance.id).write().await;
+    let _guard = ctx.pools.volume_lock(instance.id).write().await;
     match desired_shift {
         Some(map) => shift::shift(&path, map.base, map.size).await?,
         None => shift::unshift(&path).await?,
     }
-    Ok((RootFs { path, shifted: desired_shift }, ids))
+    Ok((RootFs { path, on_disk_id_map: desired_shift }, ids))
 }
 
 /// Checks that the next start may change the files' owners on disk. Also checked while the guest runs: a restart must

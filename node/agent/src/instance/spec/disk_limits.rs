@@ -36,7 +36,7 @@ pub(super) fn by_block_device(
     let mut limits_by_device: BTreeMap<_, Vec<DiskLimits>> = BTreeMap::new();
     for (name, device_config) in view.expanded_devices(&instance.project, &instance.spec) {
         let limits = DiskLimits::of(&device_config);
-        if limits.is_none() {
+        if limits.is_unlimited() {
             continue;
         }
         let parsed_device = device::parse(&device_config).ok();
@@ -88,9 +88,9 @@ fn mean_limits(device_limits: &[DiskLimits]) -> DiskLimits {
     };
     DiskLimits {
         read_bytes: mean_of(|limits| limits.read_bytes),
-        reads: mean_of(|limits| limits.reads),
+        read_requests: mean_of(|limits| limits.read_requests),
         written_bytes: mean_of(|limits| limits.written_bytes),
-        writes: mean_of(|limits| limits.writes),
+        write_requests: mean_of(|limits| limits.write_requests),
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn disks_on_one_of_the_host_share_the_mean() {
-        let limits = |read_bytes, reads| DiskLimits { read_bytes, reads, ..DiskLimits::default() };
+        let limits = |read_bytes, reads| DiskLimits { read_bytes, read_requests: reads, ..DiskLimits::default() };
         assert_eq!(mean_limits(&[limits(Some(10), None), limits(Some(20), Some(7))]), limits(Some(15), Some(7)));
     }
 }

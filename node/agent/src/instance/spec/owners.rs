@@ -26,9 +26,9 @@ pub(super) async fn shift_volumes_for_guest(
 ) -> MissingDevices {
     let mut failed_devices = MissingDevices::new();
     for FilesystemVolume { device, volume, root } in volumes {
-        let ids = if root.idmap_mounts { None } else { ids };
+        let ids = if root.supports_idmap_mounts { None } else { ids };
         if let Err(error) = shift_volume(ctx, view, instance, ids, volume, &root).await {
-            failed_devices.push((device.clone(), error.of_device(&device)));
+            failed_devices.push((device.clone(), error.with_device_name(&device)));
         }
     }
     failed_devices
@@ -45,11 +45,13 @@ async fn shift_volume(
     if read_current_shift(root).await? == Some(ids) {
         return Ok(());
     }
-    let _guard = ctx.pools.lock(volume).write().await;
+    let _guard = ctx.pools.volume_lock(volume).write().await;
     // Check again under the lock: another task may have shifted the files.
     match read_current_shift(root).await? {
         Some(current_shift) if current_shift == ids => return Ok(()),
-        Some(current_shift) if !root.idmap_mounts => check_no_other_user(view, instance, volume, current_shift)?,
+        Some(current_shift) if !root.supports_idmap_mounts => {
+            check_no_other_user(view, instance, volume, current_shift)?
+        }
         // If the file system has gained id-mapped mounts, the host has rebooted, so no guest needs the old owners. An
         // interrupted shift must be finished.
         Some(_) | None => {}
@@ -64,7 +66,7 @@ async fn shift_volume(
 /// Returns the shift on disk: `Some(None)` if the files are not shifted, and `None` if a shift was interrupted.
 async fn read_current_shift(root: &Root) -> Result<Option<Option<IdMap>>, StepError> {
     let map = shift::current_map(&root.path).await?;
-    Ok(map.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size })))
+    Ok(map.map(|map| (map.first_host_id != 0).then_some(IdMap { base: map.first_host_id, size: map.id_count })))
 }
 
 /// Refuses to change the owners while another instance that runs, or is about to, needs the current ones.
@@ -75,8 +77,9 @@ fn check_no_other_user(
     current_shift: Option<IdMap>,
 ) -> Result<(), StepError> {
     let volume = state.volumes.get(&volume).ok_or("the storage volume no longer exists")?;
-    let needs_current_shift =
-        |user: &&Instance| user.id != instance.id && user.may_run() && needs_id_map(state, user, current_shift);
+    let needs_current_shift = |user: &&Instance| {
+        user.id != instance.id && user.is_running_or_starting() && needs_id_map(state, user, current_shift)
+    };
     match state.instances_using(volume).find(needs_current_shift) {
         Some(other_user) => Err(StepError::Refused(format!(
             "the files of storage volume {} belong to the IDs of instance {}, and storage pool {} cannot translate them: \
@@ -113,10 +116,17 @@ mod tests {
         let disk = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
         instance.spec.devices = [("data".to_owned(), map(&disk))].into();
         instance.spec.config = map(config);
-        instance.run = Run { intent: if runs { Intent::Running } else { Intent::Stopped }, ..Run::stopped() };
+        instance.desired_run = Run { intent: if runs { Intent::Running } else { Intent::Stopped }, ..Run::stopped() };
         instance.placement = Placement::On { node: NodeId(1), epoch };
-        instance.report =
-            Some(Report { epoch, generation: Generation(1), phase, made, request: 1, reason: None, at: Timestamp(1) });
+        instance.report = Some(Report {
+            epoch,
+            generation: Generation(1),
+            phase,
+            is_root_created: made,
+            request_number: 1,
+            reason: None,
+            at: Timestamp(1),
+        });
         instance
     }
 

@@ -7,7 +7,7 @@ use basalt_driver::Disk;
 use basalt_model::keys::disk::{RECURSIVE, SHIFT};
 use basalt_runtime::fs;
 use basalt_step::StepError;
-use basalt_storage::idmap_mounts;
+use basalt_storage::supports_idmap_mounts;
 
 use crate::device::MissingDevices;
 
@@ -21,7 +21,7 @@ pub(super) fn remove_unshiftable(disks: &mut Vec<Disk>) -> MissingDevices {
 }
 
 fn check_shiftable(disk: &Disk) -> Result<(), StepError> {
-    if !disk.options.shift {
+    if !disk.options.is_id_mapped {
         return Ok(());
     }
     let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -40,7 +40,7 @@ fn check_shiftable(disk: &Disk) -> Result<(), StepError> {
 
 /// Finds a directory of the disk whose file system cannot translate owners.
 fn find_unshiftable_mount(disk: &Disk, mountinfo: &str) -> io::Result<Option<PathBuf>> {
-    if !idmap_mounts(&disk.source)? {
+    if !supports_idmap_mounts(&disk.source)? {
         return Ok(Some(disk.source.clone()));
     }
     if disk.options.is_non_recursive {
@@ -48,7 +48,7 @@ fn find_unshiftable_mount(disk: &Disk, mountinfo: &str) -> io::Result<Option<Pat
     }
     let source = fs::canonicalize(&disk.source)?;
     let mount_points = mount_points_below(mountinfo, &source);
-    Ok(mount_points.into_iter().find(|directory| !idmap_mounts(directory).unwrap_or(false)))
+    Ok(mount_points.into_iter().find(|directory| !supports_idmap_mounts(directory).unwrap_or(false)))
 }
 
 /// Returns the mount points below a directory.
@@ -82,7 +82,7 @@ mod tests {
             device: "data".into(),
             source: source.into(),
             path: Some("/data".into()),
-            options: MountOptions { shift, ..MountOptions::default() },
+            options: MountOptions { is_id_mapped: shift, ..MountOptions::default() },
             ..Disk::default()
         };
         let good = [disk("/proc", false), disk("/no/such", true)];

@@ -20,7 +20,7 @@ const AGENT_CD_DEVICE: &str = "agent";
 
 /// Values that were generated for a VM or derived from its limits.
 pub(super) struct DerivedSettings {
-    pub(super) processors: u32,
+    pub(super) vcpu_count: u32,
     pub(super) vsock_id: u32,
     pub(super) generation_id: Uuid,
 }
@@ -44,51 +44,51 @@ pub(super) fn build(
     view: &ClusterState,
     instance: &Instance,
     config: &Config,
-    DerivedSettings { processors, vsock_id, generation_id }: DerivedSettings,
+    DerivedSettings { vcpu_count: processors, vsock_id, generation_id }: DerivedSettings,
     disk: VmDisk,
 ) -> Vm {
     let windows = microvm::is_windows(config);
     Vm {
         uuid: keys::VOLATILE_UUID.of(config).unwrap_or(instance.id.0),
         generation_id,
-        rendered_templates: templates::rendered_directory(&disk.state_directory),
+        rendered_templates_directory: templates::rendered_directory(&disk.state_directory),
         disk_limits: disk_limits(view, instance),
         disk_io: disk_io(view, instance),
         nic_buses: nic_buses(view, instance),
         // Whether the guest agent gives the interfaces their configured names.
-        names_interfaces: keys::AGENT_NIC_CONFIG.of(config),
-        agent_cd: agent_cd_device_name(view, instance, config),
+        agent_renames_interfaces: keys::AGENT_NIC_CONFIG.of(config),
+        agent_cd_device: agent_cd_device_name(view, instance, config),
         passthrough: passthrough(view, instance),
         iommu: keys::SECURITY_IOMMU.of(config),
         numa_nodes: keys::LIMITS_CPU_NODES.of(config),
-        tpm: tpm_device_name(view, instance),
+        tpm_device: tpm_device_name(view, instance),
         boot_priorities: boot_priorities(view, instance),
-        disk: disk.disk_path,
+        root_disk_path: disk.disk_path,
         state_directory: disk.state_directory,
         firmware: match keys::SECURITY_SECUREBOOT.of(config) {
             _ if keys::SECURITY_CSM.of(config) => FirmwareKind::Bios,
             true => FirmwareKind::SecureUefi,
             false => FirmwareKind::Uefi,
         },
-        windows,
+        is_windows: windows,
         cpu_baseline: Box::new(view.cpu_baseline(instance)),
-        nested: keys::HARDWARE_NESTED.of(config),
+        needs_nested_virtualization: keys::HARDWARE_NESTED.of(config),
         // A VM whose memory can be saved cannot mount host directories anyway, which are what needs shared memory.
         private_memory: !keys::LIMITS_MEMORY_SHARED.of(config) || keys::MIGRATION_STATEFUL.of(config),
-        processors,
+        vcpu_count: processors,
         huge_pages: keys::LIMITS_MEMORY_HUGEPAGES.of(config),
         merges_memory: keys::LIMITS_MEMORY_MERGE.of(config),
         watchdog: keys::HARDWARE_WATCHDOG.of(config),
-        ignores_agent: !keys::SECURITY_AGENT_METRICS.of(config),
-        smbios: values_in_family(config, &keys::SMBIOS11),
+        skips_agent_metrics: !keys::SECURITY_AGENT_METRICS.of(config),
+        smbios_oem_strings: values_in_family(config, &keys::SMBIOS11),
         vsock_id,
         hardware_version: keys::HARDWARE_VERSION.of(config),
         raw_qemu: keys::RAW_QEMU.of(config),
-        micro: microvm::is_microvm(config).then(|| {
+        microvm: microvm::is_microvm(config).then(|| {
             Box::new(MicroVmSettings {
                 kernel: keys::VM_KERNEL.of(config).map(Into::into),
                 initrd: keys::VM_INITRD.of(config).map(Into::into),
-                arguments: keys::VM_CMDLINE.of(config).unwrap_or_default(),
+                kernel_arguments: keys::VM_CMDLINE.of(config).unwrap_or_default(),
             })
         }),
     }
@@ -96,7 +96,7 @@ pub(super) fn build(
 
 /// Returns the VM's disk limits, by device. The root disk is keyed as `root`.
 fn disk_limits(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskLimits> {
-    collect_by_device(view, instance, |config| Some(DiskLimits::of(config)).filter(|limits| !limits.is_none()))
+    collect_by_device(view, instance, |config| Some(DiskLimits::of(config)).filter(|limits| !limits.is_unlimited()))
 }
 
 /// Returns the non-default I/O settings of the VM's disks, by device. The root disk is keyed as `root`.
@@ -114,7 +114,7 @@ fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBu
 fn agent_cd_device_name(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
     let configured_device =
-        devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
+        devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_guest_agent_disk()));
     let is_needed = keys::IMAGE.of(config).any(|(name, value)| name == "requirements.cdrom_agent" && is_true(value));
     let is_free = devices.iter().all(|(name, _)| name != AGENT_CD_DEVICE);
     configured_device
@@ -201,7 +201,7 @@ mod tests {
         instance.spec.devices = devices.map(|(name, device)| (name.to_owned(), device)).into();
         let limits = DiskLimits::default();
         let wanted = [
-            ("data".to_owned(), DiskLimits { writes: Some(9), ..limits }),
+            ("data".to_owned(), DiskLimits { write_requests: Some(9), ..limits }),
             ("root".to_owned(), DiskLimits { read_bytes: Some(30_000_000), ..limits }),
         ];
         assert_eq!(disk_limits(&ClusterState::default(), &instance), wanted.into());

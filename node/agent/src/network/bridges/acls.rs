@@ -10,7 +10,7 @@ use basalt_model::instance::Instance;
 use basalt_model::network::Network;
 use basalt_model::{NetworkName, NodeId, StateView};
 use basalt_net::{BridgeAcls, IfName};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use parking_lot::Mutex;
 
 use super::{Networks, defined_bridges};
@@ -58,10 +58,10 @@ impl Acls {
         network: &Network,
         interfaces: &[Interface<'_>],
     ) -> Result<BridgeAcls, String> {
-        let bridge = IfName::new(network.name.as_str()).map_err(|error| chain(&error))?;
+        let bridge = IfName::new(network.name.as_str()).map_err(|error| error_chain(&error))?;
         Ok(self.with_policies(view, network, |policies| BridgeAcls {
             bridge,
-            network: policies.of_network(),
+            network_policy: policies.of_network(),
             interfaces: policies.of_interfaces(interfaces),
         }))
     }
@@ -138,9 +138,9 @@ impl Networks {
         let view = ctx.cluster.view();
         let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
         self.acls.cache.lock().resolved_policies.remove(&network.name);
-        let desired_acls = self.acls.desired_acls(&view, network, &interfaces_here(&view, ctx.me))?;
+        let desired_acls = self.acls.desired_acls(&view, network, &interfaces_here(&view, ctx.local_member))?;
         if let Err(error) = self.host.ensure_acls(&desired_acls).await {
-            let message = chain(&error);
+            let message = error_chain(&error);
             tracing::warn!(network = %network.name, why = message, "cannot apply the ACLs of the network; trying again");
             self.acls.applied.lock().remove(&network.name);
             return Err(message);

@@ -26,7 +26,7 @@ impl Networks {
                 Some(network_blockages.flatten().collect())
             }
             Err(error) => {
-                tracing::debug!(error = basalt_runtime::chain(&error), "cannot list the host's firewall rules");
+                tracing::debug!(error = basalt_runtime::error_chain(&error), "cannot list the host's firewall rules");
                 None
             }
         }

@@ -22,7 +22,7 @@ use basalt_model::restriction::confinement;
 use basalt_model::{NetworkName, StateView};
 use basalt_net::confinement::CheckScope;
 use basalt_net::{AddressPool, Confiner, ForeignChange, Host, HwAddr, IfName, Resolvers};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 use tokio::sync::{Mutex, Notify};
 
 use super::{Networks, defined_bridges};
@@ -66,7 +66,7 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     pub(super) fn new(host: &Host) -> Self {
         Upkeep {
-            resolvers: Mutex::new(host.resolvers()),
+            resolvers: Mutex::new(host.new_resolvers()),
             save_lock: Mutex::default(),
             resolvers_outdated: Notify::new(),
             is_firewall_watched: AtomicBool::new(false),
@@ -132,11 +132,11 @@ impl Networks {
         if confinement::of(view, &instance.project).is_none() {
             return Ok(());
         }
-        if interfaces::describe_guest(view, instance, ctx.me).interfaces.is_empty() {
+        if interfaces::describe_guest(view, instance, ctx.local_member).interfaces.is_empty() {
             return Ok(());
         }
         let mut enforcement = self.confinement.lock().await;
-        let has_changed = enforcement.planner.read(&ctx.cluster.view(), ctx.me);
+        let has_changed = enforcement.planner.update_from_view(&ctx.cluster.view(), ctx.local_member);
         if has_changed || !enforcement.is_applied || enforcement.refusal_reason(instance).is_some() {
             let result = enforcement.apply(ctx, CheckScope::Changes).await;
             result.map_err(|error| format!("this member cannot confine the guests of restricted projects: {error}"))?;
@@ -169,7 +169,7 @@ impl Networks {
         let mut resolvers = self.confinement_upkeep.resolvers.lock().await;
         let policy = self.confinement.lock().await.planner.refresh_policy().clone();
         let update = async {
-            let ports = resolvers.ensure(&policy, scope).await.map_err(|error| chain(&error))?;
+            let ports = resolvers.ensure(&policy, scope).await.map_err(|error| error_chain(&error))?;
             let mut enforcement = self.confinement.lock().await;
             if enforcement.confiner.set_resolver_ports(ports) {
                 enforcement.apply(ctx, CheckScope::Changes).await
@@ -191,7 +191,7 @@ impl Networks {
         if let Some(tables) = unsaved_tables
             && let Err(error) = tables.save().await
         {
-            tracing::warn!(error = chain(&error), "cannot record the firewall rules of restricted projects");
+            tracing::warn!(error = error_chain(&error), "cannot record the firewall rules of restricted projects");
             self.confinement.lock().await.confiner.record_failed_save();
         }
     }
@@ -223,11 +223,11 @@ impl Enforcement {
     async fn apply(&mut self, ctx: &Context, scope: CheckScope) -> Result<(), String> {
         self.is_applied = false;
         let view = ctx.cluster.view();
-        self.planner.read(&view, ctx.me);
+        self.planner.update_from_view(&view, ctx.local_member);
         for network in defined_bridges(&view).filter(|network| interfaces::uses_dynamic_leases(network)) {
             self.reserve_addresses(network).await;
         }
-        self.confiner.enforce(self.planner.refresh_policy(), scope).await.map_err(|error| chain(&error))?;
+        self.confiner.enforce(self.planner.refresh_policy(), scope).await.map_err(|error| error_chain(&error))?;
         self.is_applied = true;
         Ok(())
     }
@@ -245,7 +245,7 @@ impl Enforcement {
                 self.planner.set_reserved(&network.name, reservations.addresses);
             }
             // The rules are loaded all the same; guests without an address cannot send.
-            Err(error) => tracing::warn!(%name, error = chain(&error), "cannot reserve addresses"),
+            Err(error) => tracing::warn!(%name, error = error_chain(&error), "cannot reserve addresses"),
         }
     }
 
@@ -256,7 +256,7 @@ impl Enforcement {
         }
         self.last_repaired_at = None;
         let was_applied = std::mem::take(&mut self.is_applied);
-        self.confiner.repair(change.unwrap_or(ForeignChange::Possible)).await.map_err(|error| chain(&error))?;
+        self.confiner.repair(change.unwrap_or(ForeignChange::Possible)).await.map_err(|error| error_chain(&error))?;
         self.last_repaired_at = Some(Instant::now());
         self.is_applied = was_applied;
         Ok(())
@@ -265,7 +265,9 @@ impl Enforcement {
     /// Returns why an instance may not run here.
     fn refusal_reason(&self, instance: &Instance) -> Option<String> {
         match self.planner.guest(instance.id) {
-            Some(guest) if guest.is_here => interface_refusal_reason(guest, self.planner.reserved_addresses()),
+            Some(guest) if guest.is_here_or_incoming => {
+                interface_refusal_reason(guest, self.planner.reserved_addresses())
+            }
             Some(_) | None => Some("it is no longer placed on this member".to_owned()),
         }
     }
@@ -295,7 +297,7 @@ fn address_pool(network: &Network, guests: &[&Guest]) -> Option<AddressPool> {
 /// Returns the local interfaces that need a reserved address on a bridge, each with its requested address, if any.
 fn address_requests(network: &Network, guests: &[&Guest]) -> BTreeMap<HwAddr, Option<Ipv4Addr>> {
     let mut requests = BTreeMap::new();
-    for guest in guests.iter().filter(|guest| guest.is_here && !guest.is_stopped) {
+    for guest in guests.iter().filter(|guest| guest.is_here_or_incoming && !guest.is_stopped) {
         for interface in guest.interfaces.iter().filter(|interface| interface.bridge == network.name) {
             if let Ipv4Assignment::Reserved(request) = interface.ipv4
                 && let Some(mac) = interface.mac

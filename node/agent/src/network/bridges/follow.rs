@@ -23,12 +23,14 @@ impl Networks {
         let mut locations = self.guest_locations.lock().await;
         self.update_spanning_bridges(ctx, &mut locations).await;
         let view = ctx.cluster.view();
-        let interfaces = interfaces_here(&view, ctx.me);
+        let interfaces = interfaces_here(&view, ctx.local_member);
         // The relay carries the traffic of network forwards to the member that runs their target.
         // A failure is logged, and the next pass tries again.
-        let _ = self.update_relay_and_hairpins(&view, ctx.me, &interfaces, &mut *self.forwards.lock().await).await;
+        let _ = self
+            .update_relay_and_hairpins(&view, ctx.local_member, &interfaces, &mut *self.applied_forwarding.lock().await)
+            .await;
         for network in defined_bridges(&view) {
-            let Ok(desired_spec) = desired_bridge_spec(network, &view, ctx.me) else { continue };
+            let Ok(desired_spec) = desired_bridge_spec(network, &view, ctx.local_member) else { continue };
             let is_outdated = self
                 .applied_specs
                 .lock()
@@ -73,9 +75,10 @@ impl Networks {
             let mac_by_address =
                 assignments.iter().flat_map(|nic| nic.addresses.iter().map(|address| (*address, nic.mac))).collect();
             self.announce_reassigned_addresses(&spec.name, mac_by_address).await;
-            let names_result = self.host.ensure_names(&spec, &names::records_for_spanning_bridge(network, ports)).await;
+            let names_result =
+                self.host.ensure_dns_names(&spec, &names::records_for_spanning_bridge(network, ports)).await;
             if let Err(error) = locations_result.and(assignments_result).and(names_result) {
-                let error = basalt_runtime::chain(&error);
+                let error = basalt_runtime::error_chain(&error);
                 tracing::warn!(network = %network.name, error, "cannot follow the guests of other members; trying again");
             }
         }
@@ -101,13 +104,13 @@ impl Networks {
     }
 }
 
-/// Returns the addresses that are assigned to an interface. `is_off` says that its guest is shut down, and so has no
+/// Returns the addresses that are assigned to an interface. `is_guest_stopped` says that its guest is shut down, and so has no
 /// former address configured.
 fn address_assignment(port: &Port<'_>) -> Option<Assignment> {
     let (ipv4, ipv6) = port.addresses();
     let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).collect();
-    let is_off = stays_stopped(port.instance) && port.instance.spec.saved_memory().is_none();
-    Some(Assignment { mac: HwAddr(port.mac?.0), addresses, is_off })
+    let is_off = stays_stopped(port.instance) && port.instance.spec.saved_memory_id().is_none();
+    Some(Assignment { mac: HwAddr(port.mac?.0), addresses, is_guest_stopped: is_off })
 }
 
 fn mac_and_member(port: &Port<'_>) -> Option<(HwAddr, NodeId)> {

@@ -9,7 +9,7 @@ use basalt_model::level::LEVEL_11;
 use basalt_model::network::{Network, port};
 use basalt_model::{NodeId, StateView};
 use basalt_net::{Hairpin, Relay};
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 
 use super::acls::interfaces_here;
 use super::{Networks, defined_bridges};
@@ -27,10 +27,16 @@ pub(super) struct AppliedForwarding {
 impl Networks {
     /// Like [`Networks::update_relay_and_hairpins`], but also repairs what other programs have changed.
     pub(super) async fn repair_forwards(&self, ctx: &Context) -> Result<(), String> {
-        let mut applied_forwarding = self.forwards.lock().await;
+        let mut applied_forwarding = self.applied_forwarding.lock().await;
         *applied_forwarding = AppliedForwarding::default();
         let view = ctx.cluster.view();
-        self.update_relay_and_hairpins(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied_forwarding).await
+        self.update_relay_and_hairpins(
+            &view,
+            ctx.local_member,
+            &interfaces_here(&view, ctx.local_member),
+            &mut applied_forwarding,
+        )
+        .await
     }
 
     /// Updates the relay and the hairpin ports of forward targets. An error means that forwards cannot reach other
@@ -43,13 +49,13 @@ impl Networks {
         applied_forwarding: &mut AppliedForwarding,
     ) -> Result<(), String> {
         if let Err(error) = self.update_hairpins(needed_hairpins(view, interfaces), applied_forwarding).await {
-            tracing::warn!(error = chain(&error), "cannot let guests reach themselves through their forwards");
+            tracing::warn!(error = error_chain(&error), "cannot let guests reach themselves through their forwards");
         }
         let relay = build_relay(view, local_member);
         if applied_forwarding.relay.as_ref() == Some(&relay) {
             return Ok(());
         }
-        let result = self.host.ensure_relay(&relay).await.map_err(|error| chain(&error));
+        let result = self.host.ensure_relay(&relay).await.map_err(|error| error_chain(&error));
         applied_forwarding.relay = Some(relay);
         result.inspect_err(|reason| tracing::warn!(why = reason, "forwards cannot reach other members; trying again"))
     }
@@ -74,8 +80,11 @@ impl Networks {
         local_member: NodeId,
     ) -> Result<BTreeSet<NodeId>, String> {
         let peers = view.members.keys().filter(|id| **id != local_member && view.is_online(**id)).map(|id| id.0);
-        let unreachable_peers =
-            self.host.find_unreachable_peers(local_member.0, peers.collect()).await.map_err(|error| chain(&error))?;
+        let unreachable_peers = self
+            .host
+            .find_unreachable_peers(local_member.0, peers.collect())
+            .await
+            .map_err(|error| error_chain(&error))?;
         Ok(unreachable_peers.into_iter().map(NodeId).collect())
     }
 }
@@ -92,14 +101,14 @@ fn build_relay(view: &StateView, local_member: NodeId) -> Relay {
     }
     let members = view.members.values().map(|member| (member.id.0, member.announced.cluster_address.clone()));
     let mut relay = Relay {
-        member: local_member.0,
-        members: members.collect(),
+        local_member_id: local_member.0,
+        member_endpoints: members.collect(),
         mtu: u32::try_from(mtu).unwrap_or(u32::MAX),
         forwards: networks.iter().flat_map(|network| acl::forwards(view, network)).collect(),
         subnets: networks.iter().flat_map(|network| network.subnets()).collect(),
         ..Relay::default()
     };
-    let targets: BTreeSet<IpAddr> = relay.forwards.iter().map(|forward| forward.target).collect();
+    let targets: BTreeSet<IpAddr> = relay.forwards.iter().map(|forward| forward.target_address).collect();
     if targets.is_empty() {
         return relay;
     }
@@ -109,7 +118,9 @@ fn build_relay(view: &StateView, local_member: NodeId) -> Relay {
         };
         let (ipv4, ipv6) = port.addresses();
         let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6));
-        relay.targets.extend(addresses.filter(|address| targets.contains(address)).map(|address| (address, owner.0)));
+        relay
+            .member_by_remote_target
+            .extend(addresses.filter(|address| targets.contains(address)).map(|address| (address, owner.0)));
     }
     relay
 }

@@ -22,9 +22,9 @@ impl Networks {
             record_and_list_reassigned(macs_by_bridge.entry(bridge.clone()).or_default(), current_macs)
         };
         if !reassigned_addresses.is_empty()
-            && let Err(error) = self.host.announce(bridge, &reassigned_addresses).await
+            && let Err(error) = self.host.announce_addresses(bridge, &reassigned_addresses).await
         {
-            let error = basalt_runtime::chain(&error);
+            let error = basalt_runtime::error_chain(&error);
             tracing::warn!(%bridge, error, "cannot announce the new owner of an address");
         }
     }

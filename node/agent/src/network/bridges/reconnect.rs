@@ -25,9 +25,9 @@ impl Networks {
     pub(super) async fn reconnect_guests(&self, ctx: &Context, view: &StateView) {
         let Ok(links) = self.host.list_links().await else { return };
         // Skip interfaces that are down: the engine is still creating them, and must attach them itself.
-        let unbridged_links = links.iter().filter(|link| link.up && link.master.is_none());
+        let unbridged_links = links.iter().filter(|link| link.up && link.master_index.is_none());
         let detached_interfaces =
-            find_detached_interfaces(view, ctx.me, &unbridged_links.map(|link| link.name.as_str()).collect());
+            find_detached_interfaces(view, ctx.local_member, &unbridged_links.map(|link| link.name.as_str()).collect());
         // An unmanaged bridge stays missing until the host's administrator recreates it.
         let bridge_exists = |bridge: &IfName| {
             links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
@@ -43,7 +43,7 @@ impl Networks {
             match result {
                 Ok(()) => tracing::warn!(%bridge, interface = %port, "reconnected a guest to its bridge"),
                 Err(error) => {
-                    let error = basalt_runtime::chain(&error);
+                    let error = basalt_runtime::error_chain(&error);
                     tracing::warn!(%bridge, interface = %port, error, "cannot connect a guest to its bridge");
                 }
             }

@@ -2,7 +2,7 @@
 //! state. That can take long: the agent may not have reached the cluster yet, or guests may run that the cluster does
 //! not know.
 
-use basalt_runtime::chain;
+use basalt_runtime::error_chain;
 
 use super::Networks;
 use crate::device::nic::HOST_INTERFACE_PREFIX;
@@ -18,7 +18,7 @@ impl Networks {
         }
         let _enforcement = self.confinement.lock().await;
         if let Err(error) = self.host.restore_tables().await {
-            tracing::warn!(error = chain(&error), "cannot restore the firewall's tables");
+            tracing::warn!(error = error_chain(&error), "cannot restore the firewall's tables");
         }
     }
 }

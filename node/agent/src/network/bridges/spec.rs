@@ -42,7 +42,7 @@ pub(super) fn desired_bridge_spec(
 /// Returns the spec of a network's bridge on this node, without the default MTU.
 fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -> Result<BridgeSpec, String> {
     let config = &network.config;
-    let name = IfName::new(network.name.as_str()).map_err(|e| basalt_runtime::chain(&e))?;
+    let name = IfName::new(network.name.as_str()).map_err(|e| basalt_runtime::error_chain(&e))?;
     let mut spec = BridgeSpec::new(name);
     spec.mac = bridge::BRIDGE_HWADDR.of(config).map(|mac| HwAddr(mac.0)).or_else(|| shared_mac(network, view));
     spec.mtu = bridge::BRIDGE_MTU.text(config).and_then(|text| text.parse().ok());
@@ -73,8 +73,8 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
     spec.routes = routes.into_iter().collect();
     let external_interfaces =
         bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).and_then(|text| values::parse_external_interfaces(text).ok());
-    spec.external = external_interfaces.unwrap_or_default().iter().filter_map(external_port).collect();
-    let tunnels = tunnel::of(network).into_iter();
+    spec.external_ports = external_interfaces.unwrap_or_default().iter().filter_map(external_port).collect();
+    let tunnels = tunnel::tunnels_of(network).into_iter();
     spec.tunnels = tunnels.filter_map(|(name, tunnel)| Some((IfName::new(name).ok()?, tunnel))).collect();
     spec.span = network.spans_cluster().then(|| build_span(network, view, local_member));
     spec.raw_dnsmasq = bridge::RAW_DNSMASQ.of(config).unwrap_or_default();
@@ -83,13 +83,13 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
     spec.ipv4_dhcp_expiry = Duration::from_secs(expiry_secs.max(MIN_LEASE_SECS));
     let expiry_secs = bridge::IPV6_DHCP_EXPIRY.of(config).unwrap_or(expiry_secs);
     spec.ipv6_dhcp_expiry = Duration::from_secs(expiry_secs.max(MIN_LEASE_SECS));
-    spec.dns_domain = Some(DnsName::new(bridge::DNS_DOMAIN.of(config)).map_err(|e| basalt_runtime::chain(&e))?);
+    spec.dns_domain = Some(DnsName::new(bridge::DNS_DOMAIN.of(config)).map_err(|e| basalt_runtime::error_chain(&e))?);
     spec.dns_servers = bridge::DNS_NAMESERVERS.of(config).unwrap_or_default();
     let search_domains = bridge::DNS_SEARCH.of(config).unwrap_or_default();
     spec.dns_search = search_domains.split(',').filter_map(|domain| DnsName::new(domain.trim()).ok()).collect();
     spec.static_leases = static_leases(network, view, local_member);
     let dns_mode = bridge::DNS_MODE.of(config);
-    spec.dns_client_names = dns_mode == "dynamic";
+    spec.allows_client_host_names = dns_mode == "dynamic";
     if dns_mode != "managed" {
         spec.static_leases.iter_mut().for_each(|lease| lease.hostname = None);
     }
@@ -100,13 +100,14 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
 /// Returns the settings for a bridge that spans the cluster: the other members as the ends of the VXLAN tunnel, and the
 /// interfaces that must not reach each other through it.
 fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span {
-    let mut span = Span { vxlan_id: network.number, guest_prefix: HOST_INTERFACE_PREFIX, ..Span::default() };
+    let mut span =
+        Span { vxlan_id: network.ovn_number, guest_interface_prefix: HOST_INTERFACE_PREFIX, ..Span::default() };
     for member in view.members.values() {
         let address = member.announced.cluster_address.clone();
         if member.id == local_member {
             span.own_endpoint = address;
         } else {
-            span.peers.insert(address);
+            span.peer_endpoints.insert(address);
         }
     }
     let is_isolated = |port: &port::Port<'_>| port.filter.isolated && port.network.is_same_network(network);
@@ -117,12 +118,12 @@ fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span
         .flat_map(|instance| port::addressed_ports_of(view, instance))
         .filter(is_isolated);
     // `isolated` holds the isolated interfaces on this host, and the MAC addresses of those on all hosts.
-    span.isolated.0 = local_isolated_ports
+    span.isolated_ports_and_macs.0 = local_isolated_ports
         .filter_map(|port| IfName::new(host_interface_name(port.instance.id, &port.device)).ok())
         .collect();
-    if !span.isolated.0.is_empty() {
+    if !span.isolated_ports_and_macs.0.is_empty() {
         let all_isolated_ports = port::all_spanning_ports(view).into_iter().filter(is_isolated);
-        span.isolated.1 = all_isolated_ports.filter_map(|port| Some(HwAddr(port.mac?.0))).collect();
+        span.isolated_ports_and_macs.1 = all_isolated_ports.filter_map(|port| Some(HwAddr(port.mac?.0))).collect();
     }
     span
 }
@@ -152,7 +153,7 @@ fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
         Some((parent, vlan)) => Some((to_if_name(parent)?, *vlan)),
         None => None,
     };
-    Some(ExternalPort { name: to_if_name(&interface.name)?, vlan })
+    Some(ExternalPort { name: to_if_name(&interface.name)?, vlan_parent_and_id: vlan })
 }
 
 /// Returns the static DHCP leases: the addresses and the names of all local interfaces on this network. An interface
@@ -186,13 +187,13 @@ fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> V
             let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
             // Filters and other members know only the address that follows from the MAC address.
             if bridge::IPV6_DHCP_STATEFUL.of(&network.config)
-                && !nic.filter.no_ipv6
+                && !nic.filter.is_ipv6_disabled
                 && (network.spans_cluster() || confinement::of(view, &instance.project).is_some())
             {
                 lease.ipv6 = lease.ipv6.or_else(|| eui64(network.subnet6()?, mac));
             }
             if network.spans_cluster() {
-                lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|assigned| assigned.ipv4);
+                lease.ipv4 = view.nic_addresses.get(&(instance.id, name)).and_then(|assigned| assigned.ipv4);
                 // Omit stopped instances: a dnsmasq reload is quadratic in the number of addresses. IPv6 leases stay,
                 // because only a restart of dnsmasq ends them.
                 if stays_stopped(instance) && lease.ipv6.is_none() {
@@ -209,7 +210,7 @@ fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> V
 /// Returns the local instances that may have a static lease or a DNS name, oldest first. Every start needs the leases,
 /// so this avoids parsing the devices of stopped instances that cannot have one.
 fn lease_candidates<'a>(network: &Network, view: &'a StateView, local_member: NodeId) -> Vec<&'a Instance> {
-    let mut instances: Vec<&Instance> = view.assigned_to(local_member).collect();
+    let mut instances: Vec<&Instance> = view.instances_owned_by(local_member).collect();
     if network.spans_cluster() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {
         let has_no_lease = |instance: &mut &Instance| {
             stays_stopped(instance) && !view.has_device_key(instance, &[nic::IPV6_ADDRESS.name()])
@@ -226,7 +227,7 @@ fn lease_candidates<'a>(network: &Network, view: &'a StateView, local_member: No
 
 /// Whether an instance is stopped, and is not about to start.
 pub(super) fn stays_stopped(instance: &Instance) -> bool {
-    instance.run.intent == Intent::Stopped && !instance.runs()
+    instance.desired_run.intent == Intent::Stopped && !instance.is_running_or_frozen()
 }
 
 #[cfg(test)]

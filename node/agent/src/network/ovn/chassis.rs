@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_ovn::vswitch::{Error, SwitchSettings};
-use basalt_runtime::{Backoff, Shutdown, chain};
+use basalt_runtime::{Backoff, Shutdown, error_chain};
 
 use super::{DATAPATH_TYPE_KEY, Overlay};
 
@@ -23,7 +23,7 @@ impl Overlay {
                     None
                 }
                 Err(error) => {
-                    let error = chain(&error);
+                    let error = error_chain(&error);
                     tracing::warn!(error, "cannot configure this host for logical networks; trying again");
                     Some(backoff.next_delay())
                 }
@@ -52,7 +52,7 @@ impl Overlay {
             .map(|(key, value)| (key.to_owned(), value))
             .collect();
         self.switch.set_external_ids(&external_ids).await?;
-        self.switch.facts().await
+        self.switch.settings().await
     }
 
     /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
@@ -60,7 +60,7 @@ impl Overlay {
         // `remote` is the address of the southbound database.
         let chassis =
             if settings.encap_ip.is_some() && settings.remote.is_some() { settings.system_id.clone() } else { None };
-        self.chassis.send_if_modified(|published_name| {
+        self.chassis_name.send_if_modified(|published_name| {
             let has_changed = chassis.is_some() && *published_name != chassis;
             if has_changed {
                 tracing::info!(

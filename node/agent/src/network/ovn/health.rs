@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basalt_model::Cluster;
 use basalt_model::network::NetworkKind;
-use basalt_runtime::{Shutdown, chain};
+use basalt_runtime::{Shutdown, error_chain};
 use tokio::sync::watch;
 
 use super::Overlay;
@@ -37,12 +37,12 @@ impl Overlay {
 
     async fn probe_for_fault(&self, cluster: &dyn Cluster) -> Option<String> {
         // A chassis is a host that takes part in OVN networks.
-        let is_chassis = self.options.encap_address.is_some() || self.chassis.borrow().is_some();
+        let is_chassis = self.options.encap_address.is_some() || self.chassis_name.borrow().is_some();
         if !is_chassis || !cluster.view().networks.values().any(|network| network.kind == NetworkKind::Ovn) {
             return None;
         }
         let error = self.switch.probe(PROBE_TIMEOUT).await.err()?;
-        tracing::warn!(error = chain(&error), "the host's switch does not respond");
+        tracing::warn!(error = error_chain(&error), "the host's switch does not respond");
         let message = "Open vSwitch does not respond, so this member's guests have no connection to OVN networks: run \
                    `systemctl restart openvswitch-switch` there";
         Some(message.to_owned())

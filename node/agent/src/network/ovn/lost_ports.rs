@@ -99,7 +99,7 @@ mod tests {
             ofport: None,
             error: None,
             is_down: false,
-            installed: false,
+            has_flows_installed: false,
         }
     }
 

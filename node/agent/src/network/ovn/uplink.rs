@@ -19,7 +19,7 @@ use basalt_model::{ClusterState, NetworkName, StateView, keys};
 use basalt_net::{IfName, Link, Scope};
 use basalt_ovn::ovsdb::value::Datum;
 use basalt_ovn::vswitch::Datapath;
-use basalt_runtime::{Invocation, chain};
+use basalt_runtime::{Invocation, error_chain};
 use sha2::{Digest, Sha256};
 
 use super::{Context, Overlay, datapath};
@@ -46,10 +46,10 @@ impl Overlay {
     /// the others. `self.switch` is this host's Open vSwitch, and `self.host` changes its Linux interfaces (links).
     pub(super) async fn reconcile_uplinks(&self, ctx: &Context, view: &StateView) -> Result<(), String> {
         let needed_uplinks = uplink_networks(view);
-        let settings = match self.switch.facts().await {
+        let settings = match self.switch.settings().await {
             Ok(settings) => settings,
             Err(_) if needed_uplinks.is_empty() => return Ok(()),
-            Err(error) => return Err(chain(&error)),
+            Err(error) => return Err(error_chain(&error)),
         };
         let datapath_type = match datapath(&settings).as_deref() {
             Some("netdev") => Datapath::Netdev,
@@ -78,18 +78,18 @@ impl Overlay {
             let needed_bridges: BTreeSet<String> =
                 uplink_networks(&latest_state).keys().map(|name| derived_name(BRIDGE_PREFIX, name)).collect();
             for bridge in unused_bridges.into_iter().filter(|b| !needed_bridges.contains(*b)) {
-                errors.extend(self.remove_uplink_bridge(bridge, &settings.mappings).await.err());
+                errors.extend(self.remove_uplink_bridge(bridge, &settings.bridge_mappings).await.err());
             }
         }
         if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
     }
 
     async fn list_host_links(&self) -> Result<Vec<Link>, String> {
-        self.host.list_links().await.map_err(|e| chain(&e))
+        self.host.list_links().await.map_err(|e| error_chain(&e))
     }
 
     async fn list_switch_bridges(&self) -> Result<BTreeSet<String>, String> {
-        let tables = self.switch.watch().wait_until_loaded(BRIDGE_TIMEOUT).await.map_err(|e| chain(&e))?;
+        let tables = self.switch.watch().wait_until_loaded(BRIDGE_TIMEOUT).await.map_err(|e| error_chain(&e))?;
         let rows = tables.table("Bridge").values();
         Ok(rows.filter_map(|row| row.get("name").and_then(Datum::as_str).map(str::to_owned)).collect())
     }
@@ -104,11 +104,11 @@ impl Overlay {
             self.switch
                 .ensure_bridge(&derived_name(BRIDGE_PREFIX, network), datapath_type, BRIDGE_TIMEOUT)
                 .await
-                .map_err(|e| chain(&e))
+                .map_err(|e| error_chain(&e))
         };
         let add_port = |port: String| async move {
             let id = format!("basalt-uplink-{network}");
-            self.switch.bind_port(&derived_name(BRIDGE_PREFIX, network), &port, &id).await.map_err(|e| chain(&e))
+            self.switch.bind_port(&derived_name(BRIDGE_PREFIX, network), &port, &id).await.map_err(|e| error_chain(&e))
         };
         let bridge = derived_name(BRIDGE_PREFIX, network);
         let mapped_bridge = match uplink {
@@ -116,44 +116,44 @@ impl Overlay {
             Uplink::HostInterface(port) => {
                 ensure_switch_bridge().await?;
                 add_port(port.clone()).await?;
-                self.host.ensure_up(&parse_interface_name(port)?).await.map_err(|e| chain(&e))?;
+                self.host.ensure_up(&parse_interface_name(port)?).await.map_err(|e| error_chain(&e))?;
                 bridge
             }
             Uplink::LinuxBridge(parent_bridge) => {
                 let linux_end = parse_interface_name(&derived_name("bsa", network))?;
                 let switch_end = parse_interface_name(&derived_name("bsb", network))?;
-                self.host.ensure_veth_pair(&linux_end, &switch_end).await.map_err(|e| chain(&e))?;
+                self.host.ensure_veth_pair(&linux_end, &switch_end).await.map_err(|e| error_chain(&e))?;
                 if datapath_type == Datapath::Netdev {
                     self.disable_offload(&linux_end).await?;
                 }
                 self.host
                     .ensure_port(&parse_interface_name(parent_bridge)?, &linux_end, None)
                     .await
-                    .map_err(|e| chain(&e))?;
+                    .map_err(|e| error_chain(&e))?;
                 ensure_switch_bridge().await?;
                 add_port(switch_end.to_string()).await?;
                 bridge
             }
         };
-        self.switch.set_mapping(network.as_str(), Some(&mapped_bridge)).await.map_err(|e| chain(&e))
+        self.switch.set_mapping(network.as_str(), Some(&mapped_bridge)).await.map_err(|e| error_chain(&e))
     }
 
     /// Turns off transmit checksum offload on a link. The userspace datapath forwards the host's packets unchanged, so
     /// the kernel must compute their checksums.
     async fn disable_offload(&self, link: &IfName) -> Result<(), String> {
         let invocation = Invocation::new("ethtool").args(["-K", link.as_str(), "tx", "off"]);
-        self.runner.run(invocation).await.map(drop).map_err(|e| chain(&e))
+        self.runner.run(invocation).await.map(drop).map_err(|e| error_chain(&e))
     }
 
     /// Removes an uplink bridge that the agent created, and its veth pair. The mapping is removed first: OVN must not
     /// use a half-removed bridge.
     async fn remove_uplink_bridge(&self, bridge: &str, mappings: &BTreeMap<String, String>) -> Result<(), String> {
         for (network, _) in mappings.iter().filter(|(_, mapped_bridge)| *mapped_bridge == bridge) {
-            self.switch.set_mapping(network, None).await.map_err(|e| chain(&e))?;
+            self.switch.set_mapping(network, None).await.map_err(|e| error_chain(&e))?;
         }
-        self.switch.remove_bridge(bridge).await.map_err(|e| chain(&e))?;
+        self.switch.remove_bridge(bridge).await.map_err(|e| error_chain(&e))?;
         let veth_end = parse_interface_name(&bridge.replacen(BRIDGE_PREFIX, "bsa", 1))?;
-        self.host.remove_port(&veth_end).await.map_err(|e| chain(&e))
+        self.host.remove_port(&veth_end).await.map_err(|e| error_chain(&e))
     }
 }
 
@@ -174,7 +174,7 @@ fn uplink_networks(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
 fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
     let logical_networks =
         view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
-    for router in logical_networks.map(|network| &network.router) {
+    for router in logical_networks.map(|network| &network.router_address) {
         let ipv4_endpoints = router.ipv4.map(|ip| (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(ip)));
         let ipv6_endpoints = router.ipv6.map(|ip| (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(ip)));
         for (bind_address, address) in ipv4_endpoints.into_iter().chain(ipv6_endpoints) {
@@ -218,5 +218,5 @@ fn is_agent_created_bridge(bridge: &str) -> bool {
 }
 
 fn parse_interface_name(name: &str) -> Result<IfName, String> {
-    IfName::new(name).map_err(|e| chain(&e))
+    IfName::new(name).map_err(|e| error_chain(&e))
 }

@@ -30,8 +30,8 @@ impl<'a> Group<'a> {
     /// Creates the `payload` group, the subgroup that holds the guest's processes, in all hierarchies, for an engine
     /// that does not create it. Returns the `cgroup.procs` files through which a process enters the group.
     pub fn create(&self) -> io::Result<Vec<PathBuf>> {
-        let unified_mount = self.layout.v2.as_ref().map(|(mount, _)| mount.as_path());
-        let cpuset_mount = self.layout.v1.get("cpuset").map(PathBuf::as_path);
+        let unified_mount = self.layout.v2_hierarchy.as_ref().map(|(mount, _)| mount.as_path());
+        let cpuset_mount = self.layout.v1_hierarchies.get("cpuset").map(PathBuf::as_path);
         let mut procs_files = Vec::new();
         for mount in self.layout.mounts() {
             let mut path = mount.to_owned();
@@ -129,10 +129,10 @@ impl<'a> Group<'a> {
 
     /// Directory of the freezer's files: in a hierarchy of its own on version 1, in the unified one on version 2.
     fn freezer(&self) -> Option<(Version, PathBuf)> {
-        if let Some(mount) = self.layout.v1.get("freezer") {
+        if let Some(mount) = self.layout.v1_hierarchies.get("freezer") {
             return Some((Version::V1, mount.join(&self.path).join("payload")));
         }
-        let (mount, _) = self.layout.v2.as_ref()?;
+        let (mount, _) = self.layout.v2_hierarchy.as_ref()?;
         Some((Version::V2, mount.join(&self.path).join("payload")))
     }
 
@@ -303,7 +303,7 @@ mod tests {
     fn a_refused_limit_costs_no_other() {
         let directory = tempfile::tempdir().unwrap();
         let mut layout = unified();
-        if let Some((mount, _)) = &mut layout.v2 {
+        if let Some((mount, _)) = &mut layout.v2_hierarchy {
             directory.path().clone_into(mount);
         }
         let payload = directory.path().join("n1/c1/payload");
@@ -314,7 +314,7 @@ mod tests {
         }
         let limits = Limits {
             cpu_quota: Some((20_000, 100_000)),
-            memory: Some(1 << 20),
+            memory_bytes: Some(1 << 20),
             processes: Some(9),
             ..Limits::default()
         };

@@ -23,7 +23,7 @@ impl Setting {
     /// Whether the value is a weight. The kernel compares the weights of sibling groups, so a weight is set on the
     /// instance's group, whose siblings are other instances, rather than on its child group `payload`.
     pub fn is_weight(&self) -> bool {
-        [CPU_SHARES.v1, CPU_SHARES.v2].contains(&self.file) || self.is_disk_weight()
+        [CPU_SHARES.v1_file, CPU_SHARES.v2_file].contains(&self.file) || self.is_disk_weight()
     }
 
     /// Whether the value is a weight for disks, which the kernel may not have.
@@ -33,7 +33,7 @@ impl Setting {
 
     /// Whether the setting writes an empty CPU set, which the kernel refuses while the group has processes.
     pub(super) fn empties_cpu_set(&self) -> bool {
-        self.file == CPU_SET.v2 && self.value.is_empty()
+        self.file == CPU_SET.v2_file && self.value.is_empty()
     }
 
     /// Returns what must be written to the control file while it has the content `old_value`.
@@ -41,7 +41,7 @@ impl Setting {
         match () {
             () if old_value == self.value => Vec::new(),
             // `throttle` handles the file of disk I/O limits.
-            () if self.file == throttle::FILE => throttle::changes(old_value, &self.value),
+            () if self.file == throttle::FILE => throttle::lines_for_change(old_value, &self.value),
             () => vec![self.value.clone()],
         }
     }
@@ -49,7 +49,7 @@ impl Setting {
     /// Explains why the kernel rejects the value.
     pub(super) fn refusal_message(&self, error: &io::Error) -> String {
         // Version 2 never refuses this: the kernel kills processes of the guest instead.
-        if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1 {
+        if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1_file {
             format!("{}: the instance uses more than that at the moment", MEMORY.key)
         } else {
             format!("{} = {}: {error}", self.file, self.value)
@@ -82,36 +82,52 @@ fn remedy(controller: &str) -> String {
 struct Limit {
     key: &'static str,
     controller: &'static str,
-    v1: &'static str,
-    v2: &'static str,
+    v1_file: &'static str,
+    v2_file: &'static str,
 }
 
 const CPU_SET: Limit =
-    Limit { key: instance::LIMITS_CPU.name(), controller: "cpuset", v1: "cpuset.cpus", v2: "cpuset.cpus" };
-const CPU_PERIOD: Limit =
-    Limit { key: instance::LIMITS_CPU_ALLOWANCE.name(), controller: "cpu", v1: "cpu.cfs_period_us", v2: "cpu.max" };
-const CPU_QUOTA: Limit =
-    Limit { key: instance::LIMITS_CPU_ALLOWANCE.name(), controller: "cpu", v1: "cpu.cfs_quota_us", v2: "cpu.max" };
-const CPU_SHARES: Limit =
-    Limit { key: instance::LIMITS_CPU_ALLOWANCE.name(), controller: "cpu", v1: "cpu.shares", v2: "cpu.weight" };
-const MEMORY: Limit =
-    Limit { key: instance::LIMITS_MEMORY.name(), controller: "memory", v1: "memory.limit_in_bytes", v2: "memory.max" };
+    Limit { key: instance::LIMITS_CPU.name(), controller: "cpuset", v1_file: "cpuset.cpus", v2_file: "cpuset.cpus" };
+const CPU_PERIOD: Limit = Limit {
+    key: instance::LIMITS_CPU_ALLOWANCE.name(),
+    controller: "cpu",
+    v1_file: "cpu.cfs_period_us",
+    v2_file: "cpu.max",
+};
+const CPU_QUOTA: Limit = Limit {
+    key: instance::LIMITS_CPU_ALLOWANCE.name(),
+    controller: "cpu",
+    v1_file: "cpu.cfs_quota_us",
+    v2_file: "cpu.max",
+};
+const CPU_SHARES: Limit = Limit {
+    key: instance::LIMITS_CPU_ALLOWANCE.name(),
+    controller: "cpu",
+    v1_file: "cpu.shares",
+    v2_file: "cpu.weight",
+};
+const MEMORY: Limit = Limit {
+    key: instance::LIMITS_MEMORY.name(),
+    controller: "memory",
+    v1_file: "memory.limit_in_bytes",
+    v2_file: "memory.max",
+};
 const MEMORY_SOFT: Limit = Limit {
     key: instance::LIMITS_MEMORY_ENFORCE.name(),
     controller: "memory",
-    v1: "memory.soft_limit_in_bytes",
-    v2: "memory.high",
+    v1_file: "memory.soft_limit_in_bytes",
+    v2_file: "memory.high",
 };
 const SWAP: Limit = Limit {
     key: instance::LIMITS_MEMORY_SWAP.name(),
     controller: "memory",
-    v1: "memory.swappiness",
-    v2: "memory.swap.max",
+    v1_file: "memory.swappiness",
+    v2_file: "memory.swap.max",
 };
 const PROCESSES: Limit =
-    Limit { key: instance::LIMITS_PROCESSES.name(), controller: "pids", v1: "pids.max", v2: "pids.max" };
+    Limit { key: instance::LIMITS_PROCESSES.name(), controller: "pids", v1_file: "pids.max", v2_file: "pids.max" };
 /// Version 2 only: version 1 does not limit writes through the page cache.
-const DISKS: Limit = Limit { key: disk::LIMITS_MAX.name(), controller: "io", v1: "", v2: throttle::FILE };
+const DISKS: Limit = Limit { key: disk::LIMITS_MAX.name(), controller: "io", v1_file: "", v2_file: throttle::FILE };
 
 /// Sizes of huge pages in KiB, each with the limit on them.
 const HUGEPAGES: [(u64, Limit); 4] = [
@@ -122,7 +138,7 @@ const HUGEPAGES: [(u64, Limit); 4] = [
 ];
 
 const fn hugepages(key: &'static str, v1: &'static str, v2: &'static str) -> Limit {
-    Limit { key, controller: "hugetlb", v1, v2 }
+    Limit { key, controller: "hugetlb", v1_file: v1, v2_file: v2 }
 }
 
 /// The kernel's default CPU period, in microseconds.
@@ -132,7 +148,7 @@ const DEFAULT_SWAPPINESS: &str = "60";
 
 /// Settings for the start of a guest: only what is limited.
 pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoController> {
-    let disk_limit = Limit { key: throttle::key(&limits.disks), ..DISKS };
+    let disk_limit = Limit { key: throttle::config_key_for_errors(&limits.disks), ..DISKS };
     if !limits.disks.is_empty() && !layout.is_unified() {
         // LXC sets no version 2 limits while version 1 is mounted too.
         return Err(NoController { key: disk_limit.key, controller: disk_limit.controller });
@@ -156,8 +172,8 @@ pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, 
         let priority_penalty = priority_penalty(limits);
         add_limit(&CPU_SHARES, shares(percent, priority_penalty), weight(percent, priority_penalty))?;
     }
-    if let Some(bytes) = limits.memory {
-        let limit = if limits.memory_soft { &MEMORY_SOFT } else { &MEMORY };
+    if let Some(bytes) = limits.memory_bytes {
+        let limit = if limits.is_memory_limit_soft { &MEMORY_SOFT } else { &MEMORY };
         add_limit(limit, bytes.to_string(), bytes.to_string())?;
     }
     if let Some(bytes) = swap_limit(limits, layout) {
@@ -167,10 +183,10 @@ pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, 
         add_limit(&PROCESSES, processes.to_string(), processes.to_string())?;
     }
     if !limits.disks.is_empty() {
-        add_limit(&disk_limit, String::new(), throttle::content(&limits.disks))?;
+        add_limit(&disk_limit, String::new(), throttle::io_max_content(&limits.disks))?;
     }
     // Skip page sizes that the kernel does not support: no guest can use them.
-    for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
+    for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.huge_page_sizes_kib.contains(size)) {
         if let Some(bytes) = limits.hugepages.get(limit.key) {
             add_limit(limit, bytes.to_string(), bytes.to_string())?;
         }
@@ -197,12 +213,12 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
     reset_unless(limits.cpu_set.is_some(), &CPU_SET, all_cpus, "");
     reset_unless(limits.cpu_quota.is_some(), &CPU_QUOTA, "-1", &format!("max {DEFAULT_PERIOD}"));
     reset_unless(limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some(), &CPU_SHARES, "1024", "100");
-    reset_unless(limits.memory.is_some() && !limits.memory_soft, &MEMORY, "-1", "max");
-    reset_unless(limits.memory.is_some() && limits.memory_soft, &MEMORY_SOFT, "-1", "max");
+    reset_unless(limits.memory_bytes.is_some() && !limits.is_memory_limit_soft, &MEMORY, "-1", "max");
+    reset_unless(limits.memory_bytes.is_some() && limits.is_memory_limit_soft, &MEMORY_SOFT, "-1", "max");
     reset_unless(swap_limit(limits, layout).is_some(), &SWAP, DEFAULT_SWAPPINESS, "max");
     reset_unless(limits.processes.is_some(), &PROCESSES, "max", "max");
     reset_unless(!limits.disks.is_empty(), &DISKS, "", "");
-    for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
+    for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.huge_page_sizes_kib.contains(size)) {
         reset_unless(limits.hugepages.contains_key(limit.key), limit, "-1", "max");
     }
     Ok(settings)
@@ -213,8 +229,8 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
 fn swap_limit(limits: &Limits, layout: &Layout) -> Option<u64> {
     if limits.no_swap {
         Some(0)
-    } else if layout.can_limit_swap && !limits.memory_soft {
-        limits.memory
+    } else if layout.can_limit_swap && !limits.is_memory_limit_soft {
+        limits.memory_bytes
     } else {
         None
     }
@@ -223,10 +239,10 @@ fn swap_limit(limits: &Limits, layout: &Layout) -> Option<u64> {
 /// The setting of a limit for this cgroup version; `None` if this version sets the value in another limit's file.
 fn setting(limit: &Limit, version: Version, v1_value: String, v2_value: String) -> Option<Setting> {
     let (file, value) = match version {
-        Version::V1 => (limit.v1, v1_value),
+        Version::V1 => (limit.v1_file, v1_value),
         // Version 2 has one file for quota and period.
-        Version::V2 if limit.v2 == CPU_PERIOD.v2 && v2_value.is_empty() => return None,
-        Version::V2 => (limit.v2, v2_value),
+        Version::V2 if limit.v2_file == CPU_PERIOD.v2_file && v2_value.is_empty() => return None,
+        Version::V2 => (limit.v2_file, v2_value),
     };
     Some(Setting { controller: limit.controller, version, file, value })
 }
@@ -262,7 +278,7 @@ mod tests {
             cpu_set: Some(vec![0, 2]),
             cpu_quota: Some((20_000, 100_000)),
             cpu_share_percent: Some(50),
-            memory: Some(1 << 30),
+            memory_bytes: Some(1 << 30),
             processes: Some(64),
             ..Limits::default()
         }
@@ -276,7 +292,7 @@ mod tests {
     fn memory_in_use_cannot_be_taken_away() {
         let controller = MEMORY.controller;
         let version = Version::V1;
-        let file = MEMORY.v1;
+        let file = MEMORY.v1_file;
         let setting = Setting { controller, version, file, value: "1048576".into() };
         let busy = setting.refusal_message(&io::ErrorKind::ResourceBusy.into());
         assert_eq!(busy, "limits.memory: the instance uses more than that at the moment");
@@ -351,8 +367,8 @@ mod tests {
     fn priority_soft_memory_and_swap() {
         let limits = Limits {
             cpu_priority: Some(3),
-            memory: Some(1 << 20),
-            memory_soft: true,
+            memory_bytes: Some(1 << 20),
+            is_memory_limit_soft: true,
             no_swap: true,
             ..Limits::default()
         };
@@ -371,7 +387,8 @@ mod tests {
     fn a_hard_limit_on_memory_bounds_swap() {
         let layout = Layout { can_limit_swap: true, ..unified() };
         for (memory_soft, no_swap, expected) in [(false, false, "4096"), (true, false, "max"), (false, true, "0")] {
-            let limits = Limits { memory: Some(4096), memory_soft, no_swap, ..Limits::default() };
+            let limits =
+                Limits { memory_bytes: Some(4096), is_memory_limit_soft: memory_soft, no_swap, ..Limits::default() };
             let mut all = text(live_settings(&limits, &layout, "0-1").unwrap());
             all.retain(|line| line.contains("swap"));
             assert_eq!(all, [format!("memory.swap.max = {expected}")]);
@@ -392,8 +409,8 @@ mod tests {
     #[test]
     fn huge_pages_are_limited_by_size() {
         let mut layout = unified();
-        layout.hugepages.extend([2048_u64, 1_048_576]);
-        if let Some((_, controllers)) = &mut layout.v2 {
+        layout.huge_page_sizes_kib.extend([2048_u64, 1_048_576]);
+        if let Some((_, controllers)) = &mut layout.v2_hierarchy {
             controllers.insert("hugetlb".to_owned());
         }
         let keys = [instance::LIMITS_HUGEPAGES_2MB.name(), instance::LIMITS_HUGEPAGES_64KB.name()];

@@ -5,7 +5,7 @@ use super::Layout;
 /// The unified hierarchy, as on Debian 12.
 pub fn unified() -> Layout {
     let mut layout = Layout::parse("30 23 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate");
-    if let Some((_, controllers)) = &mut layout.v2 {
+    if let Some((_, controllers)) = &mut layout.v2_hierarchy {
         controllers.extend(["cpuset", "cpu", "io", "memory", "pids"].map(str::to_owned));
     }
     layout

@@ -16,7 +16,7 @@ impl Layout {
     /// Whether `limits.memory.enforce=soft` has no effect on this host. This can only be probed, with a separate empty
     /// cgroup.
     pub fn discards_soft_limits(&self) -> io::Result<bool> {
-        let Some(mount) = self.v1.get("memory") else { return Ok(false) };
+        let Some(mount) = self.v1_hierarchies.get("memory") else { return Ok(false) };
         // Several nodes may run on one host.
         let probe_cgroup = mount.join(format!("soft-limit-{}", uuid::Uuid::new_v4()));
         fs::create_dir(&probe_cgroup)?;

@@ -11,21 +11,21 @@ pub(super) const FILE: &str = "io.max";
 const NO_LIMITS: &str = "rbps=max wbps=max riops=max wiops=max";
 
 /// Returns the content of `io.max` for these limits, which are keyed by the disk's major and minor number.
-pub(super) fn content(disks: &BTreeMap<(u32, u32), DiskLimits>) -> String {
+pub(super) fn io_max_content(disks: &BTreeMap<(u32, u32), DiskLimits>) -> String {
     let format_limit = |limit: Option<u64>| limit.map_or("max".to_owned(), |limit| limit.to_string());
     let lines = disks.iter().map(|((major, minor), limits)| {
         let [read_bytes, written_bytes] = [limits.read_bytes, limits.written_bytes].map(format_limit);
-        let [reads, writes] = [limits.reads, limits.writes].map(format_limit);
+        let [reads, writes] = [limits.read_requests, limits.write_requests].map(format_limit);
         format!("{major}:{minor} rbps={read_bytes} wbps={written_bytes} riops={reads} wiops={writes}")
     });
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the configuration key to name in errors about these limits, judging by the first disk.
-pub(super) fn key(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
+pub(super) fn config_key_for_errors(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
     let first_disk = disks.values().next().copied().unwrap_or_default();
-    let read_limits = (first_disk.read_bytes, first_disk.reads);
-    let write_limits = (first_disk.written_bytes, first_disk.writes);
+    let read_limits = (first_disk.read_bytes, first_disk.read_requests);
+    let write_limits = (first_disk.written_bytes, first_disk.write_requests);
     match () {
         () if read_limits == write_limits => LIMITS_MAX.name(),
         () if read_limits != (None, None) => LIMITS_READ.name(),
@@ -35,7 +35,7 @@ pub(super) fn key(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
 
 /// Returns the lines to write to turn `old_content` into `new_content`. The kernel takes only one line at a time, and
 /// keeps the limits of disks that no line names.
-pub(super) fn changes(old_content: &str, new_content: &str) -> Vec<String> {
+pub(super) fn lines_for_change(old_content: &str, new_content: &str) -> Vec<String> {
     let has_disk = |line: &str| new_content.lines().any(|other_line| device_number(other_line) == device_number(line));
     let removal_lines =
         old_content.lines().filter(|line| !has_disk(line)).map(|line| format!("{} {NO_LIMITS}", device_number(line)));
@@ -56,13 +56,13 @@ mod tests {
 
     #[test]
     fn each_disk_has_a_line() {
-        let slow = DiskLimits { read_bytes: Some(1_000_000), writes: Some(500), ..DiskLimits::default() };
-        let both = BTreeMap::from([((8, 0), slow), ((8, 16), DiskLimits { writes: None, ..slow })]);
+        let slow = DiskLimits { read_bytes: Some(1_000_000), write_requests: Some(500), ..DiskLimits::default() };
+        let both = BTreeMap::from([((8, 0), slow), ((8, 16), DiskLimits { write_requests: None, ..slow })]);
         let lines = ["8:0 rbps=1000000 wbps=max riops=max wiops=500", "8:16 rbps=1000000 wbps=max riops=max wiops=max"];
-        assert_eq!(content(&both), lines.join("\n"));
-        assert_eq!(content(&BTreeMap::new()), "");
-        assert_eq!(changes("", &lines.join("\n")), lines);
-        assert!(changes(&lines.join("\n"), &lines.join("\n")).is_empty());
+        assert_eq!(io_max_content(&both), lines.join("\n"));
+        assert_eq!(io_max_content(&BTreeMap::new()), "");
+        assert_eq!(lines_for_change("", &lines.join("\n")), lines);
+        assert!(lines_for_change(&lines.join("\n"), &lines.join("\n")).is_empty());
     }
 
     #[test]
@@ -72,10 +72,10 @@ mod tests {
         for (limits, expected) in [
             (DiskLimits { read_bytes: fast, written_bytes: fast, ..none }, "limits.max"),
             (DiskLimits { read_bytes: fast, ..none }, "limits.read"),
-            (DiskLimits { reads: Some(200), written_bytes: fast, ..none }, "limits.read"),
-            (DiskLimits { writes: Some(200), ..none }, "limits.write"),
+            (DiskLimits { read_requests: Some(200), written_bytes: fast, ..none }, "limits.read"),
+            (DiskLimits { write_requests: Some(200), ..none }, "limits.write"),
         ] {
-            assert_eq!(key(&BTreeMap::from([((8, 0), limits)])), expected);
+            assert_eq!(config_key_for_errors(&BTreeMap::from([((8, 0), limits)])), expected);
         }
     }
 
@@ -83,7 +83,7 @@ mod tests {
     fn a_limit_that_is_gone_is_lifted() {
         let old = "8:0 rbps=5\n8:16 rbps=5";
         let new = "8:16 rbps=7";
-        assert_eq!(changes(old, new), ["8:0 rbps=max wbps=max riops=max wiops=max", "8:16 rbps=7"]);
-        assert_eq!(changes(new, ""), ["8:16 rbps=max wbps=max riops=max wiops=max"]);
+        assert_eq!(lines_for_change(old, new), ["8:0 rbps=max wbps=max riops=max wiops=max", "8:16 rbps=7"]);
+        assert_eq!(lines_for_change(new, ""), ["8:16 rbps=max wbps=max riops=max wiops=max"]);
     }
 }

@@ -27,8 +27,8 @@ impl Group<'_> {
         };
         let host_memory = total_memory_bytes();
         usage.memory_total = if usage.memory_total == 0 { host_memory } else { usage.memory_total.min(host_memory) };
-        usage.processes = self.read_number("pids", "pids.current").unwrap_or(0);
-        usage.cpus = self.cpu_count();
+        usage.process_count = self.read_number("pids", "pids.current").unwrap_or(0);
+        usage.cpu_count = self.cpu_count();
         usage.disks = self.disk_usage();
         self.add_cpu_times(&mut usage);
         usage
@@ -79,11 +79,11 @@ impl Group<'_> {
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         let oom = self.read("memory", "memory.oom_control").unwrap_or_default();
         Usage {
-            memory: read_bytes("memory.usage_in_bytes"),
+            memory_used_bytes: read_bytes("memory.usage_in_bytes"),
             memory_peak: read_bytes("memory.max_usage_in_bytes"),
             memory_total: read_bytes("memory.limit_in_bytes"),
-            swap: keyed_value(&stat, "swap").unwrap_or(0),
-            memory_parts: memory_parts(&stat, &MEMORY_STAT_V1),
+            swap_used_bytes: keyed_value(&stat, "swap").unwrap_or(0),
+            memory_breakdown: memory_parts(&stat, &MEMORY_STAT_V1),
             oom_kills: keyed_value(&oom, "oom_kill").unwrap_or(0),
             ..Usage::default()
         }
@@ -95,12 +95,12 @@ impl Group<'_> {
         let events = self.read("memory", "memory.events").unwrap_or_default();
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         Usage {
-            memory: read_bytes("memory.current"),
+            memory_used_bytes: read_bytes("memory.current"),
             memory_peak: read_bytes("memory.peak"),
             memory_total: read_bytes("memory.max"),
-            swap: read_bytes("memory.swap.current"),
+            swap_used_bytes: read_bytes("memory.swap.current"),
             oom_kills: keyed_value(&events, "oom_kill").unwrap_or(0),
-            memory_parts: memory_parts(&stat, &MEMORY_STAT_V2),
+            memory_breakdown: memory_parts(&stat, &MEMORY_STAT_V2),
             ..Usage::default()
         }
     }

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use basalt_model::device::{Gateway, Ipvlan};
 
 /// Returns the keys and values with which LXC adds addresses and routes in the guest. If the host routes the guest's
-/// packets, LXC also adds proxy ARP/NDP entries on `ipvlan.link`, the parent interface on the host.
+/// packets, LXC also adds proxy ARP/NDP entries on `ipvlan.host_interface`, the parent interface on the host.
 pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, String)> {
     let mode = if ipvlan.is_routed { "l3s" } else { "l2" };
-    let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.link.clone())];
+    let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.host_interface.clone())];
     for ip in addresses {
         let (family, prefix_length, subnet_prefix_length, gateway) = match ip {
             IpAddr::V4(_) => (4, 32, 24, ipvlan.ipv4_gateway),
@@ -36,7 +36,7 @@ pub(super) fn cleanup_command(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Option<S
     }
     let commands_for_address = |ip: &IpAddr| {
         let family = if ip.is_ipv4() { 4 } else { 6 };
-        let link = &ipvlan.link;
+        let link = &ipvlan.host_interface;
         format!("/sbin/ip -{family} route del {ip} dev lo; /sbin/ip -{family} neigh del proxy {ip} dev {link}; ")
     };
     let commands: String = addresses.iter().map(commands_for_address).collect();
@@ -55,8 +55,12 @@ mod tests {
 
     #[test]
     fn the_host_answers_for_what_it_routes() {
-        let routed =
-            Ipvlan { link: "up0".into(), is_routed: true, ipv4_gateway: Gateway::Member, ipv6_gateway: Gateway::None };
+        let routed = Ipvlan {
+            host_interface: "up0".into(),
+            is_routed: true,
+            ipv4_gateway: Gateway::Member,
+            ipv6_gateway: Gateway::None,
+        };
         let all = [
             "ipvlan.mode = l3s",
             "link = up0",

@@ -22,10 +22,10 @@ impl Fake {
 
     fn note(&self, change: char, device: &Device) -> io::Result<()> {
         let change = match device {
-            Device::Interface(interface) => format!("{change}{} {}", interface.host_name, interface.name),
+            Device::Interface(interface) => format!("{change}{} {}", interface.host_interface_name, interface.name),
             Device::Disk(disk) => format!("{change}{} {}", disk.source.display(), disk.path.display()),
             Device::Proxy(proxy) => {
-                let settings: basalt_model::device::Proxy = serde_json::from_str(&proxy.settings).unwrap();
+                let settings: basalt_model::device::Proxy = serde_json::from_str(&proxy.settings_json).unwrap();
                 format!("{change}{}", settings.listen)
             }
             Device::CgroupRule(_) => panic!("there are none"),
@@ -71,14 +71,21 @@ fn proxy(port: &str) -> String {
     let listen = format!("tcp:127.0.0.1:{port}");
     let settings = settings_of(&[("bind", "instance"), ("listen", &*listen), ("connect", "tcp:127.0.0.1:80")]);
     let proxy = Proxy::new(&basalt_driver::Proxy { device: "web".into(), settings }).unwrap();
-    format!("{PROXY_KEY_PREFIX}web = {}\n", proxy.settings)
+    format!("{PROXY_KEY_PREFIX}web = {}\n", proxy.settings_json)
 }
 
 fn follower<'a>(guest: &'a Fake, previous: &[String], wanted: &[String]) -> DeviceReconciler<'a> {
     let [previous, wanted] = [previous, wanted].map(|config| ConfigParts::parse(&config.concat()).devices);
     let failures = Failures::new();
     let spoiled = Vec::new();
-    DeviceReconciler { guest, current: previous.clone(), previous, desired: wanted, failures, no_retry: spoiled }
+    DeviceReconciler {
+        guest,
+        current: previous.clone(),
+        previous,
+        desired: wanted,
+        failures,
+        devices_not_to_retry: spoiled,
+    }
 }
 
 /// The names of those that fail, with the beginning of the reason.
@@ -110,7 +117,7 @@ async fn a_device_that_fails_costs_the_guest_no_other() {
     assert_eq!(failed(&follower), [("a", bridge), ("c", "name"), ("kept", "source"), ("late", "no")]);
     assert!(matches!(&follower.failures["c"], Failure::Failed(_)), "a restart frees the name");
     assert!(matches!(&follower.failures["a"], Failure::Refused(_)), "a restart would fail");
-    assert!(follower.no_retry.is_empty(), "the next attempt costs nothing");
+    assert!(follower.devices_not_to_retry.is_empty(), "the next attempt costs nothing");
 }
 
 #[tokio::test]
@@ -131,13 +138,18 @@ async fn what_a_device_replaces_comes_back_once() {
     assert_eq!(fake.log(), ["-/usr /data", "+/etc /data", "+/usr /data"]);
     assert_eq!(devices, first.previous);
     assert_eq!(failed(&first), [("data", "no; until its next start, the instance keeps the previous configuration")]);
-    let mut second = DeviceReconciler { no_retry: first.no_retry.clone(), ..follower(&fake, &previous, &wanted) };
+    let mut second = DeviceReconciler {
+        devices_not_to_retry: first.devices_not_to_retry.clone(),
+        ..follower(&fake, &previous, &wanted)
+    };
     second.reconcile().await;
     assert_eq!((fake.log(), &second.failures), (Vec::new(), &first.failures), "nothing is touched again");
-    let mut other =
-        DeviceReconciler { no_retry: second.no_retry, ..follower(&fake, &previous, &[disk("data", "/", "data")]) };
+    let mut other = DeviceReconciler {
+        devices_not_to_retry: second.devices_not_to_retry,
+        ..follower(&fake, &previous, &[disk("data", "/", "data")])
+    };
     other.reconcile().await;
-    assert_eq!((fake.log().len(), other.failures.len(), other.no_retry.len()), (2, 0, 0), "another change");
+    assert_eq!((fake.log().len(), other.failures.len(), other.devices_not_to_retry.len()), (2, 0, 0), "another change");
 
     let fake = Fake::refusing(&["+/etc /data", "+/usr /data"]);
     assert_eq!(
@@ -156,7 +168,10 @@ async fn a_proxy_that_cannot_listen_in_the_guest_is_tried_once() {
     assert_eq!(first.reconcile().await, first.previous);
     assert_eq!(fake.log(), ["-tcp:127.0.0.1:80", "+tcp:127.0.0.1:81", "+tcp:127.0.0.1:80"]);
     assert!(matches!(&first.failures["web"], Failure::Failed(_)), "the port may be free after a restart");
-    let mut second = DeviceReconciler { no_retry: first.no_retry.clone(), ..follower(&fake, &previous, &wanted) };
+    let mut second = DeviceReconciler {
+        devices_not_to_retry: first.devices_not_to_retry.clone(),
+        ..follower(&fake, &previous, &wanted)
+    };
     second.reconcile().await;
     assert!(fake.log().is_empty(), "the guest keeps the other one");
 }
@@ -190,7 +205,10 @@ async fn devices_take_the_places_of_others() {
     let mut first = follower(&fake, &previous, &wanted);
     assert_eq!(first.reconcile().await, first.previous);
     assert_eq!(fake.log(), ["-a eth0", "-b eth1", "+b eth0", "+a eth1", "-b eth0", "+a eth0", "+b eth1"]);
-    let mut second = DeviceReconciler { no_retry: first.no_retry.clone(), ..follower(&fake, &previous, &wanted) };
+    let mut second = DeviceReconciler {
+        devices_not_to_retry: first.devices_not_to_retry.clone(),
+        ..follower(&fake, &previous, &wanted)
+    };
     second.reconcile().await;
     assert_eq!((fake.log(), second.failures), (Vec::new(), first.failures));
 }

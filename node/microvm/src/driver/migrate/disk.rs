@@ -84,7 +84,7 @@ async fn send_round(
     loop {
         // The monitor returns the next changed ranges from this offset on, as offsets and lengths, and marks them
         // clean.
-        let request = Request::TakeChanges { name: name.to_owned(), from: next_offset };
+        let request = Request::TakeDiskChanges { name: name.to_owned(), start_offset: next_offset };
         let response = monitor.request("query what has changed", request).await;
         let ranges: Vec<(u64, u64)> = response.map_err(|error| io::Error::other(error.user_message()))?;
         if ranges.is_empty() {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_driver::host::step_error;
 use basalt_driver::{Error, Sending};
-use basalt_runtime::{Task, chain};
+use basalt_runtime::{Task, error_chain};
 use basalt_vmm::protocol::{Request, Round};
 use tokio::sync::watch;
 
@@ -43,21 +43,23 @@ struct Progress {
 }
 
 impl Progress {
-    /// Records a round, which has sent `round.sent` bytes and leaves `round.left` bytes of changed memory. Returns the
+    /// Records a round, which has sent `round.sent_bytes` bytes and leaves `round.remaining_bytes` bytes of changed memory. Returns the
     /// expected downtime, or `None` if another round is worthwhile. Increases throttling if the downtime would exceed
     /// `max_downtime` and the round did not halve the remaining memory.
     fn record_round(&mut self, round: Round, round_duration: Duration, max_downtime: Duration) -> Option<Duration> {
         self.rounds += 1;
-        (self.sent_bytes, self.elapsed) = (self.sent_bytes.saturating_add(round.sent), self.elapsed + round_duration);
-        let expected_seconds = self.elapsed.as_secs_f64() * round.left as f64 / self.sent_bytes.max(1) as f64;
+        (self.sent_bytes, self.elapsed) =
+            (self.sent_bytes.saturating_add(round.sent_bytes), self.elapsed + round_duration);
+        let expected_seconds =
+            self.elapsed.as_secs_f64() * round.remaining_bytes as f64 / self.sent_bytes.max(1) as f64;
         let expected_downtime = Duration::try_from_secs_f64(expected_seconds).unwrap_or(Duration::MAX);
         if expected_downtime > max_downtime
-            && round.left > round.sent / 2
+            && round.remaining_bytes > round.sent_bytes / 2
             && self.throttle_level < THROTTLE_PAUSES_MS.len()
         {
             self.throttle_level += 1;
         } else {
-            self.stalled_rounds += u32::from(round.left >= round.sent / 10 * 9);
+            self.stalled_rounds += u32::from(round.remaining_bytes >= round.sent_bytes / 10 * 9);
         }
         let target_downtime = if self.throttle_level > 0 { max_downtime.max(TARGET_DOWNTIME) } else { TARGET_DOWNTIME };
         (expected_downtime <= target_downtime || self.rounds >= MAX_ROUNDS || self.stalled_rounds >= MAX_STALLED_ROUNDS)
@@ -101,7 +103,7 @@ impl OutgoingMigration {
         let mut progress = Progress::default();
         loop {
             let started_at = Instant::now();
-            let request = Request::SendMemory { all: progress.rounds == 0 };
+            let request = Request::SendMemory { sends_all_pages: progress.rounds == 0 };
             let round =
                 self.monitor.request_with_file(SEND_STEP, request, Some(self.memory_connection.0.as_fd())).await?;
             if let Some(expected_downtime) =
@@ -112,7 +114,7 @@ impl OutgoingMigration {
             if throttle_sender.send_replace(progress.throttle_pause_ms()) != progress.throttle_pause_ms() {
                 tracing::info!(instance = %self.monitor.id, step = progress.throttle_level, "throttling the guest for its migration");
             }
-            report_progress(progress.sent_bytes, round.left);
+            report_progress(progress.sent_bytes, round.remaining_bytes);
         }
     }
 
@@ -121,8 +123,8 @@ impl OutgoingMigration {
     async fn throttle(&self, mut pause_ms: watch::Receiver<Option<u16>>) -> Infallible {
         while let Ok(Some(milliseconds)) = pause_ms.wait_for(Option::is_some).await.map(|pause_ms| *pause_ms) {
             // Without throttling, the migration can still succeed, with a longer pause.
-            if let Err(error) = self.monitor.execute(SEND_STEP, Request::Stall { milliseconds }).await {
-                tracing::warn!(instance = %self.monitor.id, error = chain(&error), "cannot throttle the guest");
+            if let Err(error) = self.monitor.execute(SEND_STEP, Request::HaltProcessors { milliseconds }).await {
+                tracing::warn!(instance = %self.monitor.id, error = error_chain(&error), "cannot throttle the guest");
                 break;
             }
             tokio::time::sleep(THROTTLE_RUN_TIME).await;
@@ -167,7 +169,11 @@ impl Sending for OutgoingMigration {
 
     async fn finish(&self) -> Result<(), Error> {
         self.monitor
-            .request_with_file("send the rest of its memory", Request::SendRest, Some(self.memory_connection.0.as_fd()))
+            .request_with_file(
+                "send the rest of its memory",
+                Request::SendFinalState,
+                Some(self.memory_connection.0.as_fd()),
+            )
             .await
     }
 }
@@ -187,7 +193,11 @@ mod tests {
                 THROTTLE_RUN_TIME + Duration::from_millis(progress.throttle_pause_ms().unwrap_or(0).into()),
             );
             let left = ALL.min((sent as f64 * share * speed) as u64);
-            match progress.record_round(Round { sent, left }, Duration::from_nanos(sent), pause) {
+            match progress.record_round(
+                Round { sent_bytes: sent, remaining_bytes: left },
+                Duration::from_nanos(sent),
+                pause,
+            ) {
                 Some(rest) => {
                     return (
                         progress.rounds,

@@ -51,7 +51,7 @@ fn deny_rules_come_before_allow_rules() {
     let rule = |action, port| AclRule {
         direction: Direction::Ingress,
         verdict: plain(action),
-        terms: terms(&[], &[], Protocol::Tcp(vec![], vec![(port, port)])),
+        match_criteria: terms(&[], &[], Protocol::Tcp(vec![], vec![(port, port)])),
     };
     let policy = AclPolicy {
         rules: vec![
@@ -83,12 +83,12 @@ fn deny_rules_come_before_allow_rules() {
 
 #[test]
 fn interfaces_with_the_same_policy_share_its_chains() {
-    let mut acls = BridgeAcls { bridge: IfName::new("br0").unwrap(), network: None, interfaces: Vec::new() };
+    let mut acls = BridgeAcls { bridge: IfName::new("br0").unwrap(), network_policy: None, interfaces: Vec::new() };
     assert!(chains(&acls).iter().all(Vec::is_empty));
     let rule = |port| AclRule {
         direction: Direction::Ingress,
         verdict: plain(Action::Allow),
-        terms: terms(&[], &[], Protocol::Tcp(vec![], vec![(port, port)])),
+        match_criteria: terms(&[], &[], Protocol::Tcp(vec![], vec![(port, port)])),
     };
     for number in 1..=50 {
         let ingress = plain(if number == 50 { Action::Reject } else { Action::Drop });

@@ -137,7 +137,7 @@ pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -
     if is_enclosed {
         elements.push(interface_element("enclosed"));
     }
-    if let Some(sources) = &port.sources {
+    if let Some(sources) = &port.allowed_sources {
         elements.push(interface_element("filtered"));
         elements.extend(source_elements(&port.name, sources, group_number));
     }
@@ -182,13 +182,13 @@ pub(super) fn group_elements(
 ) -> Vec<Element> {
     let key = |field| vec![group_mark(group_number), field];
     let mut elements = Vec::new();
-    for &peer in &group.peers {
+    for &peer in &group.reachable_macs {
         elements.push(Element::bridge("peers", key(Field::Mac(peer))));
     }
-    for &address in &group.addresses {
+    for &address in &group.reachable_addresses {
         elements.push(Element::inet(set_for(address, "guests4", "guests6"), key(Field::Address(address))));
     }
-    for subnet in IpNet::aggregate(&group.subnets) {
+    for subnet in IpNet::aggregate(&group.reachable_subnets) {
         elements.push(Element::inet(set_for(subnet.addr(), "opened4", "opened6"), key(Field::text(subnet))));
     }
     if let Some(port) = resolver_port {

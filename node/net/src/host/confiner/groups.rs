@@ -38,15 +38,18 @@ struct GroupElements {
 struct Inputs {
     group: Arc<Group>,
     /// Whether the bridge has only the cluster's own guests.
-    is_enclosed: bool,
+    has_only_cluster_guests: bool,
     /// The UDP and TCP port of the group's name server.
-    resolver: Option<u16>,
+    resolver_port: Option<u16>,
 }
 
 impl Inputs {
     fn records(&self) -> impl Iterator<Item = (IfName, Record)> {
-        let is_enclosed = self.is_enclosed;
-        self.group.ports.iter().map(move |port| (port.name.clone(), Record { port: port.clone(), is_enclosed }))
+        let is_enclosed = self.has_only_cluster_guests;
+        self.group
+            .ports
+            .iter()
+            .map(move |port| (port.name.clone(), Record { port: port.clone(), has_only_cluster_guests: is_enclosed }))
     }
 }
 
@@ -67,8 +70,11 @@ impl Groups {
             while resolvers.next_if(|(group_id, _)| *group_id < id).is_some() {}
             let inputs = Inputs {
                 group: Arc::clone(group),
-                is_enclosed: policy.bridges.get(&id.bridge).is_some_and(|bridge| !bridge.has_other_machines),
-                resolver: resolvers.next_if(|(group_id, _)| *group_id == id).map(|(_, port)| *port),
+                has_only_cluster_guests: policy
+                    .bridges
+                    .get(&id.bridge)
+                    .is_some_and(|bridge| !bridge.has_other_machines),
+                resolver_port: resolvers.next_if(|(group_id, _)| *group_id == id).map(|(_, port)| *port),
             };
             match old_groups.next_if(|entry| entry.id == *id) {
                 Some(entry) if entry.inputs == inputs => self.current_groups.push(GroupElements { inputs, ..entry }),
@@ -95,9 +101,9 @@ impl Groups {
     }
 
     fn compute_elements(&mut self, id: &GroupId, inputs: Inputs, number: u32) {
-        let mut group_elements = elements::group_elements(id, &inputs.group, number, inputs.resolver);
+        let mut group_elements = elements::group_elements(id, &inputs.group, number, inputs.resolver_port);
         for (name, record) in inputs.records() {
-            group_elements.extend(elements::port_elements(&record.port, number, record.is_enclosed));
+            group_elements.extend(elements::port_elements(&record.port, number, record.has_only_cluster_guests));
             if self.ungrouped_ports.remove(&name).as_ref() != Some(&record) {
                 self.unsaved_records.insert(name, Some(record));
             }
@@ -122,7 +128,7 @@ impl Groups {
     /// project.
     pub(super) fn element_sets(&self) -> Vec<ElementSet> {
         let former_port_elements =
-            |record: &Record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed);
+            |record: &Record| elements::port_elements(&record.port, NO_GROUP, record.has_only_cluster_guests);
         let mut sets: Vec<ElementSet> = self.current_groups.iter().map(|entry| Arc::clone(&entry.elements)).collect();
         if !self.ungrouped_ports.is_empty() {
             sets.push(Arc::new(self.ungrouped_ports.values().flat_map(former_port_elements).collect()));

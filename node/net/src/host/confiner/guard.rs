@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::Error;
 use crate::confinement::CheckScope;
-use crate::process::{same_namespace, words};
+use crate::process::{is_in_same_namespace, split_nul_separated};
 use crate::table::MARKER_TABLE;
 
 const RULES: &str = include_str!("guard.nft");
@@ -84,7 +84,7 @@ fn rules_as_one_line() -> String {
 
 async fn read_guard_state(runner: &dyn CommandRunner) -> Result<Guard, Error> {
     let nft = Invocation::new("nft").args(["list", "tables", "bridge"]);
-    let listing = runner.run(nft).await.map_err(|source| Error::Firewall { source })?.text();
+    let listing = runner.run(nft).await.map_err(|source| Error::Firewall { source })?.stdout_text();
     let is_listed = listing.split_whitespace().any(|word| word == TABLE);
     Ok(if is_listed { Guard::Loaded } else { Guard::Absent })
 }
@@ -115,10 +115,10 @@ fn kill_owners() -> Result<(), Error> {
 }
 
 fn is_owner(pid: i32) -> bool {
-    let command = words(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default());
+    let command = split_nul_separated(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default());
     let Some((program, arguments)) = command.split_first() else { return false };
     Path::new(program).ends_with("nft")
         && arguments == OWNER_ARGUMENTS
-        && same_namespace(pid, "pid")
-        && same_namespace(pid, "net")
+        && is_in_same_namespace(pid, "pid")
+        && is_in_same_namespace(pid, "net")
 }

@@ -21,13 +21,13 @@ pub(super) async fn complete_script(interfaces: &StateDirectory, script: String)
 }
 
 /// Adds the recorded interfaces that `script` lacks, in the group that reaches only the internet (`NO_GROUP`). The
-/// elements are the entries of the nft sets and maps. `is_enclosed` means that the interface's bridge has only the
+/// elements are the entries of the nft sets and maps. `has_only_cluster_guests` means that the interface's bridge has only the
 /// cluster's own guests.
 fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> String {
     let quoted_strings: BTreeSet<&str> = script.split('"').collect();
     let missing_records = records.values().filter(|record| !quoted_strings.contains(record.port.name.as_str()));
     let new_elements: Vec<Element> = missing_records
-        .flat_map(|record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed))
+        .flat_map(|record| elements::port_elements(&record.port, NO_GROUP, record.has_only_cluster_guests))
         .collect();
     if new_elements.is_empty() {
         return script;
@@ -48,7 +48,7 @@ mod tests {
     fn each_recorded_interface_is_added_once() {
         let record = |name: &str| {
             let name = IfName::new(name).unwrap();
-            (name.clone(), Record { port: Port { name, sources: None }, is_enclosed: false })
+            (name.clone(), Record { port: Port { name, allowed_sources: None }, has_only_cluster_guests: false })
         };
         let first = with_interfaces(String::new(), &[record("bst1")].into());
         let both = with_interfaces(first, &[record("bst1"), record("bst2")].into());

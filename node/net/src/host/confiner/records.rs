@@ -13,22 +13,22 @@ use crate::{Error, HwAddr, IfName};
 const ENCLOSED: &str = "enclosed";
 const FILTERED: &str = "filtered";
 
-/// The inputs of an interface's rules, apart from its group. `port.sources` has the addresses from which it may send,
+/// The inputs of an interface's rules, apart from its group. `port.allowed_sources` has the addresses from which it may send,
 /// if they are filtered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) port: Port,
     /// Whether its bridge has only the cluster's own guests.
-    pub(super) is_enclosed: bool,
+    pub(super) has_only_cluster_guests: bool,
 }
 
 impl Record {
     fn text(&self) -> String {
         let mut lines = Vec::new();
-        if self.is_enclosed {
+        if self.has_only_cluster_guests {
             lines.push(ENCLOSED.to_owned());
         }
-        if let Some(sources) = &self.port.sources {
+        if let Some(sources) = &self.port.allowed_sources {
             lines.push(FILTERED.to_owned());
             lines.extend(sources.mac.iter().map(HwAddr::to_string));
             lines.extend(sources.addresses.iter().map(IpAddr::to_string));
@@ -44,7 +44,7 @@ impl Record {
             addresses: text.lines().filter_map(|line| line.parse().ok()).collect(),
             routes: text.lines().filter_map(|line| line.parse().ok()).collect(),
         });
-        Record { port: Port { name, sources }, is_enclosed: has_line(ENCLOSED) }
+        Record { port: Port { name, allowed_sources: sources }, has_only_cluster_guests: has_line(ENCLOSED) }
     }
 }
 
@@ -86,7 +86,10 @@ mod tests {
         };
         let empty = Sources { mac: None, addresses: Vec::new(), routes: Vec::new() };
         for (sources, is_enclosed) in [(Some(full), true), (Some(empty), false), (None, true)] {
-            let record = Record { port: Port { name: name.clone(), sources }, is_enclosed };
+            let record = Record {
+                port: Port { name: name.clone(), allowed_sources: sources },
+                has_only_cluster_guests: is_enclosed,
+            };
             assert_eq!(Record::parse(name.clone(), &record.text()), record);
         }
     }

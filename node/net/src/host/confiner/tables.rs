@@ -173,7 +173,7 @@ pub(super) async fn take_counters(runner: &dyn CommandRunner) -> BTreeMap<String
         let nft = Invocation::new("nft").args(["-j", "reset", "counters", "table", family.as_str(), TABLE]);
         // The table need not exist.
         let Ok(output) = runner.run(nft).await else { continue };
-        let Ok(listing) = serde_json::from_str::<serde_json::Value>(&output.text()) else { continue };
+        let Ok(listing) = serde_json::from_str::<serde_json::Value>(&output.stdout_text()) else { continue };
         for entry in listing["nftables"].as_array().into_iter().flatten() {
             let counter = &entry["counter"];
             if let Some(name) = counter["name"].as_str()
@@ -202,7 +202,7 @@ async fn list(runner: &dyn CommandRunner) -> Result<String, Error> {
     for family in Family::ALL {
         let nft = Invocation::new("nft").args(["-s", "list", "table", family.as_str(), TABLE]);
         match runner.run(nft).await {
-            Ok(output) => listing += &output.text(),
+            Ok(output) => listing += &output.stdout_text(),
             Err(error @ ExecError::Failed { .. }) if error.stderr().contains("No such file or directory") => {}
             Err(source) => return Err(Error::Firewall { source }),
         }

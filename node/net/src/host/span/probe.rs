@@ -38,8 +38,8 @@ fn probe(local_endpoint: Endpoint, mut silent_peers: BTreeSet<u64>, length: usiz
                 source: local_endpoint.mac(),
                 destination: peer.mac(),
                 sender_mac: local_endpoint.mac(),
-                sender: local_endpoint.ipv4(),
-                target: peer.ipv4(),
+                sender_ip: local_endpoint.ipv4(),
+                target_ip: peer.ipv4(),
             };
             let mut frame = request.frame();
             frame.resize(length, 0);

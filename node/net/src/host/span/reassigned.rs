@@ -27,7 +27,7 @@ pub struct Assignment {
     pub mac: HwAddr,
     pub addresses: Vec<IpAddr>,
     /// Whether its guest is shut down, and so has no former address configured.
-    pub is_off: bool,
+    pub is_guest_stopped: bool,
 }
 
 /// An interface's hardware address, an IP address, and whether the interface still has that IP address.
@@ -75,7 +75,12 @@ pub(super) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, b
 }
 
 fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
-    Table { family: "bridge", name: format!("basalt_reassigned_{bridge}"), state, error_interface: bridge }
+    Table {
+        family: "bridge",
+        name: format!("basalt_reassigned_{bridge}"),
+        state_directory: state,
+        interface_for_errors: bridge,
+    }
 }
 
 fn read(state: &StateDirectory) -> Result<Vec<AddressRecord>, Error> {
@@ -96,7 +101,7 @@ fn updated_records(
         addresses_by_mac.entry(mac).or_default().push(ip);
     }
     let mut records = Vec::new();
-    for Assignment { mac, addresses, is_off } in assignments {
+    for Assignment { mac, addresses, is_guest_stopped: is_off } in assignments {
         records.extend(addresses.iter().map(|ip| (*mac, *ip, true)));
         let mut listed_addresses: BTreeSet<IpAddr> = addresses.iter().copied().collect();
         let former_addresses =
@@ -151,7 +156,11 @@ mod tests {
     use super::*;
 
     fn has(interface: u8, last: u8) -> Assignment {
-        Assignment { mac: HwAddr([2, 0, 0, 0, 0, interface]), addresses: vec![[10, 0, 0, last].into()], is_off: false }
+        Assignment {
+            mac: HwAddr([2, 0, 0, 0, 0, interface]),
+            addresses: vec![[10, 0, 0, last].into()],
+            is_guest_stopped: false,
+        }
     }
 
     #[test]
@@ -160,7 +169,7 @@ mod tests {
         assert!(reassigned_addresses(&changed).is_empty());
         let taken = updated_records(changed, &[has(1, 52), has(2, 50)]);
         assert_eq!(reassigned_addresses(&taken), [(has(1, 50).mac, [10, 0, 0, 50].into())].into());
-        let stopped = Assignment { is_off: true, ..has(1, 52) };
+        let stopped = Assignment { is_guest_stopped: true, ..has(1, 52) };
         for later in [vec![stopped, has(2, 50)], vec![has(1, 50)], vec![has(1, 52)], vec![has(2, 50)]] {
             assert!(reassigned_addresses(&updated_records(taken.clone(), &later)).is_empty(), "{later:?}");
         }

@@ -39,24 +39,24 @@ const MARK_BITS: u32 = PREFIX_BITS | 0x3fff;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Relay {
     /// The ID of this member.
-    pub member: u64,
+    pub local_member_id: u64,
     /// `HOST:PORT` of all members by their IDs, including this one. The ports are ignored.
-    pub members: BTreeMap<u64, String>,
+    pub member_endpoints: BTreeMap<u64, String>,
     pub mtu: u32,
     /// The forwards of all bridges that span the cluster, and the subnets of these bridges.
     pub forwards: Vec<Forward>,
     pub subnets: Vec<IpNet>,
     /// The targets that are on other members, each with the ID of that member.
-    pub targets: BTreeMap<IpAddr, u64>,
+    pub member_by_remote_target: BTreeMap<IpAddr, u64>,
 }
 
 impl Relay {
     fn peers(&self) -> impl Iterator<Item = (&u64, &String)> {
-        self.members.iter().filter(|(id, _)| **id != self.member)
+        self.member_endpoints.iter().filter(|(id, _)| **id != self.local_member_id)
     }
 
     fn has_ipv6(&self) -> bool {
-        self.forwards.iter().any(|forward| forward.listen.is_ipv6())
+        self.forwards.iter().any(|forward| forward.listen_address.is_ipv6())
     }
 
     fn routes(&self) -> Vec<MarkedRoute> {
@@ -116,7 +116,8 @@ impl Host {
     pub async fn ensure_relay(&self, relay: &Relay) -> Result<(), Error> {
         let name = interface();
         let state = StateDirectory::for_relay(&self.state_dir);
-        let table = Table { family: "inet", name: TABLE.to_owned(), state: &state, error_interface: &name };
+        let table =
+            Table { family: "inet", name: TABLE.to_owned(), state_directory: &state, interface_for_errors: &name };
         let Some(ends) = self.relay_ends(relay).await? else {
             if table.last_loaded_script()?.is_some() {
                 delete_vxlan(&name).await?;
@@ -142,9 +143,9 @@ impl Host {
     /// Resolves the addresses of this member and its peers, which are the ends of the relay's tunnel. A `Span`
     /// describes a VXLAN network between hosts.
     async fn relay_ends(&self, relay: &Relay) -> Result<Option<TunnelEnds>, Error> {
-        let Some(own_endpoint) = relay.members.get(&relay.member) else { return Ok(None) };
+        let Some(own_endpoint) = relay.member_endpoints.get(&relay.local_member_id) else { return Ok(None) };
         let peers = relay.peers().map(|(_, address)| address.clone()).collect();
-        let span = Span { own_endpoint: own_endpoint.clone(), peers, ..Span::default() };
+        let span = Span { own_endpoint: own_endpoint.clone(), peer_endpoints: peers, ..Span::default() };
         // Problems are discarded: the tunnels of the bridges have the same ends, and report them.
         Ok(self.resolve_tunnel_ends(&span, &self.list_links().await?, &mut Vec::new()).await)
     }
@@ -152,12 +153,16 @@ impl Host {
 
 /// Returns the index of the link.
 async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<u32, Error> {
-    let local_endpoint = Endpoint::for_member(relay.member);
+    let local_endpoint = Endpoint::for_member(relay.local_member_id);
     let link = ensure_vxlan(name, VXLAN_ID, ends.local, name).await?;
     flood_to(name, link.index, &ends.peers).await?;
     if link.mac != Some(local_endpoint.mac()) || link.mtu != relay.mtu || !link.up {
-        let change =
-            LinkChange { mac: Some(local_endpoint.mac()), mtu: Some(relay.mtu), up: true, ..LinkChange::default() };
+        let change = LinkChange {
+            mac: Some(local_endpoint.mac()),
+            mtu: Some(relay.mtu),
+            brings_up: true,
+            ..LinkChange::default()
+        };
         netlink::change(link.index, change).await.map_err(netlink_error(name, "change it"))?;
     }
     sysctl::prepare_relay(name, relay.has_ipv6());
@@ -217,7 +222,7 @@ fn member_marking_rules(relay: &Relay) -> Vec<String> {
     let mut rules =
         vec![format!("ct direction reply {} meta mark set ct mark and {MARK_BITS:#010x}", relayed_condition())];
     for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
-        let targets = relay.targets.iter().filter(|(target, _)| target.is_ipv4() == is_ipv4);
+        let targets = relay.member_by_remote_target.iter().filter(|(target, _)| target.is_ipv4() == is_ipv4);
         let marks: Vec<String> =
             targets.map(|(target, id)| format!("{target} : {:#010x}", Endpoint::for_member(*id).mark())).collect();
         if !marks.is_empty() {

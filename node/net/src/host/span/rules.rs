@@ -43,7 +43,7 @@ pub(super) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, b
 }
 
 fn table<'a>(family: &'static str, state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
-    Table { family, name: format!("basalt_vx_{bridge}"), state, error_interface: bridge }
+    Table { family, name: format!("basalt_vx_{bridge}"), state_directory: state, interface_for_errors: bridge }
 }
 
 /// Matches packets whose `side` (`saddr` or `daddr`) is the address of a member.
@@ -72,8 +72,11 @@ fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<St
     let Some(span) = &spec.span else { return Vec::new() };
     let from_tunnel = format!("iifname \"{tunnel}\"");
     let to_tunnel = format!("oifname \"{tunnel}\"");
-    let drop_forged_rule =
-        format!("udp dport {PORT} iifname \"{}*\" {} drop", span.guest_prefix, member_condition("daddr", ends));
+    let drop_forged_rule = format!(
+        "udp dport {PORT} iifname \"{}*\" {} drop",
+        span.guest_interface_prefix,
+        member_condition("daddr", ends)
+    );
     let mut keep_local_rules = vec![
         format!("{to_tunnel} udp dport {{ 67, 68, 546, 547 }} drop"),
         format!("{to_tunnel} icmpv6 type {{ nd-router-solicit, nd-router-advert }} drop"),
@@ -82,7 +85,7 @@ fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<St
         keep_local_rules.extend(["saddr", "daddr"].map(|side| format!("{to_tunnel} ether {side} {gateway} drop")));
     }
     let mut isolation_rules = Vec::new();
-    let (local_isolated_ports, isolated_macs) = &span.isolated;
+    let (local_isolated_ports, isolated_macs) = &span.isolated_ports_and_macs;
     if !local_isolated_ports.is_empty() && !isolated_macs.is_empty() {
         let ports = set(local_isolated_ports.iter().map(|port| format!("\"{port}\"")));
         let macs = set(isolated_macs);

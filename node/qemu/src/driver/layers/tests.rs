@@ -18,7 +18,7 @@ async fn run(program: &str, arguments: impl IntoIterator<Item = impl Into<String
 
 /// Lists a new top layer, as the pool does.
 async fn push(chain: &mut Chain) {
-    chain.lower.push(std::mem::replace(&mut chain.top, Layer::new(Format::Qcow2, SIZE)));
+    chain.lower_layers.push(std::mem::replace(&mut chain.top, Layer::new(Format::Qcow2, SIZE)));
     run("qemu-img", ["create", "-f", "qcow2", chain.path(&chain.top).to_str().unwrap(), "64M"]).await;
     chain.write().unwrap();
 }
@@ -54,7 +54,9 @@ async fn switch(directory: &Path, drive: &Drive, mut chain: Chain) {
             qmp.run(&BlockdevAdd { node: chain.top.top_node(None, cache) }).await.unwrap();
         }
         if done > 2 {
-            qmp.run(&BlockdevSnapshot { node: below.top_name(), overlay: chain.top.top_name() }).await.unwrap();
+            qmp.run(&BlockdevSnapshot { node: below.top_node_name(), overlay: chain.top.top_node_name() })
+                .await
+                .unwrap();
         }
         if done > 3 {
             push(&mut chain).await;
@@ -62,23 +64,24 @@ async fn switch(directory: &Path, drive: &Drive, mut chain: Chain) {
         for _ in 0..2 {
             assert_eq!(switch_to_chain(&mut qmp, drive, &chain).await.unwrap(), LayerSwitch::Current);
         }
-        let frozen = || chain.lower.iter().map(|layer| std::fs::read(chain.path(layer)).unwrap()).collect::<Vec<_>>();
+        let frozen =
+            || chain.lower_layers.iter().map(|layer| std::fs::read(chain.path(layer)).unwrap()).collect::<Vec<_>>();
         let before = frozen();
         guest(directory, &["write -P 9 32M 4k", &format!("read -P {} {done}M 4k", done + 1)]).await;
         assert!(frozen() == before, "a frozen layer has changed after {done} steps");
         assert!(
-            !remove_unused_layer_nodes(&mut qmp).await.unwrap().contains(&below.top_name()),
+            !remove_unused_layer_nodes(&mut qmp).await.unwrap().contains(&below.top_node_name()),
             "it is still open for writing"
         );
     }
     // A merge replaces the lowest layer. Its other content shows that QEMU reads the new file.
-    chain.lower[0] = Layer::new(Format::Raw, SIZE);
-    std::fs::write(chain.path(&chain.lower[0]), [7; 4096]).unwrap();
+    chain.lower_layers[0] = Layer::new(Format::Raw, SIZE);
+    std::fs::write(chain.path(&chain.lower_layers[0]), [7; 4096]).unwrap();
     switch_to_chain(&mut qmp, drive, &chain).await.unwrap();
     guest(directory, &["read -P 7 0 4k", "read -P 2 1M 4k", "read -P 5 4M 4k", "read -P 9 32M 4k"]).await;
     assert_eq!(
         remove_unused_layer_nodes(&mut qmp).await.unwrap().len(),
-        chain.lower.len() + 2,
+        chain.lower_layers.len() + 2,
         "the old nodes are closed"
     );
 }

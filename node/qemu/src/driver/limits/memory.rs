@@ -38,19 +38,22 @@ true";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct MemoryTarget {
     /// The part of the boot memory that the balloon leaves to the guest.
-    boot: u64,
+    boot_bytes: u64,
     /// The memory from the virtio-mem device.
-    hotplugged: u64,
+    hotplugged_bytes: u64,
 }
 
 impl MemoryTarget {
     fn for_limit(limit_bytes: u64, boot_bytes: u64, headroom: Option<Headroom>) -> Self {
         let boot = limit_bytes.min(boot_bytes);
-        MemoryTarget { boot, hotplugged: headroom.map_or(0, |headroom| headroom.grantable_bytes(limit_bytes - boot)) }
+        MemoryTarget {
+            boot_bytes: boot,
+            hotplugged_bytes: headroom.map_or(0, |headroom| headroom.grantable_bytes(limit_bytes - boot)),
+        }
     }
 
     fn total(self) -> u64 {
-        self.boot + self.hotplugged
+        self.boot_bytes + self.hotplugged_bytes
     }
 
     /// Whether a guest with `actual_bytes` has the requested amount. Guests take and return whole blocks, and not
@@ -75,10 +78,10 @@ impl QemuDriver {
         let limit_bytes = hardware::boot_memory_bytes(guest);
         let record = self.host.read_vm_record(id)?;
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
-        let mut target = MemoryTarget::for_limit(limit_bytes, record.memory, headroom);
+        let mut target = MemoryTarget::for_limit(limit_bytes, record.boot_memory_bytes, headroom);
         let request = async {
             let mut qmp = self.connect_qmp(id).await?;
-            qmp.run(&Balloon { value: target.boot }).await?;
+            qmp.run(&Balloon { value: target.boot_bytes }).await?;
             find_virtio_mem(&mut qmp).await
         };
         let device = request.await.map_err(qmp_error(id, STEP))?;
@@ -86,15 +89,17 @@ impl QemuDriver {
         let mut time_phrase = "at";
         if let Some(device) = device {
             // Without onlining, the new memory would stay unused, and Linux even refuses most of it.
-            if target.hotplugged > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0) {
-                target.hotplugged = device.size;
+            if target.hotplugged_bytes > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0)
+            {
+                target.hotplugged_bytes = device.size;
                 // The change is retried, and may succeed once the guest has booted.
                 reason_prefix = "its agent is not responding: ";
                 time_phrase = "soon, or at";
             }
-            if target.hotplugged != device.requested_size {
+            if target.hotplugged_bytes != device.requested_size {
                 let path = format!("/machine/peripheral/{VIRTIO_MEM_ID}");
-                let set_requested_size = QomSet { path, property: "requested-size", value: target.hotplugged.into() };
+                let set_requested_size =
+                    QomSet { path, property: "requested-size", value: target.hotplugged_bytes.into() };
                 let request = async { self.connect_qmp(id).await?.run(&set_requested_size).await };
                 request.await.map_err(qmp_error(id, STEP))?;
             }
@@ -114,7 +119,7 @@ impl QemuDriver {
         pending: PendingResize,
     ) -> Result<(), Error> {
         let PendingResize { target, deferral_message } = pending;
-        let deferred_error = |detail: String| Error::Deferred { id, doing: STEP, detail };
+        let deferred_error = |detail: String| Error::DeferredToNextStart { id, action: STEP, detail };
         let mut last_bytes = 0;
         let mut last_progress_at = Instant::now();
         loop {
@@ -184,9 +189,10 @@ mod tests {
 
     #[test]
     fn a_guest_keeps_its_own_memory_and_takes_the_rest() {
-        let headroom = Some(Headroom { processors: 1, memory: 3072 * MIB });
+        let headroom = Some(Headroom { max_vcpu_count: 1, max_hotplug_bytes: 3072 * MIB });
         let of = |wanted: u64, headroom| {
-            let MemoryTarget { boot, hotplugged } = MemoryTarget::for_limit(wanted * MIB, 1024 * MIB, headroom);
+            let MemoryTarget { boot_bytes: boot, hotplugged_bytes: hotplugged } =
+                MemoryTarget::for_limit(wanted * MIB, 1024 * MIB, headroom);
             (boot / MIB, hotplugged / MIB)
         };
         assert_eq!([of(512, headroom), of(1024, headroom), of(2048, headroom)], [(512, 0), (1024, 0), (1024, 1024)]);
@@ -195,7 +201,7 @@ mod tests {
 
     #[test]
     fn what_does_not_happen_is_reported() {
-        let target = MemoryTarget { boot: 1024 * MIB, hotplugged: 1024 * MIB };
+        let target = MemoryTarget { boot_bytes: 1024 * MIB, hotplugged_bytes: 1024 * MIB };
         assert!(target.is_reached(2040 * MIB) && target.is_reached(2050 * MIB));
         assert!(!target.is_reached(1024 * MIB) && !target.is_reached(3072 * MIB));
         assert!(stall_reason(1024 * MIB, target).contains("does not take all of it"));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
-use basalt_runtime::{BoxError, chain};
+use basalt_runtime::{BoxError, error_chain};
 
 use crate::driver::QemuDriver;
 use crate::driver::vm_record::VmRecord;
@@ -32,31 +32,31 @@ impl QemuDriver {
     /// The configured number takes effect only later. The error gives the reason.
     pub(in crate::driver) async fn change_processors(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
-        let desired_count = guest.vm()?.processors;
+        let desired_count = guest.vm()?.vcpu_count;
         let record = self.host.read_vm_record(id)?;
         let unit = if desired_count == 1 { "CPU" } else { "CPUs" };
         let deferred_error = |reason: &str, when_text: &str| {
             let detail = format!("{reason}: the VM gets {desired_count} {unit} {when_text}");
-            Error::Deferred { id, doing: STEP, detail }
+            Error::DeferredToNextStart { id, action: STEP, detail }
         };
         let next_start_error = |reason: &str| deferred_error(reason, "at its next start");
         // The headroom is the limit to which the running VM can grow.
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
         let count = match headroom {
-            Some(headroom) => desired_count.min(headroom.processors),
-            None if desired_count == record.processors => return Ok(()),
+            Some(headroom) => desired_count.min(headroom.max_vcpu_count),
+            None if desired_count == record.vcpu_count => return Ok(()),
             None => return Err(next_start_error("it has no CPU hot-plug slots")),
         };
         let hotplug = async { set_processor_count(&mut self.connect_qmp(id).await?, count).await };
-        hotplug.await.map_err(|error: BoxError| next_start_error(&chain(&*error)))?;
-        if count > record.processors {
+        hotplug.await.map_err(|error: BoxError| next_start_error(&error_chain(&*error)))?;
+        if count > record.vcpu_count {
             // The change is retried, and may succeed once the guest has booted.
             self.online_processors(id, count)
                 .await
                 .map_err(|reason| deferred_error(reason, "soon, or at its next start"))?;
         }
         // Update the record last, so that a failed attempt is retried.
-        let record = VmRecord { processors: count, ..record };
+        let record = VmRecord { vcpu_count: count, ..record };
         record.write(&self.directory(id)).map_err(step_error(id, "write the record"))?;
         if count < desired_count { Err(next_start_error(&format!("it has slots for {count}"))) } else { Ok(()) }
     }

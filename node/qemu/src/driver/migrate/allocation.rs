@@ -81,7 +81,10 @@ impl QemuDriver {
         let available_bytes = || {
             host_info::meminfo("MemAvailable").map_or(u64::MAX, |free_bytes| free_bytes + host_info::zfs_cache_bytes())
         };
-        self.host.migration_allocations.reserve(Allocation { pid, size: record.memory }, available_bytes).map(Some)
+        self.host
+            .migration_allocations
+            .reserve(Allocation { pid, size: record.boot_memory_bytes }, available_bytes)
+            .map(Some)
     }
 }
 

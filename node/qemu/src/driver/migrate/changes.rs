@@ -31,10 +31,10 @@ const TARGET_ROOT_NODE: &str = "new-home";
 /// Name of the second node of the root disk.
 const SECOND_ROOT_NODE: &str = "old-home";
 
-/// Returns the read-only variant of a disk, from which its changes are copied. It is `Medium::Shared`, so that QEMU
+/// Returns the read-only variant of a disk, from which its changes are copied. It is `Medium::SharedDisk`, so that QEMU
 /// does not lock it.
 pub(super) fn read_only_twin(drive: &Drive) -> Drive {
-    Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
+    Drive { readonly: true, medium: Medium::SharedDisk, ..drive.clone() }
 }
 
 /// What the second node of a disk reads.

@@ -36,30 +36,30 @@ impl MemoryGrowth {
 }
 
 /// Explains why this host cannot resume a VM; `None` if it can. `source_description` describes the running VM, whose
-/// `board` is its machine type, and whose `processor` is `None` if it is emulated. `host_cpu` is `None` without KVM.
+/// `machine_type` is its machine type, and whose `processor` is `None` if it is emulated. `host_cpu` is `None` without KVM.
 pub(super) fn resume_obstacle(
     source_description: &Description,
     local_description: &Description,
     host_cpu: Option<&HostCpu>,
 ) -> Option<String> {
-    let version_parts = source_description.board.trim_start_matches("pc-q35-").split_once('.');
+    let version_parts = source_description.machine_type.trim_start_matches("pc-q35-").split_once('.');
     let machine_version =
         version_parts.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
-    if machine_version.is_none_or(|machine_version| machine_version > local_description.qemu) {
-        let (major, minor) = local_description.qemu;
-        let machine_type = &source_description.board;
+    if machine_version.is_none_or(|machine_version| machine_version > local_description.qemu_version) {
+        let (major, minor) = local_description.qemu_version;
+        let machine_type = &source_description.machine_type;
         return Some(format!("its QEMU {major}.{minor} does not know the machine type {machine_type}: upgrade it"));
     }
-    if source_description.vsock != local_description.vsock {
-        return Some(vsock_mismatch_message(&source_description.vsock, &local_description.vsock));
+    if source_description.vsock_provider != local_description.vsock_provider {
+        return Some(vsock_mismatch_message(&source_description.vsock_provider, &local_description.vsock_provider));
     }
     match (&source_description.processor, host_cpu) {
-        (Some(vm_processor), Some(host_cpu)) => match &source_description.vm.cpu {
+        (Some(vm_processor), Some(host_cpu)) => match &source_description.vm_record.cpu {
             Some(cpu) => cpu.incompatibility_with(&host_cpu.model),
             None => vm_processor.describe_missing_flags(&host_cpu.processor, &host_cpu.known_feature_names),
         },
-        (None, None) if source_description.qemu != local_description.qemu => {
-            let (major, minor) = source_description.qemu;
+        (None, None) if source_description.qemu_version != local_description.qemu_version => {
+            let (major, minor) = source_description.qemu_version;
             Some(format!("the VM is emulated, which needs the same QEMU on both members ({major}.{minor})"))
         }
         (None, None) => None,
@@ -114,7 +114,13 @@ mod tests {
             let cpu = Some(processor.to_cpu_model(features.iter().map(|name| (*name).to_owned()).collect()));
             let board = "pc-q35-9.1".into();
             let vm = VmRecord { cpu, ..VmRecord::default() };
-            Description { board, qemu: (9, 1), processor: Some(processor), vsock: KERNEL_VSOCK.into(), vm }
+            Description {
+                machine_type: board,
+                qemu_version: (9, 1),
+                processor: Some(processor),
+                vsock_provider: KERNEL_VSOCK.into(),
+                vm_record: vm,
+            }
         };
         let older = described("sse", &[]);
         assert_eq!(resume_obstacle(&described("sse avx", &["sse"]), &older), None);
@@ -126,21 +132,24 @@ mod tests {
     fn a_vm_goes_on_only_where_it_finds_the_same() {
         let vm = VmRecord::default();
         let there = Description {
-            board: "pc-q35-9.1".into(),
-            qemu: (9, 1),
+            machine_type: "pc-q35-9.1".into(),
+            qemu_version: (9, 1),
             processor: Some(processor("AMD", "sse avx", 43)),
-            vsock: "kernel".into(),
-            vm,
+            vsock_provider: "kernel".into(),
+            vm_record: vm,
         };
         assert_eq!(resume_obstacle(&there, &there), None);
-        let newer =
-            Description { qemu: (10, 0), processor: Some(processor("AMD", "avx sse avx2", 48)), ..there.clone() };
+        let newer = Description {
+            qemu_version: (10, 0),
+            processor: Some(processor("AMD", "avx sse avx2", 48)),
+            ..there.clone()
+        };
         assert_eq!(resume_obstacle(&there, &newer), None);
         let emulated = Description { processor: None, ..there.clone() };
         let emulated_again = Description { processor: None, ..newer.clone() };
         for (here, why) in [
-            (Description { qemu: (8, 2), ..there.clone() }, "does not know the machine type pc-q35-9.1"),
-            (Description { vsock: "none".into(), ..there.clone() }, "vsock"),
+            (Description { qemu_version: (8, 2), ..there.clone() }, "does not know the machine type pc-q35-9.1"),
+            (Description { vsock_provider: "none".into(), ..there.clone() }, "vsock"),
             (Description { processor: Some(processor("AMD", "sse", 43)), ..there.clone() }, "does not support avx"),
             (
                 Description { processor: Some(processor("AMD", "sse avx", 39)), ..there.clone() },

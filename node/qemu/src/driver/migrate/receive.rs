@@ -10,7 +10,7 @@ use std::time::Duration;
 use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec, MigrationStreams};
 use basalt_model::InstanceId;
-use basalt_runtime::{chain, fs, ignore_missing, spawn, spawn_blocking};
+use basalt_runtime::{error_chain, fs, ignore_missing, spawn, spawn_blocking};
 use basalt_vm::launch::{command_error, log_tail};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
@@ -23,7 +23,7 @@ use super::{
     progress_unless_in_state, split_connections,
 };
 use crate::driver::{QemuDriver, qmp_error};
-use crate::hardware::{Device, Devices, Drive, Interface, engine_user, name_in_guest};
+use crate::hardware::{Device, Devices, Drive, Interface, engine_uid, name_in_guest};
 use crate::qmp::{
     BlockExportAdd, Getfd, MigrateIncoming, MigrateSetParameters, NbdServerStart, NbdServerStop, Qmp, QmpError,
     QueryMigrate, QueryStatus, RunState,
@@ -73,9 +73,9 @@ impl QemuDriver {
         guest: &GuestSpec,
         source_description: &Description,
     ) -> Result<(), Error> {
-        let source_devices = source_description.vm.devices.as_ref();
+        let source_devices = source_description.vm_record.devices.as_ref();
         let source_devices = source_devices.ok_or_else(|| Error::Unsupported("the VM's devices are unknown".into()))?;
-        let configured_devices = Device::list_for_guest(guest, source_devices.revision)
+        let configured_devices = Device::list_for_guest(guest, source_devices.hardware_revision)
             .map(|(_, device)| device)
             .collect::<Result<Vec<_>, _>>()?;
         let devices = Devices::arrange_like_source(source_devices, configured_devices)?;
@@ -118,7 +118,7 @@ impl QemuDriver {
         };
         let listener = listen().map_err(step_error(id, "connect its disk"))?;
         let (memory_connections, disks) = split_connections(connections);
-        let relay_result = memory_connections.start_incoming_relay(self.directory(id).path(), engine_user(id));
+        let relay_result = memory_connections.start_incoming_relay(self.directory(id).path(), engine_uid(id));
         let (endpoint, memory_relay) = relay_result.map_err(step_error(id, "connect its memory"))?;
         let devices: Vec<&String> = disks.iter().map(|(device, _)| device).collect();
         let setup = async {
@@ -151,10 +151,12 @@ impl QemuDriver {
                 // With multifd, QEMU does not notice the loss of a connection that never reached it.
                 Ok(Ok(Some(migration))) if has_relay_ended && migration.status.as_deref() != Some("active") => {
                     let detail = "the connection to the source has ended".to_owned();
-                    return Err(Error::Step { id, doing: "receive its memory", detail, source: None });
+                    return Err(Error::StepFailed { id, action: "receive its memory", detail, source: None });
                 }
                 Ok(Ok(Some(_))) => drop(timeout(PROGRESS_INTERVAL, event).await),
-                Ok(Err(detail)) => return Err(Error::Step { id, doing: "receive its memory", detail, source: None }),
+                Ok(Err(detail)) => {
+                    return Err(Error::StepFailed { id, action: "receive its memory", detail, source: None });
+                }
                 // QEMU exits if the migration stream is invalid.
                 Err(error) => return Err(self.receive_error(id, error)),
             }
@@ -176,7 +178,7 @@ impl QemuDriver {
             RunState::Paused => self.flush_disks(id).await,
             state => {
                 let detail = format!("the migration stream is incomplete ({state:?})");
-                Err(Error::Step { id, doing: "receive its memory", detail, source: None })
+                Err(Error::StepFailed { id, action: "receive its memory", detail, source: None })
             }
         }
     }
@@ -192,8 +194,8 @@ impl QemuDriver {
 
     fn receive_error(&self, id: InstanceId, error: QmpError) -> Error {
         let log = log_tail(&self.directory(id).file("qemu.log"));
-        let detail = if log.is_empty() { chain(&error) } else { log };
-        Error::Step { id, doing: "receive its memory", detail, source: Some(Box::new(error)) }
+        let detail = if log.is_empty() { error_chain(&error) } else { log };
+        Error::StepFailed { id, action: "receive its memory", detail, source: Some(Box::new(error)) }
     }
 
     /// Flushes the VM's writable disks to the host's storage: the source soon deletes its copies.

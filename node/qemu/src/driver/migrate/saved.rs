@@ -21,7 +21,7 @@ use async_trait::async_trait;
 use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec, State, Stateful};
 use basalt_model::InstanceId;
-use basalt_runtime::{chain, spawn_blocking};
+use basalt_runtime::{error_chain, spawn_blocking};
 use basalt_vm::launch::log_tail;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -50,7 +50,7 @@ struct Header {
     /// Identifies this saved memory.
     name: Uuid,
     #[serde(rename = "machine")]
-    vm: Description,
+    vm_description: Description,
 }
 
 /// Reads the header of the saved memory file in `directory`, if the file exists.
@@ -93,15 +93,15 @@ impl QemuDriver {
             return Err(cannot_save_error("it is paused: resume it first".into()));
         }
         let description = self.describe_guest(id, "its memory cannot be saved").await?;
-        if let Some(disk) = description.vm.devices.as_ref().and_then(writable_non_root_disk) {
+        if let Some(disk) = description.vm_record.devices.as_ref().and_then(writable_non_root_disk) {
             return Err(cannot_save_error(format!(
                 "disk {disk} would no longer match it: make it read-only, or remove it"
             )));
         }
-        // `vm.state` is the VM's state directory, on its root volume.
-        let directory = description.vm.state.clone();
-        let header_line =
-            serde_json::to_string(&Header { name, vm: description }).map_err(|error| Error::Host(error.to_string()))?;
+        // `vm.state_directory` is the VM's state directory, on its root volume.
+        let directory = description.vm_record.state_directory.clone();
+        let header_line = serde_json::to_string(&Header { name, vm_description: description })
+            .map_err(|error| Error::Host(error.to_string()))?;
         let _allocation = self.reserve_memory(id).await?;
         let writer = MemoryWriter { id, directory: self.directory(id), process };
         // Stop the task that could plug a new vsock device into the guest.
@@ -122,8 +122,8 @@ impl QemuDriver {
     /// Deletes the saved memory of a VM that is about to run: it would not match its disk any more.
     pub(in crate::driver) async fn delete_saved_memory(&self, id: InstanceId) -> Result<(), Error> {
         let Ok(record) = self.host.read_vm_record(id) else { return Ok(()) };
-        if memory::exists(&record.state).map_err(step_error(id, DELETE_STEP))? {
-            remove_memory_file(record.state).await.map_err(step_error(id, DELETE_STEP))
+        if memory::exists(&record.state_directory).map_err(step_error(id, DELETE_STEP))? {
+            remove_memory_file(record.state_directory).await.map_err(step_error(id, DELETE_STEP))
         } else {
             Ok(())
         }
@@ -140,20 +140,23 @@ impl QemuDriver {
         let header = read_header(directory.clone())
             .await
             .map_err(|error| Error::Unsupported(refusal_message(error.to_string())))?;
-        let Some(Header { vm: description, .. }) = header else { return Ok(None) };
+        let Some(Header { vm_description: description, .. }) = header else { return Ok(None) };
         if let Some(reason) = self.find_resume_obstacle(&description).await? {
             // This is a host error, because another member may be able to resume the VM.
             return Err(Error::Host(refusal_message(reason)));
         }
-        let saved_devices =
-            description.vm.devices.as_ref().ok_or_else(|| Error::Unsupported(refusal_message("no devices".into())))?;
-        let configured_devices = Device::list_for_guest(guest, saved_devices.revision)
+        let saved_devices = description
+            .vm_record
+            .devices
+            .as_ref()
+            .ok_or_else(|| Error::Unsupported(refusal_message("no devices".into())))?;
+        let configured_devices = Device::list_for_guest(guest, saved_devices.hardware_revision)
             .map(|(_, device)| device)
             .collect::<Result<Vec<_>, _>>()?;
         let devices = Devices::arrange_as_saved(
             saved_devices,
             configured_devices,
-            root_volume_directory(&description.vm.state),
+            root_volume_directory(&description.vm_record.state_directory),
             root_volume_directory(&directory),
         );
         let devices = devices.map_err(|reason| Error::Unsupported(refusal_message(reason.to_string())))?;
@@ -179,7 +182,12 @@ impl QemuDriver {
             (Err(_), Err(error)) if !matches!(error.kind(), BrokenPipe | ConnectionReset) => error.to_string(),
             (Err(reason), _) => reason,
         };
-        Err(Error::Step { id, doing: LOAD_STEP, detail: format!("{reason}. {DISCARD_MEMORY_HINT}"), source: None })
+        Err(Error::StepFailed {
+            id,
+            action: LOAD_STEP,
+            detail: format!("{reason}. {DISCARD_MEMORY_HINT}"),
+            source: None,
+        })
     }
 
     async fn wait_until_loaded(&self, id: InstanceId) -> Result<(), String> {
@@ -195,7 +203,7 @@ impl QemuDriver {
                 // QEMU exits if the migration stream is invalid.
                 Err(error) => {
                     let log = log_tail(&self.directory(id).file("qemu.log"));
-                    return Err(if log.is_empty() { chain(&error) } else { log });
+                    return Err(if log.is_empty() { error_chain(&error) } else { log });
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;

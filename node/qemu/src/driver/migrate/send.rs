@@ -25,7 +25,7 @@ use super::{
 };
 use crate::driver::layers::switch_to_chain;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
-use crate::hardware::{REMOTE_NODE, engine_user, name_in_guest};
+use crate::hardware::{REMOTE_NODE, engine_uid, name_in_guest};
 use crate::qmp::{
     BlockDirtyBitmapRemove, ChardevRemove, Cont, Migrate, MigrateCancel, MigrateContinue, MigrateSetCapabilities,
     MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState, Stop,
@@ -84,7 +84,7 @@ impl QemuDriver {
         let devices = self.host.read_vm_record(id)?.devices;
         let (memory_connections, disks) = split_connections(connections);
         let relay_result = memory_connections
-            .start_outgoing_relay(&*self.host.runner, self.directory(id).path(), engine_user(id))
+            .start_outgoing_relay(&*self.host.runner, self.directory(id).path(), engine_uid(id))
             .await;
         let (memory_endpoint, memory_relay) = relay_result.map_err(step_error(id, "connect its memory"))?;
         let mut relays = vec![memory_relay];
@@ -108,7 +108,7 @@ impl QemuDriver {
                     let layer_switch =
                         async { switch_to_chain(&mut self.connect_qmp(id).await?, vm_drive, &chain).await };
                     layer_switch.await.map_err(std::io::Error::other).map_err(step_error(id, step))?;
-                    SecondNodeSource::Node(chain.top.top_name())
+                    SecondNodeSource::Node(chain.top.top_node_name())
                 }
             };
             relays.push(self.spawn_disk_relay(id, connection).map_err(step_error(id, step))?);
@@ -138,7 +138,7 @@ impl QemuDriver {
     /// Listens on the socket through which QEMU reaches a disk on the target, and relays that socket to `connection`.
     fn spawn_disk_relay(&self, id: InstanceId, mut connection: Box<dyn ByteStream>) -> std::io::Result<Task<()>> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
-        let listener = listen_for_qemu(&path, engine_user(id))?;
+        let listener = listen_for_qemu(&path, engine_uid(id))?;
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
         Ok(spawn("disk of a VM", async move {
@@ -257,9 +257,9 @@ impl OutgoingMigration {
         let step = "send its memory";
         let query = async { self.connect_qmp().await?.run(&QueryMigrate {}).await };
         let migration = query.await.map_err(qmp_error(id, step))?;
-        progress_unless_in_state(migration, "pre-switchover").map_err(|detail| Error::Step {
+        progress_unless_in_state(migration, "pre-switchover").map_err(|detail| Error::StepFailed {
             id,
-            doing: step,
+            action: step,
             detail,
             source: None,
         })
@@ -273,7 +273,7 @@ impl Sending for OutgoingMigration {
         let step = "send the changes of its disk";
         for disk_copy in &self.disk_copies {
             let job_result = disk_copy.copy_dirty_blocks(rate_limit).await.map_err(qmp_error(id, step))?;
-            job_result.map_err(|detail| Error::Step { id, doing: step, detail, source: None })?;
+            job_result.map_err(|detail| Error::StepFailed { id, action: step, detail, source: None })?;
         }
         Ok(())
     }
@@ -347,7 +347,7 @@ impl Sending for OutgoingMigration {
             }
         };
         let migration_result: Result<(), String> = switchover.await.map_err(qmp_error(id, step))?;
-        migration_result.map_err(|detail| Error::Step { id, doing: step, detail, source: None })
+        migration_result.map_err(|detail| Error::StepFailed { id, action: step, detail, source: None })
     }
 }
 

@@ -15,7 +15,7 @@ use crate::qmp::{BlockResize, BlockSetIoThrottle, DeviceAdd, Qmp, QmpError, QomS
 pub(super) fn as_hot_plugged(device: &Device) -> Device {
     match device {
         Device::Drive(drive) => Device::Drive(Drive { limits: DiskLimits::default(), ..drive.clone() }),
-        Device::Interface(interface) => Device::Interface(Interface { more_queues: 0, ..interface.clone() }),
+        Device::Interface(interface) => Device::Interface(Interface { extra_queue_count: 0, ..interface.clone() }),
         Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => device.clone(),
     }
 }
@@ -23,7 +23,9 @@ pub(super) fn as_hot_plugged(device: &Device) -> Device {
 /// Limits a disk that a VM starts with. Does nothing for other devices.
 pub(in crate::driver) async fn apply_initial_limits(qmp: &mut Qmp, plugged: &PluggedDevice) -> Result<(), QmpError> {
     match &plugged.device {
-        Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, plugged.disk_qom_path(), drive.limits).await,
+        Device::Drive(drive) if !drive.limits.is_unlimited() => {
+            set_limits(qmp, plugged.disk_qom_path(), drive.limits).await
+        }
         Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => Ok(()),
     }
 }
@@ -35,7 +37,7 @@ pub(super) async fn add_frontend(qmp: &mut Qmp, plugged: &PluggedDevice, devices
         qmp.run(&DeviceAdd { device: device.clone() }).await?;
     }
     let mut device = plugged.frontend_arguments();
-    devices.set_queues(&mut device);
+    devices.apply_disk_queue_count(&mut device);
     qmp.run(&DeviceAdd { device }).await?;
     if let Some((adapter, _)) = adapter {
         // Attach the adapter only now, so that the guest finds it with its disk.
@@ -50,7 +52,7 @@ async fn set_limits(qmp: &mut Qmp, qom_path: String, limits: DiskLimits) -> Resu
     let or_unlimited = |limit: Option<u64>| limit.unwrap_or_default();
     let limits = json!({
         "bps": 0, "bps_rd": or_unlimited(limits.read_bytes), "bps_wr": or_unlimited(limits.written_bytes),
-        "iops": 0, "iops_rd": or_unlimited(limits.reads), "iops_wr": or_unlimited(limits.writes),
+        "iops": 0, "iops_rd": or_unlimited(limits.read_requests), "iops_wr": or_unlimited(limits.write_requests),
     });
     qmp.run(&BlockSetIoThrottle { id: qom_path, limits }).await.map(drop)
 }

@@ -113,7 +113,17 @@ impl Bed {
         let readonly = false;
         let block = false;
         let direct = false;
-        Device::Drive(Drive { name, path, readonly, block, direct, size: 1 << 20, medium, limits, io })
+        Device::Drive(Drive {
+            name,
+            path,
+            readonly,
+            is_block_device: block,
+            uses_direct_io: direct,
+            size: 1 << 20,
+            medium,
+            limits,
+            io,
+        })
     }
 
     /// The devices in the VM's record.
@@ -146,14 +156,14 @@ impl Bed {
             let owner = ClaimingVm {
                 id: InstanceId(uuid::Uuid::from_u128(77)),
                 name: "v1".into(),
-                user: 77,
-                functions: BTreeSet::new(),
+                qemu_uid: 77,
+                pci_functions: BTreeSet::new(),
             };
             let mut slots = DeviceChanger {
                 runner,
                 directory,
                 cgroup_procs_files: Vec::new(),
-                owner,
+                claiming_vm: owner,
                 qmp,
                 release_deadline: deadline,
                 record,
@@ -162,7 +172,8 @@ impl Bed {
             let mut reported = Vec::new();
             for wanted in changes {
                 let failures = slots.apply_changes(wanted, &unknown.iter().copied().collect()).await.unwrap();
-                reported = failures.into_iter().map(|(name, why)| format!("device {name}: {}", chain(&*why))).collect();
+                reported =
+                    failures.into_iter().map(|(name, why)| format!("device {name}: {}", error_chain(&*why))).collect();
             }
             if reported.is_empty() { Ok(()) } else { Err(reported.join("; ")) }
         };
@@ -175,14 +186,14 @@ impl Bed {
 fn interface(name: &str, mac: &str) -> Device {
     Device::Interface(Interface {
         name: name.into(),
-        host_name: format!("no-{name}"),
+        host_interface_name: format!("no-{name}"),
         mac: mac.parse().unwrap(),
         mtu: None,
         vlans: basalt_model::device::Vlans::default(),
         bridge: None,
-        registration: Vec::new(),
+        switch_registration_commands: Vec::new(),
         bus: NicBus::Virtio,
-        more_queues: 0,
+        extra_queue_count: 0,
     })
 }
 
@@ -352,7 +363,7 @@ async fn a_disk_that_stays_gets_new_limits() {
     };
     let devices = Devices::at_start(vec![Device::Drive(root.clone())]);
     let fake = Fake::with(&devices);
-    let limits = DiskLimits { reads: Some(500), ..DiskLimits::default() };
+    let limits = DiskLimits { read_requests: Some(500), ..DiskLimits::default() };
     let slow = [root, data].map(|drive| Device::Drive(Drive { limits, ..drive }));
     bed.change(&fake, devices, &[&slow, &slow]).await.unwrap();
     let fake = fake.lock();
@@ -370,7 +381,7 @@ async fn a_disk_on_usb_has_an_adapter_of_its_own() {
     let devices = Devices::at_start(vec![root.clone()]);
     let fake = Fake::with(&devices);
     let io = DiskIo { bus: DiskBus::Usb, ..DiskIo::default() };
-    let limits = DiskLimits { reads: Some(500), ..DiskLimits::default() };
+    let limits = DiskLimits { read_requests: Some(500), ..DiskLimits::default() };
     let usb = Device::Drive(Drive { io, limits, ..data.clone() });
     bed.change(&fake, devices.clone(), &[&[root.clone(), usb.clone()]]).await.unwrap();
     assert_eq!(fake.lock().devices, set(&["dev-incus_data", "dev-incus_root", "usb-incus_data"]));
@@ -392,7 +403,7 @@ async fn limits_are_written_down_once_they_hold() {
     let Device::Drive(data) = bed.drive("data", "b") else { panic!("it is a disk") };
     let devices = Devices::at_start(vec![root.clone()]);
     let fake = Fake::with(&devices);
-    let limits = DiskLimits { reads: Some(500), ..DiskLimits::default() };
+    let limits = DiskLimits { read_requests: Some(500), ..DiskLimits::default() };
     let wanted = [root, Device::Drive(Drive { limits, ..data.clone() })];
     fake.lock().refuses = Some("\"iops_rd\":500");
     let error = bed.change(&fake, devices.clone(), &[&wanted]).await.unwrap_err();

@@ -53,7 +53,7 @@ fn a_vm_that_boots_on_a_newer_member_can_move_to_an_older_one() {
     assert_eq!(all.incompatibility_with(&new.model), None);
     assert!(all.features.contains(PMU) && all.incompatibility_with(&old.model).is_some());
 
-    let vm = with(Baseline { common: Some(old.model.clone()), ..Baseline::default() });
+    let vm = with(Baseline { common_cpu: Some(old.model.clone()), ..Baseline::default() });
     let (own, cpu) = boot(&new, &new.processor, &vm);
     assert_eq!(
         (names(&cpu).as_str(), cpu.address_bits, cpu.incompatibility_with(&old.model)),
@@ -72,7 +72,7 @@ fn a_vm_gains_features_only_on_its_own_model() {
     let new = new();
     let (own, _) = boot(&old, &old.processor, &Vm::default());
     assert_eq!(names(&boot(&new, &own, &Vm::default()).1), "aes kvmclock md-clear");
-    let nested = boot(&new, &own, &Vm { nested: true, ..Vm::default() }).1;
+    let nested = boot(&new, &own, &Vm { needs_nested_virtualization: true, ..Vm::default() }).1;
     assert!(nested.features.contains("svm") && !nested.features.contains("avx512f"));
     let updated = host(1, 43, "aes svm", "aes kvmclock perfctr-core verw-clear");
     assert_eq!(names(&boot(&updated, &own, &Vm::default()).1), "aes kvmclock perfctr-core pmu verw-clear");
@@ -83,7 +83,7 @@ fn a_vm_gains_features_only_on_its_own_model() {
 #[test]
 fn windows_gets_enlightenments_that_can_be_migrated() {
     let host = old();
-    let (_, cpu) = boot(&host, &host.processor, &Vm { windows: true, ..Vm::default() });
+    let (_, cpu) = boot(&host, &host.processor, &Vm { is_windows: true, ..Vm::default() });
     assert_eq!(names(&cpu), "aes hv-relaxed hv-time kvmclock perfctr-core pmu");
 }
 
@@ -110,7 +110,7 @@ async fn created(qemu: CpuModelExpander<'_>, cpu: &str, names: &BTreeSet<String>
         .args(["-S", "-nodefaults", "-display", "none", "-machine", "q35", "-m", "16", "-qmp", "stdio"])
         .args(["-accel", qemu.accelerator, "-cpu", cpu])
         .stdin(commands.join("\n") + "\n");
-    let output = HostRunner.run(invocation).await.map_err(|error| error.stderr().to_owned())?.text();
+    let output = HostRunner.run(invocation).await.map_err(|error| error.stderr().to_owned())?.stdout_text();
     let answers = output.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     Ok(answers.filter(|answer| answer["return"] == true).map(|answer| answer["id"].as_str().unwrap().into()).collect())
 }

@@ -6,10 +6,10 @@ use super::*;
 fn what_users_ask_for_is_on_the_board() {
     let mut guest = guest();
     let plain = text(&guest, &Vsock::Absent);
-    guest.limits.memory = Some((512 << 20) + (3 << 20));
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
-    (vm.huge_pages, vm.windows) = (true, true);
-    vm.smbios.insert("io.systemd.credential:motd".into(), "a,b".into());
+    guest.limits.memory_bytes = Some((512 << 20) + (3 << 20));
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
+    (vm.huge_pages, vm.is_windows) = (true, true);
+    vm.smbios_oem_strings.insert("io.systemd.credential:motd".into(), "a,b".into());
     let all = text(&guest, &Vsock::Absent);
     assert!(with(&all, "memfd").contains(r#""hugetlb":true"#) && all.contains(&"514M".to_owned()));
     assert!(all.contains(&"type=11,value=io.systemd.credential:motd=a,,b".to_owned()));
@@ -25,10 +25,10 @@ fn a_bios_finds_the_disks() {
         serde_json::from_str::<serde_json::Value>(&device).unwrap()["bus"].clone()
     };
     assert_eq!(bus(&guest), "port1");
-    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
     vm.firmware = FirmwareKind::Bios;
     assert_eq!(bus(&guest), "pcie.0");
-    let Guest::Vm(vm) = &guest.guest else { panic!("it is one") };
+    let Guest::Vm(vm) = &guest.kind_settings else { panic!("it is one") };
     assert_eq!(choose_firmware(vm, None).unwrap(), None);
 }
 
@@ -36,7 +36,7 @@ fn a_bios_finds_the_disks() {
 fn a_tpm_comes_and_goes_only_at_a_start() {
     let [name, other] = ["secrets", "renamed"].map(str::to_owned);
     let without = Devices::at_start(Vec::new());
-    let with = Devices { tpm: Some(name.clone()), watchdog: true, ..without.clone() };
+    let with = Devices { tpm_device: Some(name.clone()), watchdog: true, ..without.clone() };
     let waits = |devices: &Devices, wanted| devices.deferred_tpm_change(wanted).unwrap_or_default();
     assert_eq!(waits(&without, Some(&name)), "device secrets: the VM gets its TPM at its next start");
     assert_eq!(waits(&with, None), "device secrets: the VM loses its TPM at its next start");
@@ -48,7 +48,7 @@ fn a_tpm_comes_and_goes_only_at_a_start() {
 
 #[test]
 fn extras_have_slots_of_their_own() {
-    let devices = Devices { tpm: Some("secrets".into()), watchdog: true, ..Devices::at_start(Vec::new()) };
+    let devices = Devices { tpm_device: Some("secrets".into()), watchdog: true, ..Devices::at_start(Vec::new()) };
     let mut out = Arguments::default();
     add_tpm_and_watchdog(&mut out, &setup(&Vsock::Absent, &devices));
     assert_eq!(with(&out.0, "/tpm/"), "socket,id=tpm,path=/s/qemu/1/tpm/control");

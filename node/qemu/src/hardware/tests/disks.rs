@@ -6,7 +6,7 @@ use super::*;
 
 /// An interface with this name.
 fn interface(name: &str) -> Device {
-    Device::Interface(Interface::from_nic(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap())
+    Device::Interface(Interface::from_nic(&Nic { device: name.into(), ..nic(Attachment::KernelSwitch) }).unwrap())
 }
 
 /// What the release before revisions wrote, of a VM with a CD in a file, and what QEMU gets for it ever since.
@@ -20,8 +20,9 @@ fn a_vm_from_before_revisions_stays_as_it_is() {
     let before: HardwareRecord = serde_json::from_str(record).unwrap();
     let image = Disk { device: "setup".into(), source, ..Disk::default() };
     let setup = |revision| Device::Drive(Drive::from_disk(&image, revision).unwrap());
-    let all = vec![drive("root"), setup(before.places.revision), interface("eth0"), interface("eth1")];
-    let devices = Devices::arrange_for_boot(all, &before.places);
+    let all =
+        vec![drive("root"), setup(before.device_positions.hardware_revision), interface("eth0"), interface("eth1")];
+    let devices = Devices::arrange_for_boot(all, &before.device_positions);
     let disk = |name: &str, lun| {
         let id = format!("incus_{name}");
         let device = format!("dev-incus_{name}");
@@ -38,8 +39,8 @@ fn a_vm_from_before_revisions_stays_as_it_is() {
     };
     let seen = devices.plugged.iter().map(PluggedDevice::frontend_arguments).collect::<Vec<_>>();
     assert_eq!(seen, [disk("root", 1), disk("setup", 3), nic(4), nic(6)]);
-    assert_eq!((devices.ports, devices.positions()), (12, before.places));
-    let Device::Drive(cd) = setup(Devices::at_start(Vec::new()).revision) else { panic!("it is a disk") };
+    assert_eq!((devices.pcie_port_count, devices.positions()), (12, before.device_positions));
+    let Device::Drive(cd) = setup(Devices::at_start(Vec::new()).hardware_revision) else { panic!("it is a disk") };
     assert_eq!((cd.medium, cd.readonly), (Medium::Cd, true), "in a new VM");
 }
 
@@ -50,7 +51,7 @@ fn disks_are_on_the_bus_that_they_name() {
         other => other,
     };
     let found = |devices: &Devices| -> Vec<(String, usize)> {
-        devices.plugged.iter().map(|attached| (attached.device.name().to_owned(), attached.place)).collect()
+        devices.plugged.iter().map(|attached| (attached.device.name().to_owned(), attached.position)).collect()
     };
     let disks = vec![on("root", DiskBus::Nvme), on("a", DiskBus::VirtioBlk), on("b", DiskBus::Usb), drive("c")];
     let first = Devices::at_start([disks, vec![interface("eth0"), interface("eth1")]].concat());
@@ -85,9 +86,9 @@ fn the_host_keeps_what_a_cache_says() {
     let Device::Drive(fast) = drive("root") else { panic!("it is a disk") };
     let node = |cache| {
         let mut guest = guest();
-        let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+        let Guest::Vm(vm) = &mut guest.kind_settings else { panic!("it is one") };
         vm.disk_io.insert("root".into(), DiskIo { cache, ..DiskIo::default() });
-        let node = Drive { direct: true, ..fast.clone() }.with_vm_settings(vm).unwrap().block_node("/x");
+        let node = Drive { uses_direct_io: true, ..fast.clone() }.with_vm_settings(vm).unwrap().block_node("/x");
         (node["file"]["aio"].clone(), node["cache"].clone())
     };
     assert_eq!(node(DiskCache::None), (json!("native"), json!({ "direct": true, "no-flush": false })));

@@ -16,7 +16,7 @@ fn arguments_of(devices: &Devices, accelerator: Accelerator) -> Vec<String> {
 
 #[test]
 fn a_vm_starts_with_space_for_more() {
-    let all = arguments_with(Some(Headroom { processors: 4, memory: 3 << 30 }), Accelerator::Kvm);
+    let all = arguments_with(Some(Headroom { max_vcpu_count: 4, max_hotplug_bytes: 3 << 30 }), Accelerator::Kvm);
     assert!(all.contains(&"cpus=1,maxcpus=4,sockets=1,cores=4,threads=1".to_owned()), "{all:#?}");
     assert!(all.contains(&"1024M,maxmem=4096M".to_owned()), "{all:#?}");
     assert!(
@@ -27,14 +27,14 @@ fn a_vm_starts_with_space_for_more() {
     assert!(!all.iter().any(|word| word.contains("x-smi")));
     with(&all, "\"pvpanic\"");
 
-    let emulated = arguments_with(Some(Headroom { processors: 4, memory: 0 }), Accelerator::Tcg);
+    let emulated = arguments_with(Some(Headroom { max_vcpu_count: 4, max_hotplug_bytes: 0 }), Accelerator::Tcg);
     with(&emulated, "x-smi-cpu-hotplug=off");
     assert!(!emulated.iter().any(|word| word.contains("virtio-mem")));
 }
 
 #[test]
 fn the_host_merges_only_memory_that_is_not_shared() {
-    let headroom = Some(Headroom { processors: 1, memory: 1 << 30 });
+    let headroom = Some(Headroom { max_vcpu_count: 1, max_hotplug_bytes: 1 << 30 });
     let merges = Devices { headroom, merges_memory: true, ..Devices::at_start(Vec::new()) };
     let all = arguments_of(&merges, Accelerator::Kvm);
     let backends: Vec<&String> = all.iter().filter(|word| word.contains("memory-backend-")).collect();
@@ -44,7 +44,7 @@ fn the_host_merges_only_memory_that_is_not_shared() {
 
 #[test]
 fn private_memory_is_not_merged_and_its_headroom_is_not_reserved() {
-    let headroom = Some(Headroom { processors: 1, memory: 1 << 30 });
+    let headroom = Some(Headroom { max_vcpu_count: 1, max_hotplug_bytes: 1 << 30 });
     for merges_memory in [false, true] {
         let private_memory = !merges_memory;
         let devices = Devices { headroom, merges_memory, private_memory, ..Devices::at_start(Vec::new()) };
@@ -76,11 +76,11 @@ fn vms_of_earlier_releases_stay_as_they_are() {
 fn disks_keep_their_queues_when_processors_are_added() {
     let io = DiskIo { bus: DiskBus::VirtioBlk, ..DiskIo::default() };
     let Device::Drive(data) = drive("data") else { unreachable!("it is a disk") };
-    let started = Devices { queues: Some(1), ..Devices::at_start(vec![Device::Drive(Drive { io, ..data })]) };
+    let started = Devices { disk_queue_count: Some(1), ..Devices::at_start(vec![Device::Drive(Drive { io, ..data })]) };
     let mut guest = guest();
     let vsock = Vsock::Absent;
-    let Guest::Vm(vm) = &mut guest.guest else { unreachable!("it is a VM") };
-    vm.processors = 2;
+    let Guest::Vm(vm) = &mut guest.kind_settings else { unreachable!("it is a VM") };
+    vm.vcpu_count = 2;
     let all = build_arguments(&guest, &setup(&vsock, &started)).unwrap();
     assert!(with(&all, "\"virtio-scsi-pci\"").contains("\"num_queues\":1"), "{all:#?}");
     assert!(with(&all, "\"virtio-blk-pci\"").contains("\"num-queues\":1"), "{all:#?}");
@@ -88,7 +88,7 @@ fn disks_keep_their_queues_when_processors_are_added() {
 
 #[test]
 fn a_vm_has_the_same_space_at_its_next_owner() {
-    let headroom = Some(Headroom { processors: 4, memory: 3 << 30 });
+    let headroom = Some(Headroom { max_vcpu_count: 4, max_hotplug_bytes: 3 << 30 });
     let there = Devices { headroom, ..Devices::at_start(Vec::new()) };
     assert_eq!(Devices::arrange_like_source(&there, Vec::new()).unwrap(), there);
 }

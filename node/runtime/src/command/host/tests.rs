@@ -9,7 +9,7 @@ fn sh(script: &str) -> Invocation {
 #[tokio::test]
 async fn gives_output_and_the_tail_of_stderr() {
     let done = HostRunner.run(sh("echo out; echo err >&2")).await.unwrap();
-    assert_eq!((done.text().as_str(), done.stderr_tail.as_str()), ("out\n", "err\n"));
+    assert_eq!((done.stdout_text().as_str(), done.stderr_tail.as_str()), ("out\n", "err\n"));
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn a_missing_program_is_named() {
 async fn the_deadline_ends_the_whole_group() {
     let before = Instant::now();
     let (script, file) = with_grandchild("deadline");
-    let error = HostRunner.run(script.deadline(Duration::from_secs(2))).await.unwrap_err();
+    let error = HostRunner.run(script.time_limit(Duration::from_secs(2))).await.unwrap_err();
     assert!(matches!(error, ExecError::Deadline { .. }), "{error:?}");
     assert!(before.elapsed() < Duration::from_secs(7));
     grandchild_dies(&file).await;
@@ -84,7 +84,7 @@ fn alive(pid: i32) -> bool {
 async fn a_daemon_that_keeps_the_pipe_does_not_hold_us() {
     let before = Instant::now();
     let done = HostRunner.run(sh("echo up; setsid sleep 8 &")).await.unwrap();
-    assert_eq!(done.text(), "up\n");
+    assert_eq!(done.stdout_text(), "up\n");
     assert!(before.elapsed() < Duration::from_secs(6));
 }
 

@@ -59,7 +59,7 @@ async fn calls_use_the_socket_and_both_certificates() {
     let keys = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
-    let client = Client::new(Transport::Socket(path), &keys).unwrap();
+    let client = Client::new(Transport::VmmSocket(path), &keys).unwrap();
 
     let answer = json!({"type": "sync", "error": "", "metadata": {"a": 1}});
     let (got, asked) = tokio::join!(client.get::<Value>("/1.0", DEADLINE), serve(&listener, &keys, &answer));
@@ -77,7 +77,7 @@ async fn an_agent_with_other_keys_is_refused() {
     let ours = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
-    let client = Client::new(Transport::Socket(path), &ours).unwrap();
+    let client = Client::new(Transport::VmmSocket(path), &ours).unwrap();
     let other = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.read_exact(&mut [0; 13]).await.unwrap();
@@ -94,7 +94,7 @@ async fn a_missing_agent_is_reported_at_once() {
     let directory = tempfile::tempdir().unwrap();
     let keys = keys();
     let path = directory.path().join("guest");
-    let client = Client::new(Transport::Socket(path.clone()), &keys).unwrap();
+    let client = Client::new(Transport::VmmSocket(path.clone()), &keys).unwrap();
     let absent = async || matches!(client.get::<Value>("/1.0", DEADLINE).await, Err(Error::Absent));
     assert!(absent().await, "there is no socket");
 
@@ -130,12 +130,12 @@ async fn takes_a_late_answer(transport: fn(PathBuf) -> Transport) -> bool {
 
 #[tokio::test]
 async fn vhost_device_vsock_can_deliver_a_late_answer() {
-    assert!(takes_a_late_answer(Transport::Program).await);
+    assert!(takes_a_late_answer(Transport::HelperSocket).await);
 }
 
 #[tokio::test]
 async fn no_connection_to_a_microvm_outlives_its_caller() {
-    assert!(!takes_a_late_answer(Transport::Socket).await);
+    assert!(!takes_a_late_answer(Transport::VmmSocket).await);
 }
 
 /// A real agent does this only if its timer expires during the upgrade of the last websocket.
@@ -145,7 +145,7 @@ async fn a_command_is_repeated_only_if_the_agent_has_not_started_it() {
     let keys = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
-    let client = Client::new(Transport::Socket(path), &keys).unwrap();
+    let client = Client::new(Transport::VmmSocket(path), &keys).unwrap();
     let attempt = async |end: Value| {
         let operation = json!({"id": "a", "metadata": {"fds": {"control": "c", "0": "t"}}});
         assert!(serve(&listener, &keys, &json!({"metadata": operation})).await.starts_with("POST /1.0/exec "));
@@ -175,7 +175,7 @@ async fn an_upgrade_may_be_repeated_if_the_agent_abandons_it_but_not_if_the_conn
     let keys = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
-    let client = Client::new(Transport::Socket(path), &keys).unwrap();
+    let client = Client::new(Transport::VmmSocket(path), &keys).unwrap();
     let receive_request = async || {
         let mut stream = accept(&listener, &keys).await;
         let mut request = Vec::new();
@@ -187,7 +187,7 @@ async fn an_upgrade_may_be_repeated_if_the_agent_abandons_it_but_not_if_the_conn
 
     let abandon = async { receive_request().await.shutdown().await.unwrap() };
     let (result, ()) = tokio::join!(client.websocket("/socket", DEADLINE), abandon);
-    assert!(matches!(result, Err(Error::Expired)), "{result:?}");
+    assert!(matches!(result, Err(Error::AttachTimedOut)), "{result:?}");
 
     let disconnect = async { drop(receive_request().await) };
     let (result, ()) = tokio::join!(client.websocket("/socket", DEADLINE), disconnect);

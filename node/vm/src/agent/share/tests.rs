@@ -33,8 +33,15 @@ fn a_share_is_written_once() {
     let at = directory.path().join("config");
     let rendered = BTreeMap::from([("hostname.tpl".to_owned(), b"c1\n".to_vec())]);
     let templates = Some(Templates { metadata: b"templates: {}", rendered: &rendered });
-    let share =
-        Share { program: &program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() };
+    let share = Share {
+        agent_program: &program,
+        keys: &keys,
+        templates,
+        mounts: &[],
+        interfaces: &[],
+        has_guest_api: true,
+        engine_uid_and_gid: me(),
+    };
     share.write(&at).unwrap();
     let first = files(&at);
     assert_eq!(std::fs::read(at.join("incus-agent")).unwrap(), b"agent");
@@ -54,7 +61,7 @@ fn a_share_is_written_once() {
     std::fs::rename(&program, directory.path().join("incus-agent")).unwrap();
     let program = directory.path().join("incus-agent");
     std::fs::write(&program, "newer").unwrap();
-    let share = Share { program: &program, templates: None, ..share };
+    let share = Share { agent_program: &program, templates: None, ..share };
     share.write(&at).unwrap();
     assert_eq!(std::fs::read(at.join("lxd-agent")).unwrap(), b"newer");
     assert!(std::fs::read_dir(at.join("files")).unwrap().next().is_none());
@@ -71,9 +78,17 @@ fn a_guest_that_reboots_keeps_its_files() {
                      /var/lib/cloud/seed/user-data: {template: seed.tpl}\n";
     let rendered = ["hostname.tpl", "seed.tpl"].map(|name| (name.to_owned(), b"c1\n".to_vec())).into();
     let templates = Some(Templates { metadata, rendered: &rendered });
-    Share { program: &program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() }
-        .write(&at)
-        .unwrap();
+    Share {
+        agent_program: &program,
+        keys: &keys,
+        templates,
+        mounts: &[],
+        interfaces: &[],
+        has_guest_api: true,
+        engine_uid_and_gid: me(),
+    }
+    .write(&at)
+    .unwrap();
     for began in [false, true] {
         mark_templates_written(&at, began).unwrap();
         let text = std::fs::read_to_string(at.join("files/metadata.yaml")).unwrap();
@@ -98,7 +113,15 @@ fn templates_stay_in_their_directory() {
         let rendered = BTreeMap::from([(bad.to_owned(), Vec::new())]);
         let templates = Some(Templates { metadata: b"", rendered: &rendered });
         let program = Path::new("/bin/true");
-        let share = Share { program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() };
-        assert!(matches!(share.write(directory.path()), Err(ShareError::Name(_))), "{bad:?}");
+        let share = Share {
+            agent_program: program,
+            keys: &keys,
+            templates,
+            mounts: &[],
+            interfaces: &[],
+            has_guest_api: true,
+            engine_uid_and_gid: me(),
+        };
+        assert!(matches!(share.write(directory.path()), Err(ShareError::InvalidTemplateName(_))), "{bad:?}");
     }
 }

@@ -113,12 +113,14 @@ fn a_disk_has_one_writer_and_none_if_it_is_read_only() {
 #[test]
 fn a_request_beyond_the_limits_waits_until_they_are_raised() {
     let (host, mut driver) = disk();
-    host.disk.update_limits_and_size(Limits { bytes: [None, Some(1)], requests: [None; 2] }).unwrap();
+    host.disk
+        .update_limits_and_size(Limits { bytes_per_second: [None, Some(1)], requests_per_second: [None; 2] })
+        .unwrap();
     assert_eq!([write(&mut driver, 0), write(&mut driver, 1)], [Some(vec![STATUS_OK]), None]);
-    assert_eq!(driver.work().unwrap().timeout, Some(Duration::from_secs(1)));
+    assert_eq!(driver.process_queues().unwrap().timeout, Some(Duration::from_secs(1)));
     host.disk.update_limits_and_size(Limits::default()).unwrap();
-    driver.work().unwrap();
-    assert_eq!(driver.finished(0), 2);
+    driver.process_queues().unwrap();
+    assert_eq!(driver.finished_count(0), 2);
 }
 
 #[test]

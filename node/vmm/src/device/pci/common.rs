@@ -36,13 +36,16 @@ pub(super) enum WriteEffect {
 pub(super) struct CommonConfig {
     /// The feature select registers: the 32-bit half of the device's features that is read, and the half of the
     /// driver's features that is written.
-    halves: [u32; 2],
-    features: u64,
+    #[serde(rename = "halves")]
+    feature_selectors: [u32; 2],
+    #[serde(rename = "features")]
+    driver_features: u64,
     config_vector: u16,
     status: u8,
     generation: u8,
     /// The index of the selected queue.
-    selected: u16,
+    #[serde(rename = "selected")]
+    selected_queue: u16,
     queues: Vec<QueueSetup>,
 }
 
@@ -54,7 +57,7 @@ impl CommonConfig {
 
     /// The features that the driver uses, once it is ready.
     pub(super) fn accepted_features(&self) -> Option<u64> {
-        (self.status & (DRIVER_OK | FEATURES_OK) == DRIVER_OK | FEATURES_OK).then_some(self.features)
+        (self.status & (DRIVER_OK | FEATURES_OK) == DRIVER_OK | FEATURES_OK).then_some(self.driver_features)
     }
 
     pub(super) fn queue_count(&self) -> usize {
@@ -78,16 +81,16 @@ impl CommonConfig {
     /// Returns the contents of all registers, in the layout of `virtio_pci_common_cfg`.
     pub(super) fn to_bytes(&self, offered_features: u64) -> Vec<u8> {
         let feature_word = |features: u64, half: u32| if half < 2 { (features >> (32 * half)) as u32 } else { 0 };
-        let [device_half, driver_half] = self.halves;
+        let [device_half, driver_half] = self.feature_selectors;
         let words = [
             device_half,
             feature_word(offered_features, device_half),
             driver_half,
-            feature_word(self.features, driver_half),
+            feature_word(self.driver_features, driver_half),
         ];
-        let queue = self.queues.get(usize::from(self.selected)).cloned().unwrap_or_default();
+        let queue = self.queues.get(usize::from(self.selected_queue)).cloned().unwrap_or_default();
         let status_and_generation = u16::from_le_bytes([self.status, self.generation]);
-        let device_fields = [self.config_vector, self.queues.len() as u16, status_and_generation, self.selected];
+        let device_fields = [self.config_vector, self.queues.len() as u16, status_and_generation, self.selected_queue];
         let shorts = device_fields.into_iter().chain([queue.size, queue.vector, queue.is_enabled.into(), 0]);
         words
             .into_iter()
@@ -100,20 +103,20 @@ impl CommonConfig {
     /// Handles the driver's write to the register at `offset` in `virtio_pci_common_cfg`.
     pub(super) fn write(&mut self, offset: u64, data: &[u8], offered_features: u64) -> Option<WriteEffect> {
         let value = little_endian_number(data);
-        let index = usize::from(self.selected);
+        let index = usize::from(self.selected_queue);
         match (offset, self.queues.get_mut(index)) {
-            (0x00, _) => self.halves[0] = value as u32,
-            (0x08, _) => self.halves[1] = value as u32,
-            (0x0c, _) if self.halves[1] < 2 && self.status & FEATURES_OK == 0 => {
-                let shift = 32 * self.halves[1];
-                self.features = self.features & !(0xffff_ffff << shift) | (value & 0xffff_ffff) << shift;
+            (0x00, _) => self.feature_selectors[0] = value as u32,
+            (0x08, _) => self.feature_selectors[1] = value as u32,
+            (0x0c, _) if self.feature_selectors[1] < 2 && self.status & FEATURES_OK == 0 => {
+                let shift = 32 * self.feature_selectors[1];
+                self.driver_features = self.driver_features & !(0xffff_ffff << shift) | (value & 0xffff_ffff) << shift;
             }
             (0x10, _) => self.config_vector = value as u16,
             (0x14, _) if value as u8 == 0 => return Some(WriteEffect::Reset),
             // The driver reads the status back to learn whether its features were accepted.
-            (0x14, _) if self.features & !offered_features != 0 => self.status = value as u8 & !FEATURES_OK,
+            (0x14, _) if self.driver_features & !offered_features != 0 => self.status = value as u8 & !FEATURES_OK,
             (0x14, _) => self.status = value as u8,
-            (0x16, _) => self.selected = value as u16,
+            (0x16, _) => self.selected_queue = value as u16,
             (0x1a, Some(queue)) => queue.vector = value as u16,
             (_, Some(queue)) if queue.is_enabled => {}
             (0x18, Some(queue)) => queue.size = value as u16,
@@ -151,7 +154,7 @@ impl CommonConfig {
         );
         let [desc_table, avail_ring, used_ring] =
             [0, 8, 16].map(|offset| little_endian_number(&addresses[offset..offset + 8]));
-        let event_idx_enabled = self.features & EVENT_INDEX != 0;
+        let event_idx_enabled = self.driver_features & EVENT_INDEX != 0;
         let state = QueueState {
             max_size,
             next_avail,

@@ -25,7 +25,8 @@ const HAS_CAPABILITIES: u32 = 1 << 20;
 pub(super) struct ConfigSpace {
     command: u16,
     /// Whether the guest has asked for the size of the BAR.
-    is_sizing: bool,
+    #[serde(rename = "is_sizing")]
+    is_sizing_bar: bool,
 }
 
 impl ConfigSpace {
@@ -36,7 +37,7 @@ impl ConfigSpace {
         words[1] = u32::from(self.command) | HAS_CAPABILITIES;
         words[2] = 1 | u32::from(kind.class) << 16;
         // `DEVICE_WINDOW` is the size of the BAR.
-        words[4] = if self.is_sizing { !(DEVICE_WINDOW - 1) } else { slot.bar_address() };
+        words[4] = if self.is_sizing_bar { !(DEVICE_WINDOW - 1) } else { slot.bar_address() };
         words[11] = VIRTIO_VENDOR_ID | 0x1100 << 16;
         words[13] = FIRST_CAPABILITY;
         // The virtio capabilities, of 20 bytes each. The last word is the notification multiplier, which is 0 because
@@ -55,8 +56,8 @@ impl ConfigSpace {
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> Option<u8> {
         match (offset, data) {
             (COMMAND_REGISTER, [low, high, ..]) => self.command = u16::from_le_bytes([*low, *high]),
-            (BAR_REGISTER, [_, _, 0xff, 0xff]) => self.is_sizing = true,
-            (BAR_REGISTER, _) => self.is_sizing = false,
+            (BAR_REGISTER, [_, _, 0xff, 0xff]) => self.is_sizing_bar = true,
+            (BAR_REGISTER, _) => self.is_sizing_bar = false,
             _ => {}
         }
         data.get((u64::from(MSIX_CAPABILITY) + 3).checked_sub(offset)? as usize).copied()

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::device::testing::{self, BUFFERS, Driver, Host, MEMORY, NEXT, QUEUE_SIZE, WRITE, structures};
+use crate::device::testing::{self, BUFFERS, Driver, Host, MEMORY, NEXT, QUEUE_SIZE, WRITE, queue_structure_addresses};
 
 const INDIRECT: u16 = 4;
 /// For each type of device, a queue that it always takes from.
@@ -15,7 +15,7 @@ fn reported(error: anyhow::Error) -> String {
 fn every_device_stops_its_guest_for_a_chain_that_is_invalid() {
     let host = Host::new().unwrap();
     for (kind, queue) in (0..).zip(QUEUES) {
-        let [table, available, used] = structures(queue);
+        let [table, available, used] = queue_structure_addresses(queue);
         for (chain, why) in [
             (vec![(BUFFERS, 64, NEXT, 0)], "loops"),
             (vec![(BUFFERS, 64, NEXT, 1), (BUFFERS, 64, NEXT, 0)], "loops"),
@@ -32,12 +32,15 @@ fn every_device_stops_its_guest_for_a_chain_that_is_invalid() {
         ] {
             let mut driver = Driver::new(host.device(kind).unwrap()).unwrap();
             driver.offer_raw(queue, &chain).unwrap();
-            let error = reported(driver.work().unwrap_err());
+            let error = reported(driver.process_queues().unwrap_err());
             assert!(error.starts_with("the guest was stopped at its ") && error.contains(why), "{chain:x?}: {error}");
         }
         let driver = Driver::new(host.device(kind).unwrap()).unwrap();
         driver.memory.write_obj(QUEUE_SIZE + 1, GuestAddress(available + 2)).unwrap();
-        assert!(reported(driver.work().unwrap_err()).contains("the queue is invalid"), "it has more than fit");
+        assert!(
+            reported(driver.process_queues().unwrap_err()).contains("the queue is invalid"),
+            "it has more than fit"
+        );
     }
 }
 
@@ -45,10 +48,11 @@ fn every_device_stops_its_guest_for_a_chain_that_is_invalid() {
 fn every_device_stops_its_guest_for_a_queue_that_is_invalid() {
     let host = Host::new().unwrap();
     for kind in 0..7 {
-        let mut driver = Driver::unready(host.device(kind).unwrap()).unwrap();
+        let mut driver = Driver::without_setup(host.device(kind).unwrap()).unwrap();
         for size in [0, 3, 512, u16::MAX] {
             assert!(
-                reported(driver.set_up(size, structures).unwrap_err()).contains("not a power of two up to"),
+                reported(driver.set_up(size, queue_structure_addresses).unwrap_err())
+                    .contains("not a power of two up to"),
                 "{size}"
             );
         }
@@ -64,11 +68,11 @@ fn buffers_may_overlap_each_other_and_an_interrupt_waits_while_it_is_masked() {
     let mut driver = Driver::new(Host::new().unwrap().device(6).unwrap()).unwrap();
     driver.function.write(0x200c, &[1]).unwrap();
     driver.offer_raw(0, &[(BUFFERS, 64, WRITE | NEXT, 1), (BUFFERS + 32, 64, WRITE, 0)]).unwrap();
-    driver.work().unwrap();
-    assert_eq!((driver.finished(0), driver.sent.0.lock().unwrap().len()), (1, 0));
+    driver.process_queues().unwrap();
+    assert_eq!((driver.finished_count(0), driver.sent_interrupts.0.lock().unwrap().len()), (1, 0));
     let driver = driver.moved_to(Host::new().unwrap().device(6).unwrap()).unwrap();
     driver.function.write(0x200c, &[0]).unwrap();
-    assert_eq!(*driver.sent.0.lock().unwrap(), [0]);
+    assert_eq!(*driver.sent_interrupts.0.lock().unwrap(), [0]);
 }
 
 #[test]
@@ -79,8 +83,8 @@ fn a_halted_device_leaves_the_memory_alone() {
     driver.function.halt();
     assert_eq!(driver.ask(0, &[], 32).unwrap(), None);
     driver.function.resume();
-    driver.work().unwrap();
-    assert_eq!(driver.finished(0), 3);
+    driver.process_queues().unwrap();
+    assert_eq!(driver.finished_count(0), 3);
 }
 
 #[test]

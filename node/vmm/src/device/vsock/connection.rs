@@ -32,7 +32,7 @@ pub(super) struct Connection {
     stream: UnixStream,
     input: InputState,
     /// The size of the guest's receive buffer, and the bytes that it has consumed (`buf_alloc` and `fwd_cnt`).
-    credit: (u32, u32),
+    guest_credit: (u32, u32),
     sent_bytes: u32,
     /// Data from the guest that the host has not read yet.
     output: VecDeque<u8>,
@@ -49,7 +49,7 @@ impl Connection {
         Connection {
             stream,
             input: InputState::Connecting,
-            credit: (0, 0),
+            guest_credit: (0, 0),
             sent_bytes: 0,
             output,
             forwarded_bytes: 0,
@@ -59,12 +59,12 @@ impl Connection {
     }
 
     pub(super) fn open(stream: UnixStream, request: &Header) -> Self {
-        Connection { input: InputState::Open, credit: request.credit, ..Connection::connecting(stream) }
+        Connection { input: InputState::Open, guest_credit: request.credit, ..Connection::connecting(stream) }
     }
 
     /// Handles a packet from the guest. Returns the response to send, if any.
     pub(super) fn handle_packet(&mut self, header: &Header, payload: &[u8]) -> Option<Operation> {
-        self.credit = header.credit;
+        self.guest_credit = header.credit;
         let has_space = self.output.len() + payload.len() <= WINDOW_BYTES as usize;
         match (header.operation?, self.input == InputState::Connecting) {
             (Operation::Response, true) => {
@@ -92,7 +92,7 @@ impl Connection {
 
     /// How many bytes the guest can receive now.
     fn available_credit(&self) -> usize {
-        let (buffer_bytes, consumed_bytes) = self.credit;
+        let (buffer_bytes, consumed_bytes) = self.guest_credit;
         let is_open = self.input == InputState::Open && self.shutdown_flags & RECEIVES_NO_MORE == 0;
         if is_open { buffer_bytes.saturating_sub(self.sent_bytes.wrapping_sub(consumed_bytes)) as usize } else { 0 }
     }

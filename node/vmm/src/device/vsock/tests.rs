@@ -32,7 +32,7 @@ fn read(client: &mut UnixStream) -> String {
 fn connected() -> (Host, Driver, UnixStream) {
     let host = Host::new().unwrap();
     let mut driver = Driver::new(host.vsock().unwrap()).unwrap();
-    let mut client = host.client(8443).unwrap();
+    let mut client = host.vsock_client(8443).unwrap();
     assert_eq!(receive(&mut driver).0, Operation::Request as u64);
     send(&mut driver, AGENT, Operation::Response, 4, 0, &[]);
     assert_eq!(read(&mut client), format!("OK {}\n", AGENT.host));
@@ -50,7 +50,7 @@ fn the_guest_gets_what_it_has_space_for_and_then_the_end() {
     send(&mut driver, AGENT, Operation::CreditUpdate, 4, 4, &[]);
     assert_eq!(receive(&mut driver).2, b"er");
     assert_eq!(receive(&mut driver), (Operation::Shutdown as u64, RECEIVES_NO_MORE | SENDS_NO_MORE, vec![]));
-    assert_eq!(driver.work().unwrap().poll_fds.len(), 1, "only the listener is left");
+    assert_eq!(driver.process_queues().unwrap().poll_fds.len(), 1, "only the listener is left");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn the_guest_reaches_only_ports_that_listen_and_cannot_lock_the_host_out() {
     assert!(!call(8446, 1));
     let held: Vec<_> = (0..).take_while(|port| call(8445, *port)).map(|_| listener.accept().unwrap()).collect();
     assert_eq!(held.len(), MAX_CONNECTIONS);
-    let _second = host.client(8443).unwrap();
+    let _second = host.vsock_client(8443).unwrap();
     assert_eq!(receive(&mut driver).0, Operation::Request as u64);
 }
 
@@ -85,7 +85,7 @@ fn connections_end_with_a_move_and_none_waits_for_a_driver() {
     let mut driver = driver.moved_to(host.vsock().unwrap()).unwrap();
     assert_eq!(receive(&mut driver).0, Operation::Reset as u64);
     driver.function.reset();
-    let mut client = host.client(8443).unwrap();
-    driver.work().unwrap();
+    let mut client = host.vsock_client(8443).unwrap();
+    driver.process_queues().unwrap();
     assert!(!client.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
 }

@@ -17,10 +17,10 @@ use crate::{ClusterState, NetworkKey, Rejected};
 const MAX_INTERFACES: usize = 32;
 
 /// Refuses new addresses for an instance that has too many interfaces on bridges that span the cluster. A port is an
-/// interface with its network and settings, and `filter.no_ipv4` means `ipv4.address=none`.
+/// interface with its network and settings, and `filter.is_ipv4_disabled` means `ipv4.address=none`.
 pub(super) fn check_interface_count(ports: &[port::Port<'_>]) -> Outcome {
-    let ports_with_ipv4 = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
-    if ports_with_ipv4().count() > MAX_INTERFACES && ports_with_ipv4().any(|port| port.address.is_none()) {
+    let ports_with_ipv4 = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.is_ipv4_disabled);
+    if ports_with_ipv4().count() > MAX_INTERFACES && ports_with_ipv4().any(|port| port.allocated_addresses.is_none()) {
         let why = format!("at most {MAX_INTERFACES} interfaces can be on bridges that span the cluster");
         return Err(invalid("devices", why));
     }
@@ -34,7 +34,9 @@ fn interfaces_without_ipv4<'a>(
 ) -> Vec<&'a mut (InterfaceKey, NicAddress)> {
     let pairs = interfaces.iter_mut().zip(ports);
     pairs
-        .filter_map(|(interface, port)| (interface.1.ipv4.is_none() && !port.filter.no_ipv4).then_some(interface))
+        .filter_map(|(interface, port)| {
+            (interface.1.ipv4.is_none() && !port.filter.is_ipv4_disabled).then_some(interface)
+        })
         .collect()
 }
 
@@ -77,7 +79,7 @@ pub(in crate::apply) fn reassign_addresses(
     id: &NetworkKey,
     leases: &[Allocation],
 ) -> Outcome {
-    let entries = state.addresses.iter().filter(|(_, address)| address.network == *id);
+    let entries = state.nic_addresses.iter().filter(|(_, address)| address.network == *id);
     let current_addresses: Vec<(InterfaceKey, Option<Ipv4Addr>)> =
         entries.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
     for (holder, _) in &current_addresses {
@@ -89,11 +91,11 @@ pub(in crate::apply) fn reassign_addresses(
     let ports = state.instances.values().flat_map(|instance| port::addressed_ports_of(state, instance));
     let mut ports: Vec<_> = ports.filter(|port| port.network.is_same_network(network)).collect();
     // If two members have leased the same address, a running guest has priority, and then the older instance.
-    ports.sort_by_key(|port| (!port.instance.may_run(), port.instance.created_at));
+    ports.sort_by_key(|port| (!port.instance.is_running_or_starting(), port.instance.created_at));
     let mut used_addresses: BTreeSet<IpAddr> = BTreeSet::new();
     let mut interfaces = Vec::new();
     for port in &ports {
-        let address = NicAddress { network: id.clone(), ipv4: port.fixed.0, ipv6: port.fixed.1 };
+        let address = NicAddress { network: id.clone(), ipv4: port.fixed_addresses.0, ipv6: port.fixed_addresses.1 };
         if let Some(ip) = address.addresses().find(|ip| !used_addresses.insert(*ip)) {
             let why =
                 format!("two interfaces have the fixed address {ip}: change that of instance {}", port.instance.name);
@@ -115,7 +117,7 @@ pub(in crate::apply) fn reassign_addresses(
 }
 
 /// Checks that no IPv4 address filter or access control list of an interface depends on an address that the network no
-/// longer assigns. Such an interface must set `ipv4.address`.
+/// longer assigns. Such an interface must set `ipv4.allocated_addresses`.
 pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -> Outcome {
     for instance in state.instances.values() {
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {
@@ -124,7 +126,9 @@ pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -
                     .network_of_nic(&instance.project, nic)
                     .is_some_and(|nic_network| nic_network.is_same_network(network))
             });
-            if interface.is_some_and(|nic| !nic.fixes_ipv4() && (nic.filter.ipv4 || nic.managed.has_acls())) {
+            if interface.is_some_and(|nic| {
+                !nic.has_ipv4_setting() && (nic.filter.filters_ipv4 || nic.managed_settings.has_acls())
+            }) {
                 let instance = &instance.name;
                 let key = nic::IPV4_ADDRESS.name();
                 let why =

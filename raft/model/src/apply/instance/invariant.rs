@@ -12,7 +12,7 @@ pub(super) fn check(state: &ClusterState, violations: &mut Vec<String>) {
         violations.push("the index by member does not match the instances".into());
     }
     for (id, instance) in state.instances.iter() {
-        if state.tombstones.contains_key(id) {
+        if state.instance_tombstones.contains_key(id) {
             violations.push(format!("instance {} is said to be gone", instance.name));
         }
         let key = (instance.project.clone(), instance.name.clone());
@@ -26,14 +26,14 @@ pub(super) fn check(state: &ClusterState, violations: &mut Vec<String>) {
                     violations.push(format!("instance {} lives on member {node}, which does not exist", instance.name));
                 }
                 if let Some(report) = &instance.report
-                    && (report.epoch > *epoch || report.request > instance.run.request)
+                    && (report.epoch > *epoch || report.request_number > instance.desired_run.request_number)
                 {
                     violations.push(format!("instance {} has a report from the future", instance.name));
                 }
             }
             Placement::Moving(current_move) => check_move(state, instance, current_move, violations),
             Placement::Unplaced { .. } => {
-                if instance.run.intent == Intent::Deleted {
+                if instance.desired_run.intent == Intent::Deleted {
                     violations.push(format!("instance {} has no home and waits for deletion", instance.name));
                 }
                 if instance.report.is_some() {
@@ -56,7 +56,7 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
     }
     // `Lost` is the stage of a failover, in which the guest was lost with its former owner.
     let is_lost = current_move.stage() == Some(LiveStage::Lost);
-    let is_guest_active = match instance.run.intent {
+    let is_guest_active = match instance.desired_run.intent {
         Intent::Running => true,
         Intent::Frozen => instance.spec.kind == Kind::VirtualMachine,
         Intent::Stopped | Intent::Deleted => false,
@@ -64,7 +64,7 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
     if current_move.live.is_some() && !is_lost && !is_guest_active {
         violations.push(format!("instance {name} is moved while it runs, and is not to run"));
     }
-    if instance.run.intent == Intent::Deleted || !instance.has_root_volume() {
+    if instance.desired_run.intent == Intent::Deleted || !instance.has_root_volume() {
         violations.push(format!("instance {name} is moved, and is deleted or has nothing to move"));
     }
 }

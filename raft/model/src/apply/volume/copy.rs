@@ -12,7 +12,7 @@ use crate::volume::{Content, CopyOf, CustomVolume, Origin, Stage, size};
 use crate::{ClusterState, Rejected, VolumeId};
 
 /// Checks that `volume` can get its content from the source of the copy, and that `snapshots` are those of the copy.
-/// `copy.point` is the snapshot whose content is copied, if it is not the current content.
+/// `copy.source_snapshot` is the snapshot whose content is copied, if it is not the current content.
 pub(super) fn check(
     state: &ClusterState,
     volume: &CustomVolume,
@@ -26,23 +26,24 @@ pub(super) fn check(
     if source.content != volume.content {
         return Err(invalid("content_type", format!("the source is of type {}", source.content.as_str())));
     }
-    for source_snapshot_id in copy.snapshots.iter().map(|(source_snapshot_id, _)| source_snapshot_id).chain(&copy.point)
+    for source_snapshot_id in
+        copy.snapshot_id_pairs.iter().map(|(source_snapshot_id, _)| source_snapshot_id).chain(&copy.source_snapshot)
     {
         if !state.volume_snapshots.get(&(source.id, *source_snapshot_id)).is_some_and(Snapshot::is_ready) {
             return Err(not_found("snapshot", source_snapshot_id));
         }
     }
-    let source_snapshot = copy.point.and_then(|id| state.volume_snapshots.get(&(source.id, id)));
+    let source_snapshot = copy.source_snapshot.and_then(|id| state.volume_snapshots.get(&(source.id, id)));
     let source_size = size(source.content, source_snapshot.map_or(&source.config, |snapshot| &snapshot.spec.config));
     if volume.content == Content::Block && volume.size() < source_size {
         return Err(invalid("config.size", format!("is smaller than the disk {} that is copied", source.name)));
     }
-    let planned_ids: BTreeSet<_> = copy.snapshots.iter().map(|(_, target_id)| target_id).collect();
+    let planned_ids: BTreeSet<_> = copy.snapshot_id_pairs.iter().map(|(_, target_id)| target_id).collect();
     let incoming_ids: BTreeSet<_> = snapshots.iter().map(|snapshot| &snapshot.id).collect();
-    if planned_ids != incoming_ids || planned_ids.len() != copy.snapshots.len() {
+    if planned_ids != incoming_ids || planned_ids.len() != copy.snapshot_id_pairs.len() {
         return Err(invalid("snapshots", "are not those that the copy has"));
     }
-    if copy.moves {
+    if copy.replaces_source {
         check_moves_all_snapshots(state, copy).and_then(|()| check_not_being_copied(state, source.id, None))
     } else {
         Ok(())
@@ -52,11 +53,14 @@ pub(super) fn check(
 /// Refuses a move that would leave a snapshot behind, because the source is deleted afterwards. The proposer may have
 /// read the state before a snapshot was requested, or while it was being taken.
 fn check_moves_all_snapshots(state: &ClusterState, copy: &CopyOf) -> Outcome {
-    if copy.point.is_some() {
+    if copy.source_snapshot.is_some() {
         return Err(invalid("source", "a snapshot can be copied, but not moved"));
     }
-    let moved_snapshots: BTreeSet<_> = copy.snapshots.iter().map(|(source_id, _)| *source_id).collect();
-    match state.snapshots_of_volume(copy.source).find(|s| s.holds_name() && !moved_snapshots.contains(&s.id)) {
+    let moved_snapshots: BTreeSet<_> = copy.snapshot_id_pairs.iter().map(|(source_id, _)| *source_id).collect();
+    match state
+        .snapshots_of_volume(copy.source)
+        .find(|s| s.is_ready_or_being_created() && !moved_snapshots.contains(&s.id))
+    {
         Some(omitted_snapshot) => {
             Err(Rejected::Busy(format!("snapshot {} would be lost: try again once it is taken", omitted_snapshot.name)))
         }
@@ -72,7 +76,7 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let volume = volume.clone();
     snapshot_stage::end_job(state, id, true);
     let Origin::Copy(copy) = &volume.origin else { return Ok(()) };
-    let source = state.volumes.get(&copy.source).filter(|source| copy.moves && source.is_ready()).cloned();
+    let source = state.volumes.get(&copy.source).filter(|source| copy.replaces_source && source.is_ready()).cloned();
     let Some(source) = source else { return Ok(()) };
     mark_for_deletion(state, source.id);
     // Later scheduled backups continue those of the source.

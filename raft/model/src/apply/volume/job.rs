@@ -31,7 +31,9 @@ pub(super) fn begin(
                 return Err(not_found("snapshot", snapshot_id));
             }
         }
-        Work::Refresh(source) if source.moves => return Err(invalid("source", "a refresh leaves its source as it is")),
+        Work::Refresh(source) if source.replaces_source => {
+            return Err(invalid("source", "a refresh leaves its source as it is"));
+        }
         Work::Refresh(source) => copy::check(state, &volume, source, snapshots)?,
         // A refresh from outside the cluster.
         Work::Receive => {}
@@ -40,7 +42,7 @@ pub(super) fn begin(
     snapshot_stage::mark_obsolete(&mut new_state, id, obsolete_snapshots);
     let incoming_snapshots = snapshot::incoming_snapshots(&new_state, id, snapshots)?;
     find_volume_mut(&mut new_state, id)?.job =
-        JobRecord { number: volume.job.number + 1, work: Some(work.clone()), failed: None };
+        JobRecord { number: volume.job.number + 1, work: Some(work.clone()), failure: None };
     snapshot::insert(&mut new_state, incoming_snapshots);
     *state = new_state;
     Ok(())
@@ -52,6 +54,6 @@ pub(super) fn end(state: &mut ClusterState, id: VolumeId, number: u64, failure: 
         return;
     };
     volume.job.work = None;
-    volume.job.failed = failure.cloned();
+    volume.job.failure = failure.cloned();
     snapshot_stage::end_job(state, id, failure.is_none());
 }

@@ -6,7 +6,7 @@ use crate::volume::{Report, Stage};
 use crate::{ClusterState, Epoch, Rejected, VolumeId, snapshot as stages};
 
 /// Accepts a report. A duplicate or late report changes nothing. `Ready`, `Failed` and `Gone` are about the creation
-/// and removal of the volume, `Ended` is about a job, and the others are about snapshots.
+/// and removal of the volume, `JobEnded` is about a job, and the others are about snapshots.
 pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, report: &Report) -> Outcome {
     if *report == Report::Gone && state.volume_tombstones.contains_key(&id) {
         return Ok(());
@@ -28,16 +28,16 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
             volume.stage = Stage::Failed { reason: reason.clone() };
         }
         Report::Ready | Report::Failed { .. } => {}
-        Report::Ended { job, failed: failure } => job::end(state, id, *job, failure.as_ref()),
+        Report::JobEnded { job_number: job, failure } => job::end(state, id, *job, failure.as_ref()),
         Report::Gone if volume.stage == Stage::Deleting => remove(state, id),
         Report::Gone => return Err(Rejected::Busy(format!("storage volume {} is not being deleted", volume.name))),
-        Report::Taken { snapshot, size } => {
+        Report::SnapshotTaken { snapshot, size } => {
             snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Ready, *size)
         }
-        Report::NotTaken { snapshot, reason } => {
+        Report::SnapshotFailed { snapshot, reason } => {
             snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
         }
-        Report::Removed(snapshot) => snapshot_stage::remove_deleted(state, (id, *snapshot)),
+        Report::SnapshotRemoved(snapshot) => snapshot_stage::remove_deleted(state, (id, *snapshot)),
     }
     Ok(())
 }

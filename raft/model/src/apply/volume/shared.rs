@@ -16,7 +16,7 @@ pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, ne
         return Err(Rejected::Stale(format!("storage volume {} is not shared under epoch {epoch}", volume.name)));
     }
     // An instance that uses the volume on its current holder, or is moving there, prevents the handover.
-    if let Some(instance) = state.user_on_holder(&volume) {
+    if let Some(instance) = state.user_pinning_shared_volume(&volume) {
         return Err(Rejected::Busy(format!("storage volume {} is used by instance {}", volume.name, instance.name)));
     }
     check_member_active(state, new_holder)?;
@@ -27,7 +27,7 @@ pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, ne
 pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
     let epoch = state.latest_epoch_of(volume).next();
     // A volume that is being deleted has released its name, so it has no entry in the index of names.
-    if volume.holds_name() {
+    if volume.is_not_being_deleted() {
         attached_move::change_owner(state, &[volume], owner, epoch);
     } else {
         state.volume_moves.remove(&volume.id);
@@ -43,7 +43,7 @@ pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, old
         while let Some((device, volume, node)) =
             state.instances.get(&id).and_then(|instance| find_volume_held_elsewhere(state, instance))
         {
-            if state.user_on_holder(&volume).is_some() {
+            if state.user_pinning_shared_volume(&volume).is_some() {
                 let holder = state.members.get(&volume.owner).map(|member| member.name.to_string()).unwrap_or_default();
                 let why = format!(
                     "storage volume {} is used on {holder}, and all its instances must be on one member",
@@ -84,7 +84,9 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
                 .push(format!("another member holds storage volume {} of instance {}", volume.name, instance.name));
         }
     }
-    for volume in state.volumes.values().filter(|volume| volume.holds_name() && state.is_shared_pool(&volume.pool)) {
+    for volume in
+        state.volumes.values().filter(|volume| volume.is_not_being_deleted() && state.is_shared_pool(&volume.pool))
+    {
         if state
             .volumes_named(&volume.pool, &volume.project, &volume.name)
             .any(|other| name_key(other) != name_key(volume))

@@ -57,9 +57,9 @@ pub(super) fn update(
         return Err(Rejected::Busy(format!("snapshot {} is not ready", old_snapshot.name)));
     }
     if old_snapshot.name != *name {
-        // If a refresh fails, the snapshots that it was going to remove (stage `Former`) need their names back. Custom
+        // If a refresh fails, the snapshots that it was going to remove (stage `Obsolete`) need their names back. Custom
         // volumes have such snapshots only from level 11.
-        if state.snapshots_of_volume(key.0).any(|snapshot| snapshot.stage == Stage::Former) {
+        if state.snapshots_of_volume(key.0).any(|snapshot| snapshot.stage == Stage::Obsolete) {
             return Err(Rejected::Busy("the storage volume is being refreshed".into()));
         }
         check_name_free(state, key.0, name)?;

@@ -83,7 +83,8 @@ pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, 
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
             let is_other_group = |moving_instance: &&Instance| {
-                moving_instance.id != instance.id && !moving_instance.pending.moves_with.contains(&instance.id)
+                moving_instance.id != instance.id
+                    && !moving_instance.pending.instances_moving_along.contains(&instance.id)
             };
             if let Some(moving_instance) = state.instance_moving_volume(volume.id).filter(is_other_group) {
                 let volume = &volume.name;
@@ -160,7 +161,7 @@ pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> O
         if let Placement::Moving(current_move) = &user.placement {
             return Err(current_move.busy_error(&user.name));
         }
-        if user.may_run() {
+        if user.is_running_or_starting() {
             let volume = &volume.name;
             let user = &user.name;
             return Err(Rejected::Busy(format!("storage volume {volume} is used by instance {user}: stop it first")));
@@ -217,7 +218,7 @@ pub(super) fn redirect_users(
             instance.generation = instance.generation.next();
         }
         drop(instance);
-        let snapshots: Vec<_> = state.snapshots_of(user.id).cloned().collect();
+        let snapshots: Vec<_> = state.snapshots_of_instance(user.id).cloned().collect();
         for mut snapshot in snapshots {
             if replace_volume_references(&mut snapshot.spec.devices, old_volume, new_volume) {
                 state.snapshots.insert((snapshot.instance(), snapshot.id), snapshot);
@@ -226,7 +227,7 @@ pub(super) fn redirect_users(
     }
     if !has_namesakes {
         // Rename the volume in saved configurations too, also in those of instances that no longer use it.
-        crate::apply::renamed::volume(state, old_volume, new_volume);
+        crate::apply::renamed::update_volume_references(state, old_volume, new_volume);
     }
     for id in affected_instances {
         state.instances.mark_changed(id);

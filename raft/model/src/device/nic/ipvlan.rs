@@ -11,9 +11,9 @@ use crate::device::{Properties, key_error};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ipvlan {
     /// The host interface that it is attached to.
-    pub link: String,
+    pub host_interface: String,
     /// Whether the member routes the instance's packets and answers for its addresses (`l3s`). If not, the instance is
-    /// on the network of `link` like a separate host (`l2`).
+    /// on the network of `host_interface` like a separate host (`l2`).
     pub is_routed: bool,
     pub ipv4_gateway: Gateway,
     pub ipv6_gateway: Gateway,
@@ -31,7 +31,7 @@ pub enum Gateway {
 impl Ipvlan {
     /// Parses an interface that is attached to the host interface `parent`.
     pub(super) fn parse(parent: String, device_config: &Properties) -> Result<Self, InvalidKey> {
-        let is_routed = nic::MODE.checked(device_config)? == "l3s";
+        let is_routed = nic::MODE.checked_value(device_config)? == "l3s";
         let link = super::vlans::host_link_name(parent, device_config)?;
         let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, device_config, is_routed)?;
         let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, device_config, is_routed)?;
@@ -43,14 +43,14 @@ impl Ipvlan {
                 return Err(key_error(key.name(), "needs an address of the instance, too"));
             }
         }
-        Ok(Ipvlan { link, is_routed, ipv4_gateway, ipv6_gateway })
+        Ok(Ipvlan { host_interface: link, is_routed, ipv4_gateway, ipv6_gateway })
     }
 }
 
 impl Gateway {
     /// Reads `key`. The member is a gateway only if it routes the packets of the interface.
     pub(super) fn parse(key: &Key<String>, device_config: &Properties, is_routed: bool) -> Result<Self, InvalidKey> {
-        let text = key.checked(device_config)?;
+        let text = key.checked_value(device_config)?;
         let has_key_family = |ip: IpAddr| ip.is_ipv4() == (key.name() == nic::IPV4_GATEWAY.name());
         match (text.as_str(), text.parse::<IpAddr>()) {
             ("none", _) => Ok(Gateway::None),
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn the_member_routes_unless_configured_otherwise() {
         let routed = Ipvlan {
-            link: "eth0".into(),
+            host_interface: "eth0".into(),
             is_routed: true,
             ipv4_gateway: Gateway::Member,
             ipv6_gateway: Gateway::Member,
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(read(&[]), Ok(routed.clone()));
         let second = Ipvlan { ipv4_gateway: Gateway::None, ..routed.clone() };
         assert_eq!(read(&[("ipv4.gateway", "none"), ("ipv4.address", "192.0.2.5")]), Ok(second));
-        let tagged = Ipvlan { link: "eth0.5".into(), ..routed.clone() };
+        let tagged = Ipvlan { host_interface: "eth0.5".into(), ..routed.clone() };
         assert_eq!(read(&[("vlan", "5")]), Ok(tagged));
         let none = Gateway::None;
         let own = Ipvlan { is_routed: false, ipv4_gateway: none, ipv6_gateway: none, ..routed };

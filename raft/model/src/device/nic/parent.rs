@@ -34,8 +34,8 @@ pub struct Routed {
     /// The host interface on which the member answers for the instance's addresses.
     pub parent: Option<String>,
     /// Whether the instance's default route uses this interface.
-    pub ipv4_gateway: bool,
-    pub ipv6_gateway: bool,
+    pub is_ipv4_default_route: bool,
+    pub is_ipv6_default_route: bool,
 }
 
 /// Keys of all interfaces.
@@ -71,8 +71,8 @@ const VLAN_KEYS: &[&str] = &[nic::VLAN.name(), nic::VLAN_TAGGED.name()];
 /// Only a container has a network namespace, in which the member sets up such interfaces.
 const NAMESPACE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Interfaces,
-    key: nic::NICTYPE.name(),
-    refusal: "must be bridged or p2p for a virtual machine",
+    config_key: nic::NICTYPE.name(),
+    advice: "must be bridged or p2p for a virtual machine",
 };
 
 impl Parent {
@@ -122,8 +122,8 @@ impl Parent {
             )?)),
             "routed" => Ok(Parent::Routed(Routed {
                 parent: nic::PARENT.text(device_config).map(validate_interface_name).transpose()?,
-                ipv4_gateway: Gateway::parse(&nic::IPV4_GATEWAY, device_config, true)? == Gateway::Member,
-                ipv6_gateway: Gateway::parse(&nic::IPV6_GATEWAY, device_config, true)? == Gateway::Member,
+                is_ipv4_default_route: Gateway::parse(&nic::IPV4_GATEWAY, device_config, true)? == Gateway::Member,
+                is_ipv6_default_route: Gateway::parse(&nic::IPV6_GATEWAY, device_config, true)? == Gateway::Member,
             })),
             other => {
                 let why = format!("{other:?} is not supported; use bridged, ipvlan, macvlan, p2p, physical or routed");
@@ -154,15 +154,15 @@ impl Parent {
             Parent::Network(network) => Reference::Network(network),
             Parent::Bridge(bridge) => Reference::Bridge(bridge),
             Parent::PointToPoint => Reference::Member,
-            // `link` includes the VLAN: a project that may use eth0 must not reach every VLAN on it.
-            Parent::Ipvlan(ipvlan) => Reference::Interface(&ipvlan.link),
+            // `host_interface` includes the VLAN: a project that may use eth0 must not reach every VLAN on it.
+            Parent::Ipvlan(ipvlan) => Reference::Interface(&ipvlan.host_interface),
             Parent::Macvlan(interface) | Parent::Physical(interface) => Reference::Interface(interface),
             Parent::Routed(Routed { parent, .. }) => parent.as_deref().map_or(Reference::Member, Reference::Interface),
         }
     }
 
     /// Returns the lowest feature level at which all members know such interfaces.
-    pub(crate) fn since(&self) -> u32 {
+    pub(crate) fn required_feature_level(&self) -> u32 {
         match self {
             Parent::Network(_) | Parent::Bridge(_) => 0,
             Parent::PointToPoint | Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) | Parent::Routed(_) => {
@@ -172,7 +172,7 @@ impl Parent {
     }
 
     /// Returns the engine ability that such interfaces require, if not all engines have it.
-    pub(super) fn requirement(&self) -> Option<&'static Requirement> {
+    pub(super) fn engine_requirement(&self) -> Option<&'static Requirement> {
         match self {
             Parent::Network(_) | Parent::Bridge(_) | Parent::PointToPoint => None,
             Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) | Parent::Routed(_) => {

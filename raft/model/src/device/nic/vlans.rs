@@ -23,13 +23,13 @@ pub struct Vlans {
 impl Vlans {
     /// Reads the VLANs of a device. `filter` says which source addresses the interface's packet filter checks.
     pub(super) fn parse(device_config: &Properties, filter: Filter) -> Result<Self, InvalidKey> {
-        let untagged = nic::VLAN.checked(device_config)?;
+        let untagged = nic::VLAN.checked_value(device_config)?;
         let tagged = nic::VLAN_TAGGED.text(device_config).map(parse_vlan_ids).transpose();
         let tagged = tagged.map_err(|why| key_error(nic::VLAN_TAGGED.name(), why))?.unwrap_or_default();
         if untagged.is_some_and(|vlan| tagged.contains(&vlan)) {
             return Err(key_error(nic::VLAN_TAGGED.name(), "holds the number in vlan, whose packets have no tag"));
         }
-        if !tagged.is_empty() && (filter.ipv4 || filter.ipv6) {
+        if !tagged.is_empty() && (filter.filters_ipv4 || filter.filters_ipv6) {
             return Err(key_error(
                 nic::VLAN_TAGGED.name(),
                 "does not work with filters of IP addresses, which drop all tags",
@@ -46,9 +46,10 @@ impl Vlans {
 
 /// Returns the host interface to attach to: `parent`, or its VLAN interface if `vlan` is set.
 pub(super) fn host_link_name(parent: String, device_config: &Properties) -> Result<String, InvalidKey> {
-    let Some(number) = nic::VLAN.checked(device_config)? else { return Ok(parent) };
+    let Some(number) = nic::VLAN.checked_value(device_config)? else { return Ok(parent) };
     let link = NetworkName::new(format!("{parent}.{number}"));
-    link.map(String::from).map_err(|e| key_error(nic::VLAN.name(), format!("the interface {} {}", e.given, e.why)))
+    link.map(String::from)
+        .map_err(|e| key_error(nic::VLAN.name(), format!("the interface {} {}", e.rejected_text, e.why)))
 }
 
 /// Parses VLANs such as `10,20-29`.
@@ -79,7 +80,7 @@ mod tests {
             assert_eq!(read(&[("vlan.tagged", bad)]).unwrap_err().key, "vlan.tagged", "{bad}");
         }
         assert_eq!(read(&[("vlan", "5"), ("vlan.tagged", "4-6")]).unwrap_err().key, "vlan.tagged");
-        let filter = Filter { ipv4: true, ..Filter::default() };
+        let filter = Filter { filters_ipv4: true, ..Filter::default() };
         assert!(Vlans::parse(&map(&[("vlan.tagged", "4")]), filter).is_err());
         assert!(Vlans::parse(&map(&[("vlan", "4")]), filter).is_ok());
     }

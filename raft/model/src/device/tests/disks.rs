@@ -26,7 +26,7 @@ fn only_directories_in_containers_have_mount_options() {
     for (pair, options) in [
         (("recursive", "false"), MountOptions { is_non_recursive: true, ..none.clone() }),
         (("raw.mount.options", "noexec"), MountOptions { flags: noexec, ..none.clone() }),
-        (("shift", "true"), MountOptions { shift: true, ..none.clone() }),
+        (("shift", "true"), MountOptions { is_id_mapped: true, ..none.clone() }),
         (("propagation", "private"), MountOptions { propagation: Some("private"), ..none.clone() }),
     ] {
         assert_eq!(read(pair), options);

@@ -4,7 +4,7 @@
 //!
 //! Only the addresses that a command changes are checked. Earlier releases accepted more, and a change of subnet can
 //! invalidate existing addresses; neither may block other changes to an instance or its profiles. IP addresses on
-//! logical networks are in `ClusterState::addresses`.
+//! logical networks are in `ClusterState::nic_addresses`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -174,7 +174,7 @@ impl ClusterState {
                 .iter()
                 .any(|i| i.network.is_same_network(new_interface.network) && i.has_address(address))
         };
-        let is_taken = self.address_holders.contains_key(&(new_interface.network.id(), ip)) || holders.any(has_address);
+        let is_taken = self.nics_by_address.contains_key(&(new_interface.network.id(), ip)) || holders.any(has_address);
         !is_taken && new_interface.check_in_subnet(ip).is_ok() && new_interface.check_not_reserved(ip).is_ok()
     }
 }

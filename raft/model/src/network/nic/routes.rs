@@ -111,7 +111,7 @@ pub(super) fn check(old_state: &ClusterState, new_state: &ClusterState, instance
 fn routes_of_nic<'a>(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Vec<Route<'a>> {
     let bridge = state.network_of_nic(project, nic).filter(|network| network.kind == NetworkKind::Bridge);
     let to_route = |subnet: &IpNet| Some(Route { bridge: bridge?, subnet: *subnet, device: device.to_owned() });
-    nic.managed.routes.iter().filter_map(to_route).collect()
+    nic.managed_settings.routes.iter().filter_map(to_route).collect()
 }
 
 /// Returns the subnets that members and uplinks route to instances.
@@ -120,7 +120,7 @@ fn routed_subnets(state: &ClusterState, excluded_instance: Option<InstanceId>) -
     for instance in state.instances.values().filter(|instance| Some(instance.id) != excluded_instance) {
         for (name, nic) in interfaces_if_routed(state, instance) {
             subnets.extend(routes_of_nic(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
-            subnets.extend(nic.managed.external_routes);
+            subnets.extend(nic.managed_settings.external_routes);
         }
     }
     subnets

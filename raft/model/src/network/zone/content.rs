@@ -169,11 +169,11 @@ fn hosts<'a>(state: &'a ClusterState, zone: &Zone, observed_addresses: &Observed
         hosts.extend(gateway_addresses(network).map(|net| Host { instance: None, network, ip: net.addr() }));
     }
     for port in port::all_logical_ports(state).into_iter().filter(|port| networks.contains_key(&port.network.id())) {
-        let addresses = port.address.into_iter().flat_map(|address| address.addresses());
+        let addresses = port.allocated_addresses.into_iter().flat_map(|address| address.addresses());
         hosts.extend(addresses.map(|ip| Host { instance: Some(port.instance), network: port.network, ip }));
     }
     if networks.values().any(|network| network.kind == NetworkKind::Bridge) {
-        for instance in state.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
+        for instance in state.instances.values().filter(|i| i.desired_run.intent != Intent::Deleted) {
             for (network, ip) in addresses_on_bridges(state, instance, &networks, observed_addresses) {
                 hosts.push(Host { instance: Some(instance), network, ip });
             }
@@ -212,7 +212,8 @@ fn addresses_on_bridges<'a>(
             .copied()
             .filter(is_in_subnet)
             .take(MAX_OBSERVED_ADDRESSES);
-        let assigned_ip = state.addresses.get(&(instance.id, device)).and_then(|address| address.ipv4).map(IpAddr::V4);
+        let assigned_ip =
+            state.nic_addresses.get(&(instance.id, device)).and_then(|address| address.ipv4).map(IpAddr::V4);
         let mut ips: Vec<IpAddr> = nic.addresses().chain(observed_ips).collect();
         ips.extend(assigned_ip.filter(|ip| !ips.contains(ip)));
         addresses.extend(ips.into_iter().map(|ip| (network, ip)));

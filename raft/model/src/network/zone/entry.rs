@@ -217,6 +217,6 @@ fn parse_escape(bytes: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
 }
 
 /// Decodes base64 (RFC 4648, with padding).
-pub fn base64(text: &str) -> Option<Vec<u8>> {
+pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     base64::Engine::decode(&base64::engine::general_purpose::STANDARD, text.trim()).ok()
 }

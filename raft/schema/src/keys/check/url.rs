@@ -20,7 +20,7 @@ pub(super) fn check_origin(value: &str) -> Result<(), String> {
 }
 
 /// Returns an accepted origin as browsers write it in the header `Origin`.
-pub(super) fn canonical(origin: &str) -> String {
+pub(super) fn canonical_origin(origin: &str) -> String {
     let origin = origin.trim_end_matches('/');
     origin.trim_suffix(":443").to_ascii_lowercase()
 }
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn origins_are_read_as_browsers_write_them() {
-        assert_eq!(canonical("https://Cloud.Example.org:443/"), "https://cloud.example.org");
-        assert_eq!(canonical("https://[2001:db8::1]:8443"), "https://[2001:db8::1]:8443");
+        assert_eq!(canonical_origin("https://Cloud.Example.org:443/"), "https://cloud.example.org");
+        assert_eq!(canonical_origin("https://[2001:db8::1]:8443"), "https://[2001:db8::1]:8443");
     }
 }

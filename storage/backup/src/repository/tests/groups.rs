@@ -37,7 +37,10 @@ async fn interrupt(step: usize, loses_reply: bool) {
             let to = NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), Content::Files, None);
             repository.restore(volume(), found, &bed.store, &to, true, &Progress::new()).await.unwrap();
             let made = bed.store.volumes.open(to.id).await.unwrap().unwrap();
-            assert!(delta::is_same(state(&bed.days[day]), state(made.volume())).await.unwrap(), "{calls} calls");
+            assert!(
+                delta::is_same(state(&bed.days[day]), state(made.volume_directory())).await.unwrap(),
+                "{calls} calls"
+            );
         }
         run(&bed, &repository, 3).await.unwrap();
         assert_eq!(guids(&repository, volume()).await, [guid(0), guid(3)], "{calls} calls");

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use basalt_runtime::{Backoff, chain};
+use basalt_runtime::{Backoff, error_chain};
 use basalt_storage::{Error, ErrorKind};
 use tokio::time::Instant;
 
@@ -48,7 +48,7 @@ impl Retry {
                 self.in_transfer.store(false, Ordering::Relaxed);
                 return Err(error);
             }
-            tracing::info!(error = chain(&error), "repeating a request to an S3 store");
+            tracing::info!(error = error_chain(&error), "repeating a request to an S3 store");
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }

@@ -15,8 +15,8 @@ fn nic(mac: Option<&str>, network: &str) -> Nic {
 fn exports_of_vmware() {
     let wanted = Vm {
         name: "Mail & News".into(),
-        cpus: Some(4),
-        memory: Some(6 << 30),
+        cpu_count: Some(4),
+        memory_bytes: Some(6 << 30),
         firmware: Some(Firmware::Uefi),
         secure_boot: true,
         is_windows: true,
@@ -44,11 +44,14 @@ fn exports_of_vmware() {
 fn exports_of_virtualbox() {
     let wanted = Vm {
         name: "lab".into(),
-        cpus: Some(1),
-        memory: Some(2 << 30),
+        cpu_count: Some(1),
+        memory_bytes: Some(2 << 30),
         firmware: Some(Firmware::Uefi),
         disks: vec![disk("vmdisk1", "lab-disk001.vmdk", Some(10), Some(Bus::Sata))],
-        nics: vec![Nic { keys: [("io.bus".into(), "e1000".into())].into(), ..nic(Some("08:00:27:00:00:0a"), "NAT") }],
+        nics: vec![Nic {
+            device_keys: [("io.bus".into(), "e1000".into())].into(),
+            ..nic(Some("08:00:27:00:00:0a"), "NAT")
+        }],
         omitted: vec!["a USB controller".into(), "a sound card".into(), "the shared directory src".into()],
         ..Vm::default()
     };
@@ -68,7 +71,7 @@ fn each_part_arrives_or_is_named() {
     assert_eq!(vm.omitted[0], "the disconnected interface 1 (00:50:56:9a:00:01)");
     for (model, bus) in [("E1000", "e1000"), ("E1000E", "e1000e"), ("virtio-net", "virtio")] {
         let vm = read(&VMWARE.replace("VmxNet3", model)).unwrap();
-        assert_eq!((vm.nics[0].keys["io.bus"].as_str(), vm.omitted.len()), (bus, 0));
+        assert_eq!((vm.nics[0].device_keys["io.bus"].as_str(), vm.omitted.len()), (bus, 0));
     }
     for (system, is_old) in [("windows7Server64Guest", true), ("winNetStandardGuest", true), ("windows9Guest", false)] {
         assert_eq!(read(&VMWARE.replace("windows2019srv_64Guest", system)).unwrap().is_old_windows, is_old, "{system}");
@@ -90,9 +93,9 @@ fn each_part_arrives_or_is_named() {
 fn an_appliance_has_its_usual_size() {
     let wanted = Vm {
         name: "router".into(),
-        cpus: Some(8),
-        memory: Some(16 << 30),
-        is_isolated: true,
+        cpu_count: Some(8),
+        memory_bytes: Some(16 << 30),
+        is_without_network: true,
         disks: vec![disk("file1", "router-disk1.vmdk", None, None)],
         ..Vm::default()
     };
@@ -137,7 +140,7 @@ fn units_are_words_or_powers() {
 #[test]
 fn every_device_arrives_or_is_named() {
     let vm = read(&VMWARE.replace("ResourceType>10<", "ResourceType>1<")).unwrap();
-    assert!(vm.is_isolated);
+    assert!(vm.is_without_network);
     assert_eq!(vm.omitted[0], "the device \"Network adapter 1\" of type 1");
     assert_eq!(vm.omitted.len(), 2);
 }

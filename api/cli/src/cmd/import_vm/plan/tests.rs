@@ -31,8 +31,8 @@ fn cluster(keys: bool) -> ClusterInfo {
 fn vm() -> Vm {
     Vm {
         name: "Mail & News".into(),
-        cpus: Some(4),
-        memory: Some(6 << 30),
+        cpu_count: Some(4),
+        memory_bytes: Some(6 << 30),
         disks: vec![disk(None), disk(Some(Bus::Nvme))],
         nics: vec![nic("00:50:56:00:00:01", "VM Network"), nic("00:50:56:00:00:02", "Storage")],
         ..Vm::default()
@@ -45,7 +45,7 @@ fn a_vm_becomes_an_instance_and_volumes() {
     let wanted = ImportOptions {
         profiles: vec!["default".into()],
         pool: Some("fast".into()),
-        networks: map(&[("Storage", "san")]),
+        network_mapping: map(&[("Storage", "san")]),
         ..ImportOptions::default()
     };
     let sizes = [40 << 30, (1 << 30) + 512];
@@ -132,7 +132,7 @@ fn an_interface_that_was_not_connected_is_on_no_network() {
     // It hides that of the profile.
     assert_eq!(found(&vm)["net0"], map(&[("type", "none")]));
     assert_eq!(found(&vm)["eth1"]["hwaddr"], "00:50:56:00:00:02");
-    let isolated = Vm { is_isolated: true, ..Vm::default() };
+    let isolated = Vm { is_without_network: true, ..Vm::default() };
     assert_eq!(found(&isolated), [("net0".to_owned(), map(&[("type", "none")]))].into());
 }
 
@@ -141,7 +141,7 @@ fn keys_are_carried_over_or_named() {
     let mut cluster = cluster(true);
     let readonly = serde_json::from_value(json!({"readonly": {}})).unwrap();
     cluster.supported_keys.configs.get_mut("device-disk").unwrap().get_mut("common").unwrap().keys.push(readonly);
-    let disk = |id: &str, bus| Disk { id: id.into(), keys: map(&[("readonly", "true")]), ..disk(bus) };
+    let disk = |id: &str, bus| Disk { id: id.into(), device_keys: map(&[("readonly", "true")]), ..disk(bus) };
     let disks = vec![disk("a", None), disk("b", None), disk("c", Some(Bus::Sata))];
     let vm = Vm { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..vm() };
     let mut warnings = Vec::new();

@@ -55,7 +55,7 @@ pub(super) fn add_drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
     let cache = options.take_as("cache", |cache| matches!(cache, "writeback" | "unsafe").then(|| cache.to_owned()));
     keys.extend(cache.map(|cache| ("io.cache".to_owned(), cache)));
     options.report_as_omitted(vm, key);
-    vm.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), size, bus, keys });
+    vm.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), size, bus, device_keys: keys });
 }
 
 /// Reads a size, such as `32G`, `4.5T` or a number of bytes.
@@ -117,5 +117,5 @@ pub(super) fn add_nic(vm: &mut Vm, key: &str, line: &str) {
     options.report_as_omitted(vm, key);
     let keys = [("io.bus", bus), ("mtu", mtu.map(|mtu| mtu.to_string())), ("limits.max", rate)];
     let keys = keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
-    vm.nics.push(Nic { mac, network, is_disconnected: false, keys });
+    vm.nics.push(Nic { mac, network, is_disconnected: false, device_keys: keys });
 }

@@ -11,7 +11,7 @@ pub(super) struct ConfigFile<'a> {
     /// If a key occurs on several lines, the last value is kept.
     pub(super) keys: Keys<'a>,
     /// Descriptions of the ignored sections and malformed lines.
-    pub(super) left_out: Vec<String>,
+    pub(super) omissions: Vec<String>,
 }
 
 impl<'a> ConfigFile<'a> {
@@ -27,7 +27,7 @@ impl<'a> ConfigFile<'a> {
                 section = Some(name);
                 // Proxmox uses the pending and special sections internally. All others are snapshots.
                 if !is_pending(name) && !name.starts_with("special:") {
-                    file.left_out.push(format!("snapshot {name}"));
+                    file.omissions.push(format!("snapshot {name}"));
                 }
                 continue;
             }
@@ -39,7 +39,7 @@ impl<'a> ConfigFile<'a> {
                 }
                 (None, None, Some(("cdrom", value))) => _ = file.keys.insert("ide2", value),
                 (None, None, Some((key, value))) => _ = file.keys.insert(key, value),
-                (None, None, None) => file.left_out.push(format!("line {number}, which is not KEY: VALUE")),
+                (None, None, None) => file.omissions.push(format!("line {number}, which is not KEY: VALUE")),
                 (Some(name), None, Some((key, value))) if is_pending(name) => {
                     pending_keys.push(if key == "delete" { value } else { key });
                 }
@@ -47,7 +47,7 @@ impl<'a> ConfigFile<'a> {
             }
         }
         if !pending_keys.is_empty() {
-            file.left_out.push(format!("changes pending until its next start ({})", pending_keys.join(", ")));
+            file.omissions.push(format!("changes pending until its next start ({})", pending_keys.join(", ")));
         }
         file.description = description_lines.join("\n").trim().to_owned();
         file

@@ -59,7 +59,7 @@ const OMITTED_KEYS: &[(&[&str], &str)] = &[
 const MAX_PRIORITY: u32 = 1_000_000;
 
 /// Converts one line, or lists it as omitted.
-pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
+pub(super) fn convert_line(vm: &mut Vm, key: &str, value: &str) {
     if INTERNAL_KEYS.contains(&key)
         || DEFAULT_SETTINGS.contains(&(key, value))
         || translate_key(vm, key, value).is_some()

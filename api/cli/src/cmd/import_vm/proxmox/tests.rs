@@ -57,7 +57,7 @@ fn a_configuration_file_describes_a_vm() {
         source: source.into(),
         size: Some(gib << 30),
         bus: Some(bus),
-        keys,
+        device_keys: keys,
     };
     let nic = |mac: &str, network: &str| Nic { mac: Some(mac.into()), network: network.into(), ..Nic::default() };
     let left_out = [
@@ -77,8 +77,8 @@ fn a_configuration_file_describes_a_vm() {
     let wanted = Vm {
         name: "web.example.org".into(),
         description: "Runs the shop: ask Eve\nscsi9: not a disk".into(),
-        cpus: Some(4),
-        memory: Some(4 << 30),
+        cpu_count: Some(4),
+        memory_bytes: Some(4 << 30),
         firmware: Some(Firmware::Uefi),
         secure_boot: true,
         has_tpm: true,
@@ -88,7 +88,7 @@ fn a_configuration_file_describes_a_vm() {
             disk("scsi0", "local-lvm:vm-100-disk-1", 32, Bus::VirtioScsi, map(&[("readonly", "true")])),
         ],
         nics: vec![
-            Nic { keys: map(&[("io.bus", "virtio")]), ..nic("bc:24:11:00:00:01", "vmbr0") },
+            Nic { device_keys: map(&[("io.bus", "virtio")]), ..nic("bc:24:11:00:00:01", "vmbr0") },
             Nic { is_disconnected: true, ..nic("bc:24:11:00:00:02", "vmbr1") },
         ],
         omitted: left_out.map(str::to_owned).into(),
@@ -111,11 +111,11 @@ fn old_files_say_less() {
         found,
         [("a:vm-7-disk-2", Some(Bus::Sata)), ("a:vm-7-disk-3", None), ("a:vm-7-disk-1", Some(Bus::Sata))]
     );
-    assert_eq!((vm.cpus, vm.memory, vm.name.as_str()), (Some(3), Some(512 << 20), ""));
+    assert_eq!((vm.cpu_count, vm.memory_bytes, vm.name.as_str()), (Some(3), Some(512 << 20), ""));
     assert_eq!((vm.firmware, vm.is_windows), (Some(Firmware::Bios), true));
     let mac = Some("bc:24:11:00:00:03".into());
     let keys = map(&[("io.bus", "e1000")]);
-    assert_eq!(vm.nics, [Nic { mac, network: "vmbr0".into(), is_disconnected: false, keys }]);
+    assert_eq!(vm.nics, [Nic { mac, network: "vmbr0".into(), is_disconnected: false, device_keys: keys }]);
     assert_eq!(vm.omitted, ["the empty drive ide0"]);
 }
 
@@ -186,8 +186,8 @@ fn limits_and_settings_are_carried_over() {
     ];
     assert_eq!(vm.config, map(&config));
     let first = map(&[("io.cache", "writeback"), ("limits.read", "500iops"), ("limits.write", "10485760B")]);
-    assert_eq!([&vm.disks[0].keys, &vm.disks[1].keys], [&first, &map(&[("limits.max", "524288B")])]);
-    assert_eq!(vm.nics[0].keys, map(&[("io.bus", "virtio"), ("mtu", "1400"), ("limits.max", "104857600bit")]));
+    assert_eq!([&vm.disks[0].device_keys, &vm.disks[1].device_keys], [&first, &map(&[("limits.max", "524288B")])]);
+    assert_eq!(vm.nics[0].device_keys, map(&[("io.bus", "virtio"), ("mtu", "1400"), ("limits.max", "104857600bit")]));
     assert_eq!(vm.omitted, ["iops_wr=9 of scsi0", "cache=directsync of scsi1", "action=poweroff of watchdog"]);
 }
 
@@ -195,7 +195,7 @@ fn limits_and_settings_are_carried_over() {
 fn the_notes_of_a_backup_are_no_description() {
     let vm = read("#B%C3%BCro\nvirtio0: a:b\nide0: a:c\n#qmdump#map:virtio0:drive-virtio0:a:raw:\n").unwrap();
     assert_eq!((vm.description.as_str(), disks(&vm)), ("Büro", vec!["ide0", "virtio0"]));
-    assert_eq!((vm.memory, vm.is_isolated, vm.omitted.len()), (Some(512 << 20), true, 0));
+    assert_eq!((vm.memory_bytes, vm.is_without_network, vm.omitted.len()), (Some(512 << 20), true, 0));
 }
 
 #[test]

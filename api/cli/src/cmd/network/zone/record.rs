@@ -8,11 +8,11 @@ use clap::Subcommand;
 use crate::cmd::network::resource;
 use crate::cmd::object;
 use crate::context::Context;
-use crate::number::number;
+use crate::number::parse_number;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(object::help("a record", "Delete a record")))]
+#[command(mut_subcommands(object::set_help_texts("a record", "Delete a record")))]
 pub(crate) enum Command {
     /// List records of a zone
     List {
@@ -47,7 +47,7 @@ pub(crate) enum EntryCommand {
         kind: String,
         value: String,
         /// Time to live (TTL) in seconds
-        #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = number::<u64>)]
+        #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = parse_number::<u64>)]
         ttl: u64,
     },
     /// Remove an entry
@@ -81,7 +81,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Create { zone, record, pairs, description } => {
             let request = Record { name: record.clone(), ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, records_path(&zone), &request).await?;
-            context.report(format!("Created record {record} of network zone {zone}"))
+            context.report_success(format!("Created record {record} of network zone {zone}"))
         }
         Command::Object(command) => {
             let format_label = |id: &RecordName| format!("record {} of network zone {}", id.record, id.zone);

@@ -32,7 +32,7 @@ pub(super) async fn copy(
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
     let path = Path::volumes(pool).segment(name).with_optional_query("target", transfer_args.target.as_deref());
     Box::pin(copy_to_cluster(context, &from, path, snapshot, &to, transfer_args, options)).await?;
-    context.report(format!("Copied {} to {}", display_name(&source), display_name(&to)))
+    context.report_success(format!("Copied {} to {}", display_name(&source), display_name(&to)))
 }
 
 /// Moves a volume to another cluster: copies it, and then deletes the original.
@@ -56,7 +56,7 @@ pub(super) async fn relocate(
     {
         let transfer = FileTransfer {
             source_client: &from,
-            source: path.clone(),
+            source_path: path.clone(),
             target_client: &target_client,
             target_collection: Path::volumes(pool),
             name: &to.name,
@@ -67,10 +67,10 @@ pub(super) async fn relocate(
     } else {
         Box::pin(copy_to_cluster(context, &from, path.clone(), None, &to, transfer_args, Source::default())).await?;
     }
-    let delete_result = from.apply(Method::DELETE, path, None::<&()>).await;
+    let delete_result = from.submit_and_wait(Method::DELETE, path, None::<&()>).await;
     delete_result
         .with_context(|| format!("{} is complete, but {} still exists", display_name(&to), display_name(&source)))?;
-    context.report(format!("Moved {} to {}", display_name(&source), display_name(&to)))
+    context.report_success(format!("Moved {} to {}", display_name(&source), display_name(&to)))
 }
 
 /// Returns the client for the new volume, and its pool.

@@ -47,7 +47,7 @@ pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Resu
     }
     let success_message = format!("Copied {source} to {to}{}", transfer_args.member_suffix());
     copy_within_cluster(context, client, source, to, &transfer_args, options).await?;
-    context.report(success_message)
+    context.report_success(success_message)
 }
 
 /// Copies a volume within the cluster, and waits for the operation.
@@ -112,5 +112,5 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
         Submitted::Done => {}
         Submitted::Started(operation) => drop(context.wait_for(client, &operation, &activity).await?),
     }
-    context.report(success_message)
+    context.report_success(success_message)
 }

@@ -79,7 +79,7 @@ pub(super) async fn create(context: &Context, client: &Client, args: Create) -> 
     };
     request.config.extend(pairs);
     client.with_target(args.target.as_deref()).create_volume(&args.pool, &request).await?;
-    context.report(format!("Created storage volume {}", request.name))
+    context.report_success(format!("Created storage volume {}", request.name))
 }
 
 pub(super) async fn import(context: &Context, client: &Client, args: Import) -> Result<()> {
@@ -88,7 +88,7 @@ pub(super) async fn import(context: &Context, client: &Client, args: Import) -> 
     let is_iso = file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("iso"));
     if format.unwrap_or(if is_iso { Format::Iso } else { Format::Backup }) == Format::Backup {
         let name = upload(context, &client, Path::volumes(&pool), &file, new_name.as_deref(), None).await?;
-        return context.report(format!("Created storage volume {name}"));
+        return context.report_success(format!("Created storage volume {name}"));
     }
     let name_from_file = || file.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
     let name =
@@ -97,5 +97,5 @@ pub(super) async fn import(context: &Context, client: &Client, args: Import) -> 
     let upload_result = Box::pin(client.upload_iso(&pool, &name, &file, on_progress)).await;
     bar.finish_and_clear();
     context.wait_for(&client, &upload_result?, &format!("Creating {name}")).await?;
-    context.report(format!("Created storage volume {name}"))
+    context.report_success(format!("Created storage volume {name}"))
 }

@@ -28,9 +28,11 @@ pub(crate) struct Export {
 pub(super) async fn export(context: &Context, client: &Client, args: Export) -> Result<()> {
     if args.to.as_ref().and_then(|file| file.extension()).is_some_and(|extension| extension.eq_ignore_ascii_case("iso"))
     {
-        context.warn("an export is a backup archive, not an ISO image: only `storage volume import` can use the file");
+        context.queue_warning(
+            "an export is a backup archive, not an ISO image: only `storage volume import` can use the file",
+        );
     }
-    let request = Post { volume_only: args.volume_only, ..args.format.request() };
+    let request = Post { volume_only: args.volume_only, ..args.format.into_backup_request() };
     back_up_and_download(
         context,
         client,

@@ -117,7 +117,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         }
         Command::Restore { volume_args, name } => {
             Box::pin(client.restore_volume(volume_args.path(), &name)).await?;
-            context.report(format!("Restored {} from {name}", volume_args.volume))
+            context.report_success(format!("Restored {} from {name}", volume_args.volume))
         }
         Command::Delete { volume_args, names } => {
             for name in names {

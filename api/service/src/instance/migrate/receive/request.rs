@@ -48,7 +48,7 @@ pub(crate) struct ReceiveRequest {
 pub(crate) struct PendingInstance {
     id: InstanceId,
     /// For a refresh: its request number, and the spec that the instance gets afterwards.
-    refresh: Option<(u64, Spec)>,
+    refresh_request_and_spec: Option<(u64, Spec)>,
 }
 
 impl ReceiveRequest {
@@ -87,7 +87,7 @@ impl ReceiveRequest {
         let is_move = !body.source.refresh && keys::instance::VOLATILE_UUID.text(&body.config).is_some();
         let import_options = import::ImportOptions {
             project,
-            target,
+            placement_target: target,
             name: name.to_string(),
             pool: pool.unwrap_or_default(),
             purpose: if is_move { Purpose::Move } else { Purpose::Copy },
@@ -107,7 +107,7 @@ impl ReceiveRequest {
         let source = &body.source;
         Ok(ReceiveRequest {
             refreshed_copy: existing_copy,
-            payload_kind: payload::instance_kind(kind),
+            payload_kind: payload::kind_for_instance(kind),
             name,
             options: import_options,
             config,
@@ -166,7 +166,7 @@ impl ReceiveRequest {
             Some(existing_copy) => {
                 delete::check_replaceable(call, existing_copy)?;
                 let id = existing_copy.id;
-                let request = existing_copy.run.request + 1;
+                let request = existing_copy.desired_run.request_number + 1;
                 for snapshot in &mut snapshots {
                     snapshot.volume = id.into();
                 }
@@ -196,7 +196,7 @@ impl ReceiveRequest {
                 (
                     id,
                     Some((request, refreshed_spec)),
-                    InstanceCommand::Receive { id, request, snapshots, obsolete: obsolete_snapshots },
+                    InstanceCommand::RefreshFromExternal { id, request_number: request, snapshots, obsolete_snapshots },
                 )
             }
             None => {
@@ -209,14 +209,14 @@ impl ReceiveRequest {
                     omitted_settings,
                 )?;
                 let intent = if self.starts_afterwards { Intent::Running } else { Intent::Stopped };
-                let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
+                let instance = Instance { desired_run: Run { intent, ..Run::stopped() }, ..instance };
                 (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
             }
         };
         Ok((
             Command::Instance(command),
             PendingRecords {
-                record: PendingInstance { id, refresh },
+                record: PendingInstance { id, refresh_request_and_spec: refresh },
                 volume: id.into(),
                 snapshots: snapshot_ids,
                 warnings,
@@ -257,7 +257,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
             None => (offered_snapshots, Vec::new()),
             Some(existing_copy) => compare_snapshots(
                 offered_snapshots,
-                call.view.snapshots_of_any(existing_copy.id.into()),
+                call.view.snapshots_of_any_volume(existing_copy.id.into()),
                 self.exclude_older,
             ),
         };
@@ -275,8 +275,11 @@ impl receive::ReceiveRequest for ReceiveRequest {
         let (command, pending_records) =
             self.build_command(call, source_description, &selected_snapshots, obsolete_snapshots)?;
         self.check_stopped(call, &command)?;
-        if let Some(((_, refreshed_spec), existing_copy)) =
-            pending_records.record.refresh.as_ref().zip(call.view.instances.get(&pending_records.record.id))
+        if let Some(((_, refreshed_spec), existing_copy)) = pending_records
+            .record
+            .refresh_request_and_spec
+            .as_ref()
+            .zip(call.view.instances.get(&pending_records.record.id))
         {
             // A refresh that is refused must not change the size.
             ClusterState::clone(&call.view).apply(&command)?;
@@ -292,7 +295,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
         delivery: Delivery<'_>,
         handle: &OperationHandle,
     ) -> Result<(), Error> {
-        let PendingInstance { id, refresh } = record;
+        let PendingInstance { id, refresh_request_and_spec: refresh } = record;
         let event = match refresh {
             Some((request, refreshed_spec)) => {
                 wait::job::received(&call.tasks, id.into(), request, delivery).await?;

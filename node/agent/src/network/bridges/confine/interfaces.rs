@@ -24,7 +24,7 @@ pub(super) struct Guest {
     pub(super) name: Option<DnsName>,
     pub(super) created_at: Timestamp,
     /// Whether it is on this member, or moving to it.
-    pub(super) is_here: bool,
+    pub(super) is_here_or_incoming: bool,
     pub(super) is_stopped: bool,
     /// The guest's `eth0` comes first.
     pub(super) interfaces: Vec<Interface>,
@@ -53,8 +53,8 @@ pub(super) enum Ipv4Assignment {
 }
 
 /// Whether external interfaces or tunnels connect a bridge to machines whose addresses the cluster does not know.
-pub(super) fn has_other_machines(network: &Network) -> bool {
-    network.config_value(bridge::BRIDGE_EXTERNAL_INTERFACES.name()).is_some() || !tunnel::of(network).is_empty()
+pub(super) fn has_external_machines(network: &Network) -> bool {
+    network.config_value(bridge::BRIDGE_EXTERNAL_INTERFACES.name()).is_some() || !tunnel::tunnels_of(network).is_empty()
 }
 
 /// Whether the DHCP server of each member chooses the IPv4 addresses on a bridge.
@@ -77,12 +77,12 @@ pub(super) fn describe_guest(view: &StateView, instance: &Instance, local_member
         }
     }
     let owner = instance.placement.owner().map(|(node, _)| node);
-    let target = instance.placement.moving().and_then(|active_move| active_move.to);
+    let target = instance.placement.current_move().and_then(|active_move| active_move.to);
     Guest {
         project: instance.project.clone(),
         name: names::of_instance(instance),
         created_at: instance.created_at,
-        is_here: owner == Some(local_member) || target == Some(local_member),
+        is_here_or_incoming: owner == Some(local_member) || target == Some(local_member),
         is_stopped: stays_stopped(instance),
         interfaces,
     }
@@ -106,13 +106,13 @@ impl Attachment<'_> {
         let mac = configured_mac.filter(|mac| self.may_use_mac(*mac));
         let mut ipv6: Vec<IpAddr> =
             nic.ipv6.map(IpAddr::V6).filter(|ip| self.may_use_address(*ip)).into_iter().collect();
-        if !nic.filter.no_ipv6
+        if !nic.filter.is_ipv6_disabled
             && let Some(subnet) = network.subnet6()
         {
             ipv6.extend(mac.and_then(|mac| eui64(subnet, mac)).map(IpAddr::V6));
         }
         let ipv4 = self.ipv4_assignment();
-        let has_address = ipv4 != Ipv4Assignment::None || !ipv6.is_empty() || !nic.managed.routes.is_empty();
+        let has_address = ipv4 != Ipv4Assignment::None || !ipv6.is_empty() || !nic.managed_settings.routes.is_empty();
         Some(Interface {
             device: device.to_owned(),
             host_interface: IfName::new(host_interface_name(instance.id, device)).ok()?,
@@ -120,20 +120,20 @@ impl Attachment<'_> {
             mac: mac.map(|mac| HwAddr(mac.0)),
             ipv4,
             ipv6,
-            routes: nic.managed.routes.clone(),
+            routes: nic.managed_settings.routes.clone(),
             refusal_reason: self.refusal_reason(configured_mac, has_address),
         })
     }
 
     fn ipv4_assignment(&self) -> Ipv4Assignment {
         // The interface has `ipv4.address=none`.
-        if self.nic.filter.no_ipv4 {
+        if self.nic.filter.is_ipv4_disabled {
             return Ipv4Assignment::None;
         }
         let key = (self.instance.id, self.device.to_owned());
         let fixed_address = self.nic.ipv4.filter(|ip| self.is_usable_in_subnet(IpAddr::V4(*ip)));
         let address = if self.network.assigns_ipv4() {
-            self.view.addresses.get(&key).and_then(|assignment| assignment.ipv4)
+            self.view.nic_addresses.get(&key).and_then(|assignment| assignment.ipv4)
         } else {
             fixed_address.filter(|ip| self.may_use_address(IpAddr::V4(*ip)))
         };
@@ -158,16 +158,17 @@ impl Attachment<'_> {
             IpAddr::V4(_) => network.subnet4().is_some() && network.has_dhcp(),
             IpAddr::V6(_) => network.subnet6().is_some(),
         };
-        let may_choose_freely = !self.is_filtered || (is_managed && !has_other_machines(network));
+        let may_choose_freely = !self.is_filtered || (is_managed && !has_external_machines(network));
         self.is_usable_in_subnet(address)
-            && (may_choose_freely || confinement::is_assigned(self.view, &self.instance.project, network, address))
+            && (may_choose_freely
+                || confinement::is_address_assigned(self.view, &self.instance.project, network, address))
     }
 
     /// Whether the guest may use a MAC address. The cluster keeps its guests' addresses unique, but does not know those
     /// of routers and other machines.
     fn may_use_mac(&self, mac: Mac) -> bool {
         let is_uplink = self.network.config_value(bridge::IPV4_OVN_RANGES.name()).is_some();
-        let has_foreign_machines = is_uplink || has_other_machines(self.network);
+        let has_foreign_machines = is_uplink || has_external_machines(self.network);
         !self.is_filtered || !has_foreign_machines || mac.0.starts_with(&MAC_PREFIX)
     }
 
@@ -194,7 +195,7 @@ impl Attachment<'_> {
             ));
         }
         // Without a MAC address, the IPv6 address is not known yet.
-        if has_address || mac.is_none() || self.nic.filter.no_ipv4 {
+        if has_address || mac.is_none() || self.nic.filter.is_ipv4_disabled {
             return None;
         }
         Some(format!(

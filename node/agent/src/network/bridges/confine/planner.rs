@@ -31,7 +31,7 @@ pub(super) struct Planner {
 
 impl Planner {
     /// Reads what has changed in the state. Returns whether that may change the policy.
-    pub(super) fn read(&mut self, view: &StateView, local_member: NodeId) -> bool {
+    pub(super) fn update_from_view(&mut self, view: &StateView, local_member: NodeId) -> bool {
         let old_view = self.view.replace(view.clone());
         let mut has_changed = true;
         if let Some(old_view) = &old_view
@@ -109,7 +109,7 @@ impl Planner {
 
     /// Describes an instance if it is on this member, is moving here, or may be reached by a confined project here.
     fn describe_if_relevant(&self, view: &StateView, instance: &Instance, local_member: NodeId) -> Option<Guest> {
-        if let Some(active_move) = instance.placement.moving()
+        if let Some(active_move) = instance.placement.current_move()
             && active_move.to == Some(local_member)
             && active_move.from != local_member
         {
@@ -125,7 +125,7 @@ impl Planner {
             return Some(interfaces::describe_guest(view, &incoming_instance, local_member));
         }
         let is_relevant =
-            instance.placement.concerns(local_member) || self.reachable_from.contains_key(&instance.project);
+            instance.placement.is_on_or_moving_to(local_member) || self.reachable_from.contains_key(&instance.project);
         is_relevant.then(|| interfaces::describe_guest(view, instance, local_member))
     }
 
@@ -142,7 +142,7 @@ impl Planner {
             self.changed_projects.insert(project);
         }
         let Some(guest) = guest else { return };
-        if guest.is_here && confinement::of(view, &guest.project).is_none() {
+        if guest.is_here_or_incoming && confinement::of(view, &guest.project).is_none() {
             self.policy
                 .unconfined_interfaces
                 .extend(guest.interfaces.iter().map(|interface| interface.host_interface.clone()));
@@ -157,7 +157,7 @@ impl Planner {
         let mut projects_to_load = BTreeSet::new();
         for project in &self.changed_projects {
             let Some(project_confinement) = confinement::of(view, project) else { continue };
-            if !self.guests.get(project).is_some_and(|guests| guests.values().any(|guest| guest.is_here)) {
+            if !self.guests.get(project).is_some_and(|guests| guests.values().any(|guest| guest.is_here_or_incoming)) {
                 continue;
             }
             for reachable_project in project_confinement.projects {
@@ -189,9 +189,9 @@ fn changed_instances(old_view: &StateView, new_view: &StateView) -> Option<BTree
         return None;
     }
     let mut changed_ids = new_view.instances.changed_since(&old_view.instances)?;
-    if old_view.addresses != new_view.addresses {
-        let added_keys = differing_keys(&new_view.addresses, &old_view.addresses);
-        let removed_keys = differing_keys(&old_view.addresses, &new_view.addresses);
+    if old_view.nic_addresses != new_view.nic_addresses {
+        let added_keys = differing_keys(&new_view.nic_addresses, &old_view.nic_addresses);
+        let removed_keys = differing_keys(&old_view.nic_addresses, &new_view.nic_addresses);
         changed_ids.extend(added_keys.chain(removed_keys).map(|(id, _)| *id));
     }
     Some(changed_ids)

@@ -13,7 +13,7 @@ use basalt_model::{InstanceId, NetworkKey, NetworkName, NodeId, ProjectName, Sta
 use basalt_net::confinement::{Bridge, Group, GroupId, Policy, Port, Sources};
 use basalt_net::{DnsName, HwAddr, IfName};
 
-use super::interfaces::{Guest, Interface, Ipv4Assignment, has_other_machines};
+use super::interfaces::{Guest, Interface, Ipv4Assignment, has_external_machines};
 use crate::network::bridges::defined_bridges;
 
 pub(super) type GuestsByProject = BTreeMap<ProjectName, BTreeMap<InstanceId, Guest>>;
@@ -42,7 +42,7 @@ pub(super) fn build_groups(
 ) -> Vec<(GroupId, Arc<Group>)> {
     let Some(project_confinement) = confinement::of(view, project) else { return Vec::new() };
     let mut groups: BTreeMap<&NetworkName, Group> = BTreeMap::new();
-    for guest in guests.get(project).into_iter().flat_map(BTreeMap::values).filter(|guest| guest.is_here) {
+    for guest in guests.get(project).into_iter().flat_map(BTreeMap::values).filter(|guest| guest.is_here_or_incoming) {
         for interface in &guest.interfaces {
             let group = groups.entry(&interface.bridge).or_default();
             group.ports.push(build_port(interface, &project_confinement, reserved_addresses));
@@ -61,7 +61,7 @@ pub(super) fn build_groups(
     let mut finished_groups = Vec::new();
     for (bridge, mut group) in groups {
         let Ok(name) = IfName::new(bridge.as_str()) else { continue };
-        group.subnets.clone_from(&project_confinement.subnets);
+        group.reachable_subnets.clone_from(&project_confinement.subnets);
         add_reachable(&mut group, view, bridge, &reachable_guests, reserved_addresses);
         finished_groups.push((GroupId { bridge: name, project: project.to_string() }, Arc::new(group)));
     }
@@ -78,7 +78,10 @@ fn build_port(
         addresses: known_addresses(interface, reserved_addresses),
         routes: interface.routes.clone(),
     };
-    Port { name: interface.host_interface.clone(), sources: project_confinement.filters_addresses.then_some(sources) }
+    Port {
+        name: interface.host_interface.clone(),
+        allowed_sources: project_confinement.filters_addresses.then_some(sources),
+    }
 }
 
 /// Lets a group on `bridge` reach and resolve these guests.
@@ -95,23 +98,23 @@ fn add_reachable(
             let Some(network) = view.networks.get(&NetworkKey::in_default(interface.bridge.clone())) else { continue };
             let is_neighbour = interface.bridge == *bridge;
             if is_neighbour {
-                group.peers.extend(interface.mac);
+                group.reachable_macs.extend(interface.mac);
             }
-            group.subnets.extend(interface.routes.iter().copied());
+            group.reachable_subnets.extend(interface.routes.iter().copied());
             // On a bridge that does not span the cluster, a remote guest's address may belong to a different guest
             // here.
-            if !guest.is_here && !network.spans_cluster() {
+            if !guest.is_here_or_incoming && !network.spans_cluster() {
                 continue;
             }
             let mut addresses = known_addresses(interface, reserved_addresses);
             addresses.retain(|address| network.subnets().any(|subnet| subnet.contains(address)));
-            group.addresses.extend(addresses.iter().copied());
+            group.reachable_addresses.extend(addresses.iter().copied());
             if is_neighbour
                 && bridge::DNS_MODE.of(&network.config) != "none"
                 && let Some(name) = &guest.name
                 && taken_names.insert(name)
             {
-                group.names.extend(addresses.into_iter().map(|address| (name.clone(), address)));
+                group.resolvable_names.extend(addresses.into_iter().map(|address| (name.clone(), address)));
             }
         }
     }
@@ -137,7 +140,7 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
         };
         if is_used {
             let group = Arc::make_mut(policy.groups.entry(GroupId { bridge, project: String::new() }).or_default());
-            group.dns_clients.insert(HwAddr(router_mac(view.cluster_id, network.number).0));
+            group.dns_clients.insert(HwAddr(router_mac(view.cluster_id, network.ovn_number).0));
             group.is_active = true;
         }
     }
@@ -145,7 +148,7 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
 
 /// Returns the policy without any guest.
 pub(super) fn without_guests(view: &StateView, local_member: NodeId) -> Policy {
-    let mut services = confinement::services(view);
+    let mut services = confinement::published_services(view);
     // These are the listen addresses of the forwards and load balancers of logical networks. Only a router answers
     // there.
     let routers = confinement::router_listeners(view);
@@ -175,7 +178,7 @@ fn bridge_policy(network: &Network) -> Bridge {
     let mut name_servers = bridge::DNS_NAMESERVERS.of(&network.config).unwrap_or_default();
     name_servers.retain(|server| !gateways.contains(&Some(*server)));
     Bridge {
-        has_other_machines: has_other_machines(network),
+        has_other_machines: has_external_machines(network),
         name_servers,
         domain: DnsName::new(bridge::DNS_DOMAIN.of(&network.config)).ok(),
     }

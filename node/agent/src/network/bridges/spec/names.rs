@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn an_interface_stays_until_its_instance_is_gone() {
         let mut leaving = instance("web", 1, HERE);
-        leaving.run.intent = basalt_model::instance::Intent::Deleted;
+        leaving.desired_run.intent = basalt_model::instance::Intent::Deleted;
         assert_eq!(names(vec![leaving]).len(), 1);
         assert!(names(Vec::new()).is_empty());
     }

@@ -201,7 +201,17 @@ async fn nothing_of_a_move_stays_in_qemu() {
     let medium = Medium::Disk;
     let limits = DiskLimits::default();
     let io = DiskIo::default();
-    let root = Drive { name, path, readonly: false, block: false, direct: false, size: 0, medium, limits, io };
+    let root = Drive {
+        name,
+        path,
+        readonly: false,
+        is_block_device: false,
+        uses_direct_io: false,
+        size: 0,
+        medium,
+        limits,
+        io,
+    };
     let disk = read_only_twin(&root);
     let file = disk.open().unwrap();
     let fake = Mutex::new(Fake::default());

@@ -98,7 +98,8 @@ impl MemoryWriter {
             };
             match query.await {
                 Ok(migration) => {
-                    let save_error = |detail| Error::Step { id: self.id, doing: SAVE_STEP, detail, source: None };
+                    let save_error =
+                        |detail| Error::StepFailed { id: self.id, action: SAVE_STEP, detail, source: None };
                     // `None` means that the migration has reached the state `completed`.
                     if progress_unless_in_state(migration, "completed").map_err(save_error)?.is_none() {
                         return Ok(());

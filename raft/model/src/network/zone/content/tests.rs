@@ -52,7 +52,7 @@ fn instance(state: &mut ClusterState, name: &str, project: &str, nic: &[(&str, &
         let network = NetworkName::new(nic.iter().find(|(k, _)| *k == "network").unwrap().1).unwrap();
         let network = NetworkKey::in_default(network);
         let address = NicAddress { network, ipv4: Some(ip.parse().unwrap()), ipv6: Some("fd42::5".parse().unwrap()) };
-        state.addresses.insert((id, "eth0".into()), address);
+        state.nic_addresses.insert((id, "eth0".into()), address);
     }
     state.instances.insert(id, instance);
 }

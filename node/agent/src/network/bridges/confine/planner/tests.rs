@@ -45,14 +45,14 @@ fn put(state: &mut ClusterState, number: u8, project: &str, node: NodeId, intent
     instance.id = id(number);
     instance.project = ProjectName::new(project).unwrap();
     instance.placement = Placement::On { node, epoch: Epoch(1) };
-    instance.run.intent = intent;
+    instance.desired_run.intent = intent;
     instance.spec.devices = [("eth0".to_owned(), map(&[("type", "nic"), ("network", "lab")]))].into();
     instance.spec.config = map(&[("volatile.eth0.hwaddr", &format!("00:16:3e:00:00:{number:02x}"))]);
     state.instances.insert(instance.id, instance);
 }
 
 fn plan(planner: &mut Planner, state: &ClusterState) -> Policy {
-    planner.read(&StateView::new(Version(1), Arc::new(state.clone())), HERE);
+    planner.update_from_view(&StateView::new(Version(1), Arc::new(state.clone())), HERE);
     planner.refresh_policy().clone()
 }
 
@@ -77,10 +77,10 @@ fn following_changes_gives_the_policy_of_a_new_agent() {
             8..16 => {
                 let ipv4 = Some(Ipv4Addr::new(10, 9, number, random.random_range(2..9)));
                 let address = NicAddress { network: bridge().id(), ipv4, ipv6: None };
-                state.addresses.insert((id(number), "eth0".into()), address);
+                state.nic_addresses.insert((id(number), "eth0".into()), address);
             }
             16..18 => {
-                state.addresses.remove(&(id(number), "eth0".to_owned()));
+                state.nic_addresses.remove(&(id(number), "eth0".to_owned()));
             }
             _ => {
                 let intent = if random.random() { Intent::Running } else { Intent::Stopped };
@@ -90,7 +90,8 @@ fn following_changes_gives_the_policy_of_a_new_agent() {
         let followed = plan(&mut planner, &state);
         assert_eq!(followed, plan(&mut Planner::default(), &state), "step {step}");
         most_groups = most_groups.max(followed.groups.len());
-        most_addresses = followed.groups.values().map(|group| group.addresses.len()).fold(most_addresses, usize::max);
+        most_addresses =
+            followed.groups.values().map(|group| group.reachable_addresses.len()).fold(most_addresses, usize::max);
     }
     assert!(most_groups > 1 && most_addresses > 1, "{most_groups} groups, {most_addresses} addresses");
 }
@@ -118,7 +119,7 @@ fn an_arriving_guest_is_confined_as_in_the_plan_of_its_move() {
     assert!(plan(&mut planner, &state).groups.is_empty());
     let mut instance = state.instances.get(&id(1)).unwrap().clone();
     let planned = MovePlan {
-        target: Target::Any,
+        placement_target: Target::Any,
         project: ProjectName::new("b").unwrap(),
         name: instance.name.clone(),
         spec: instance.spec.clone(),
