@@ -281,8 +281,8 @@ impl Switch {
             let select_index = operations.len() + 1;
             operations.extend(plan::increment_next_cfg(&tables)?);
             attempts += 1;
-            // `epoch` is the number of the database connection that the tables came from. No other connection sends the
-            // change.
+            // `link_number` is the number of the database connection that the tables came from. No other connection
+            // sends the change.
             match self.session.transact_on_link(tables.link_number(), operations).await {
                 Ok(results) => return Ok(Some(next_cfg_of(&results, select_index))),
                 // The update with the other client's change arrives before this refusal, so the tables are current.

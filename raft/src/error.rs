@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the replicated state cannot be opened, bootstrapped or served. `what` describes the damage.
+/// Why the replicated state cannot be opened, bootstrapped or served. `damage` describes the damage.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The log or a snapshot on disk is corrupt. The damaged state is never served; the message says how to continue.

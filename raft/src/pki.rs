@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
-/// Why a key or certificate cannot be created or used. `what` names the key or certificate.
+/// Why a key or certificate cannot be created or used. `subject` names the key or certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot make {subject}")]

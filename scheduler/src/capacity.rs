@@ -24,14 +24,14 @@ pub(crate) struct Candidate<'a> {
     pub(crate) instance_count: u64,
     /// Sum of `limits.memory` over the instances that set it, in bytes.
     pub(crate) committed_memory: u64,
-    /// The part of `memory` that is in huge pages.
+    /// The part of `committed_memory` that is in huge pages.
     pub(crate) committed_huge_pages: u64,
     /// Number of instances without `limits.memory`.
     pub(crate) unlimited_instances: u64,
     /// Total size of root disks, by pool. Storage volumes reserve nothing: they only reduce the measured free space.
     pub(crate) committed_disk: BTreeMap<PoolName, u64>,
-    /// The parts of `memory` and `disk` that were committed in this batch, which the measured load does not include
-    /// yet.
+    /// The parts of `committed_memory` and `committed_disk` that were committed in this batch, which the measured load
+    /// does not include yet.
     pub(crate) batch_memory: u64,
     pub(crate) batch_disk: BTreeMap<PoolName, u64>,
 }

@@ -132,7 +132,6 @@ pub(crate) const MAX_LOAD_AGE: std::time::Duration = std::time::Duration::from_s
 /// Checks whether the member can take `request`.
 pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     check_target(candidate.member, request)?;
-    // `request.groups` are the only cluster groups that the project may use.
     if let Some(groups) = &request.allowed_groups
         && groups.is_disjoint(&candidate.member.groups)
     {
@@ -249,8 +248,8 @@ fn check_pool(
         // The space is the same from every member, and a move needs none. The pool refuses new volumes when it is full.
         return Ok(());
     }
-    // `candidate.disk` is the committed size by pool. `batch_disk` is the part of it that this batch of placements has
-    // added, which the measured load does not include yet.
+    // `batch_disk` is the part of `committed_disk` that this batch of placements has added, which the measured load
+    // does not include yet.
     let uncommitted_bytes = total_bytes.saturating_sub(candidate.committed_disk.get(name).copied().unwrap_or(0));
     let measured_free = candidate.load.as_ref().and_then(|load| load.pool_free_bytes.get(name.as_str()));
     let measured_free =
@@ -341,8 +340,7 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
 fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     let needed_bytes = candidate.memory_limit_bytes(request.memory_limit);
     let total_bytes = candidate.committable_bytes(candidate.member.announced.memory_bytes);
-    // `candidate.memory` is the committed memory. `batch_memory` is the part of it that this batch of placements has
-    // added.
+    // `batch_memory` is the part of `committed_memory` that this batch of placements has added.
     let uncommitted_bytes = total_bytes.saturating_sub(candidate.committed_memory);
     // The measured free memory includes memory that is committed but not used yet, so the lower of both figures counts.
     let available_bytes =

@@ -37,7 +37,7 @@ const STATE_FILE: &str = "idmap.json";
 /// Files next to the root that describe the ids of this tree, and apply to no other.
 pub(crate) const ID_MAP_FILES: [&str; 2] = [STATE_FILE, journal::FILE];
 
-/// Guest ids `0..size` are `base..base + size` on the host.
+/// Guest ids `0..id_count` are `first_host_id..first_host_id + id_count` on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdMap {
     /// Host id of the guest's root.

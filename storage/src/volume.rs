@@ -310,8 +310,8 @@ impl TreeView {
     }
 }
 
-/// Parts of a volume that are copied or sent: its content at `point`, and the listed snapshots, oldest first, each with
-/// its id at the destination.
+/// Parts of a volume that are copied or sent: its content at `content_point`, and the listed snapshots, oldest first,
+/// each with its id at the destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
     /// Content of the new volume.

@@ -62,7 +62,7 @@ pub struct Principal {
     /// The login session, if the caller is a browser.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginId>,
-    /// Version of the state that the caller's rights were read from; `None` if `access` describes them fully. A member
+    /// Version of the state that the caller's rights were read from; `None` if `trust` describes them fully. A member
     /// that receives the request waits for this version, and reads the rights again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "checked_at")]
@@ -113,7 +113,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Returns a caller that is connected to this member, with the rights that `principal.access` implies.
+    /// Returns a caller that is connected to this member, with the rights that `principal.trust` implies.
     pub fn new(principal: Principal) -> Self {
         let rights = Arc::new(principal.trust.rights());
         Identity {
@@ -254,7 +254,7 @@ impl Identity {
     /// Returns the header value that identifies this caller to another member.
     pub fn to_header_value(&self) -> String {
         match self.principal.rights_version {
-            // Omit `access`, which may be too long for a header: the receiver derives it from the state.
+            // Omit `trust`, which may be too long for a header: the receiver derives it from the state.
             Some(_) => token::encode(&Principal { trust: Trust::Untrusted, ..self.principal.clone() }),
             None => token::encode(&self.principal),
         }

@@ -233,7 +233,8 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
     .await
 }
 
-/// Waits until an order to evacuate or restore a member has been executed. An order is identified by its time, `at`.
+/// Waits until an order to evacuate or restore a member has been executed. An order is identified by its time,
+/// `order.ordered_at`.
 ///
 /// # Errors
 /// Some instances could not be moved, another order has replaced this one, or the member is offline.

@@ -42,7 +42,7 @@ impl Access {
     /// Whether a caller reaches the handler. [`Access::ProjectWithOwn`] also depends on the request's project, which
     /// [`crate::call::HttpCall`] checks.
     pub(crate) fn permits(self, identity: &Identity, are_metrics_public: bool) -> bool {
-        // `access` is the caller's trust: the scope in which it has the route's required right.
+        // The caller's trust is the scope in which it has the route's required right.
         match (&identity.principal.trust, self) {
             (Trust::Full, _) | (_, Access::Public) => true,
             (Trust::Projects(_), Access::Metrics) if identity.rights.can_view_metrics || are_metrics_public => true,

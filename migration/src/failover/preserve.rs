@@ -22,7 +22,7 @@ use crate::context::Context;
 
 /// Preserves the root volumes that this member has of the instance, if they were lost with it.
 pub async fn preserve_root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-    // `abandoned` has the epochs of the root volumes that were lost with former owners.
+    // `abandoned_epochs` has the epochs of the root volumes that were lost with former owners.
     if instance.pending.abandoned_epochs.is_empty() {
         return Ok(());
     }

@@ -56,8 +56,6 @@ impl<'a> Update<'a> {
             // The recorded age belongs to a copy that no longer exists, for example after a disk was lost.
             ctx.pools.standby_copies.forget(original.id).await;
         }
-        // `original.disk_generation` is the disk generation, which changes when the disk is replaced. `original.kind` is the kind
-        // of its pool.
         let previous_record = ctx
             .pools
             .standby_copies

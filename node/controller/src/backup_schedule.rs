@@ -198,7 +198,6 @@ fn begin_command_if_due(
 ) -> Option<(SeriesKey, BackupTargetCommand)> {
     let target = view.backup_targets.get(&key.1)?;
     let series = view.backup_series.get(&key);
-    // `current` is the backup in progress.
     if series.is_some_and(|series_record| series_record.running_backup_id.is_some()) {
         return None;
     }

@@ -3,7 +3,7 @@
 use basalt_model::InstanceId;
 use basalt_model::reason::{Cause, Problem};
 
-/// The `doing` field of errors from a live update of a guest.
+/// The `action` field of errors from a live update of a guest.
 pub const LIVE_UPDATE_STEP: &str = "change the running instance";
 
 /// A failed driver operation, with the instance and the cause.
@@ -38,13 +38,13 @@ pub enum Error {
     /// Saved memory would be larger than its limit.
     #[error("{0}")]
     OverLimit(String),
-    /// A change applies to the running guest only at its next start. `doing` names the attempted step.
+    /// A change applies to the running guest only at its next start. `action` names the attempted step.
     #[error("{action} of instance {id}: {detail}")]
     DeferredToNextStart { id: InstanceId, action: &'static str, detail: String },
     /// Several changes were not applied to a running guest.
     #[error("{}", Problem::join(&problems_of_changes(.0)))]
     FailedChanges(Vec<Error>),
-    /// A step on the host failed. `doing` names the step, as a verb phrase. `detail` is the end of the engine's own
+    /// A step on the host failed. `action` names the step, as a verb phrase. `detail` is the end of the engine's own
     /// log, if there is one.
     #[error("{action} of instance {id}: {detail}")]
     StepFailed {

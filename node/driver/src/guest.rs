@@ -165,7 +165,7 @@ pub struct Limits {
     pub disk_priority: Option<u32>,
     /// Bytes.
     pub memory_bytes: Option<u64>,
-    /// Whether `memory` applies only while the host is short of memory.
+    /// Whether `memory_bytes` applies only while the host is short of memory.
     pub is_memory_limit_soft: bool,
     /// Whether memory must not be swapped out.
     pub no_swap: bool,

@@ -3,7 +3,7 @@
 //! `make_guest` must return a new guest each time. The guest must start, stop cleanly within 20 s, and have `true`,
 //! `false`, `echo`, `cat` and `sleep` in `/bin`. The suite destroys what it creates, unless an assertion fails.
 //!
-//! The field `start` of a spec numbers the start requests, and that of a status is the number of the last start.
+//! The field `start_number` of a spec numbers the start requests, and that of a status is the number of the last start.
 
 use std::collections::BTreeMap;
 use std::fs::File;

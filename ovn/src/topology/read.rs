@@ -25,7 +25,7 @@ const LEASE_SECONDS: u32 = 3600;
 /// network assigns.
 pub fn read(state: &ClusterState) -> Facts {
     let chassis = gateway_chassis(state);
-    // A network's `number` is its unique part in the names of its northbound rows.
+    // A network's `ovn_number` is its unique part in the names of its northbound rows.
     let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.ovn_number > 0;
     let mut networks: BTreeMap<u32, Network> =
         state.networks.values().filter(is_logical).map(|n| (n.ovn_number, network(state, n, &chassis))).collect();
@@ -166,7 +166,7 @@ fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
         routes: port.managed_settings.routes.iter().chain(&port.managed_settings.external_routes).copied().collect(),
         proxied_addresses: proxied_addresses_of(state, port, ipv4, ipv6),
         chassis: allowed_chassis(state, port.instance),
-        // `filter.mac` is the setting that drops packets with other source addresses. It is on by default here.
+        // `filters_mac` is the setting that drops packets with other source addresses. It is on by default here.
         has_port_security: port.filter.filters_mac.unwrap_or(true),
         isolated: port.filter.isolated,
         rate_limits: port.rate_limits,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Refusal of a command. It is the same on every replica, and nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
-    /// `what` is the name of the kind of object, such as `instance`, here and in the next two variants.
+    /// `object_type` is the name of the kind of object, such as `instance`, here and in the next two variants.
     #[error("{object_type} not found: {name}")]
     NotFound {
         #[serde(rename = "what")]

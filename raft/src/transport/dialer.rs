@@ -46,7 +46,7 @@ pub(crate) struct Dialer {
     pub(super) local_id: NodeId,
     view: watch::Receiver<StateView>,
     /// TLS settings that offer only gRPC, and settings that offer only the protocol for entries and heartbeats
-    /// (`frames`).
+    /// (`frames_tls`).
     grpc_tls: Arc<TlsSettings>,
     frames_tls: Arc<TlsSettings>,
     /// The gRPC channels by member and purpose, each with the address that it connects to.

@@ -1,8 +1,8 @@
 //! Starts to move or stop the instances of an order (a request to evacuate or restore a member), in batches of
 //! `cluster.evacuation_parallelism`.
 //!
-//! In an instance's `Evacuation` record, `order` is the time of the order, and `starts_afterwards` says whether the guest is
-//! started at the end. `desired_run` is a request to start or stop the guest.
+//! In an instance's `Evacuation` record, `ordered_at` is the time of the order, and `starts_afterwards` says whether
+//! the guest is started at the end. `desired_run` is a request to start or stop the guest.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,8 @@ use basalt_model::member::Member;
 use basalt_model::{ClusterState, Timestamp};
 
 /// Next action for one instance under an order, that is, a request to evacuate or restore a member. An order is
-/// identified by its time, `order.ordered_at`; an instance's `evacuation.order` is that of the last order that applied to it.
+/// identified by its time, `order.ordered_at`; an instance's `evacuation.ordered_at` is that of the last order that
+/// applied to it.
 pub(super) enum Next {
     Nothing,
     /// The instance is busy with this order or another operation.

@@ -215,7 +215,6 @@ impl Export<'_> {
 
     /// Closes the export. If it is still in use on this host, returns [`Error::Busy`] and leaves it usable.
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        // The free function `mount` only looks up what is mounted there.
         let previous_mount = find_mount(&self.volume_directory);
         // An interrupted mount may have left a loop device.
         self.release_loop_devices().await?;

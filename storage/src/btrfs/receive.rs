@@ -103,8 +103,8 @@ impl BtrfsBuild {
             Some(root) if !fs::is_dir(&root.path) => {
                 Err(Error::invalid("stream", "does not contain the files of a volume"))
             }
-            // `state_uuid` is the UUID of the state that the stream produces, as `parent` is that of the state that it
-            // changes.
+            // `state_uuid` is the UUID of the state that the stream produces, as `parent_uuid` is that of the state
+            // that it changes.
             Some(_) | None => Ok(header.state_uuid),
         }
     }

@@ -17,7 +17,7 @@ const MIN_SIZE: u64 = 128 << 20;
 /// Storage of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A sparse file. `own` says that it is at the default path, so that Basalt may remove it.
+    /// A sparse file. `is_default_path` says that it is at the default path, so that Basalt may remove it.
     File { path: PathBuf, size: Option<u64>, is_default_path: bool },
     /// A whole disk or partition, which may be missing.
     Device(PathBuf),

@@ -28,8 +28,6 @@ impl Streams for FakeStore {
             let guid = self.guid(&state, from, *source_snapshot)?;
             build.add_snapshot(&directory, *copied_snapshot, guid)?;
         }
-        // `state_directory` holds the current content of the new volume. It is unrelated to `state`, the pool's
-        // records.
         copy_directory(&self.directory_at(&state, from, selection.content_point)?, &build.state_directory())?;
         build.install(&mut state)
     }

@@ -141,7 +141,7 @@ impl Rules {
 
     /// The refusal for a stream that exceeds [`Rules::allowed_bytes`].
     pub(crate) fn size_refusal(&self) -> Refusal {
-        // A pool lowers `limits.bytes` to its free space minus the reserve.
+        // A pool lowers `limits.max_bytes` to its free space minus the reserve.
         if self.allowed_bytes == self.limits.max_bytes {
             Refusal::NoSpace(self.allowed_bytes)
         } else {

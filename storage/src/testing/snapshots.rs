@@ -5,8 +5,8 @@ use std::path::Path;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
-// `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `kind` returns the kind
-// of an expected error.
+// `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `error_kind` returns the
+// kind of an expected error.
 use super::{Subject, error_kind, id, make_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Origin, Point, Root};
 

@@ -41,8 +41,8 @@ impl Record {
     }
 }
 
-/// The expected stream: the ZFS GUIDs of its base (`from`) and target (`snapshot_guid`) snapshots, and the number of the ZFS
-/// object whose changes are collected.
+/// The expected stream: the ZFS GUIDs of its base (`base_guid`) and target (`snapshot_guid`) snapshots, and the number
+/// of the ZFS object whose changes are collected.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Increment {
     pub(super) base_guid: u64,

@@ -83,7 +83,7 @@ impl Native for ZfsStore {
     }
 }
 
-/// The snapshot to send (`point`), and the base snapshot if the stream is incremental.
+/// The snapshot to send (`snapshot`), and the base snapshot if the stream is incremental.
 struct SendRequest {
     base: Option<UserSnapshot>,
     snapshot: UserSnapshot,

@@ -56,7 +56,8 @@ pub fn merge(
     limit: usize,
 ) -> (Vec<Record>, Option<Cursor>) {
     member_pages.iter_mut().for_each(|(_, member_page)| member_page.records.reverse());
-    // The position of a member's newest remaining record, or else `rest`, the position at which its scan stopped.
+    // The position of a member's newest remaining record, or else `resume_position`, the position at which its scan
+    // stopped.
     let next_position = |member_page: &MemberPage| {
         member_page.records.last().map(|(position, _)| *position).or(member_page.resume_position)
     };

@@ -57,7 +57,7 @@ impl<'a> CredentialEdit<'a> {
         let user = self.user;
         let credentials = Box::new(self.credentials_swap);
         let url = format!("/1.0/auth/identities/{user}");
-        // A new password ends all logins of the user except the one in `keep`.
+        // A new password ends all logins of the user except the one in `login_to_keep`.
         propose_login_command(
             call,
             LoginCommand::SetCredentials { user, credentials, login_to_keep: call.caller.principal.login },

@@ -96,8 +96,8 @@ impl Principal {
     /// ignored: a project manager has rights on all tenants' projects, and its requests must survive the deletion of
     /// any of them.
     pub(super) fn keeps_trust(&self, current_trust: &Trust, view: &StateView) -> bool {
-        // `access` is the caller's recorded trust. `rights_version` is the state version that its rights were read from, or
-        // `None` if `access` describes them fully.
+        // `rights_version` is the state version that its rights were read from, or `None` if `trust` describes them
+        // fully.
         current_trust
             .includes(&self.trust, |project| self.rights_version.is_some() && !view.projects.contains_key(project))
     }

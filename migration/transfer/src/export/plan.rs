@@ -41,7 +41,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// `frozen_snapshot` is a snapshot of the current content, and `needs_description` is the result of
-    /// [`is_described`].
+    /// [`needs_receiver_description`].
     pub(super) async fn make(
         store: &Store,
         request: &Request,
@@ -56,7 +56,7 @@ impl Plan {
         }
         states.push(match request.content_snapshot.or(frozen_snapshot) {
             Some(point) => state_of_snapshot(&snapshots, point, None)?,
-            // `request.last` is the snapshot id that the receiver has chosen for the last state.
+            // `request.last_state_snapshot` is the snapshot id that the receiver has chosen for the last state.
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last_state_snapshot.into() },
         });
         // `request.receiver_states` lists the states that the receiver already has.

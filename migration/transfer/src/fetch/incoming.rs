@@ -38,7 +38,8 @@ enum RefreshBase {
 }
 
 pub(super) struct IncomingVolume<'a> {
-    /// The volume to create or refresh (`to`), its pool (`store`), and the record of temporary snapshots (`temporary_snapshots`).
+    /// The volume to create or refresh (`new_volume`), its pool (`store`), and the record of temporary snapshots
+    /// (`temporary_snapshots`).
     target: Target<'a>,
     options: &'a FetchOptions,
     /// The snapshots to receive: the id at the sender, and the id here.

@@ -81,7 +81,7 @@ impl VolumeSender {
     /// Waits until a copy that is made without a snapshot becomes inconsistent, so that its receiver must request it
     /// again.
     pub async fn until_inconsistent(&self, request: &Request) {
-        // `point` is the snapshot to send, or `None` for the current content.
+        // `content_snapshot` is the snapshot to send, or `None` for the current content.
         match request.content_snapshot {
             None => self.until_guest_starts(request.source_volume).await,
             Some(_) => std::future::pending().await,

@@ -4,9 +4,9 @@
 //! Any other operation that needs the whole volume has priority: the transfer ends, and its receiver retries. Snapshots
 //! can be taken and removed during a transfer, because an initial copy may take longer than the snapshot interval.
 //!
-//! In a `Request`, `destination_volume` is the id of the copy, `have` lists the states (snapshots) that the receiver has, `replaced_states`
-//! those of a copy that is being replaced, and `can_describe_content` says whether it can describe existing content by checksums.
-//! A round state is a snapshot that `prepare_round` has recorded.
+//! In a `Request`, `destination_volume` is the id of the copy, `receiver_states` lists the states (snapshots) that the
+//! receiver has, `replaced_states` those of a copy that is being replaced, and `can_describe_content` says whether it
+//! can describe existing content by checksums. A round state is a snapshot that `prepare_round` has recorded.
 
 mod round;
 

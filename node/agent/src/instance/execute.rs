@@ -193,7 +193,6 @@ pub(super) async fn fail_pending_request(
     instance: &Instance,
     cause: StepError,
 ) -> PassAborted {
-    // `made` in a report: the root file system exists.
     let is_created = desired.last_report.as_ref().is_some_and(|last_report| last_report.is_root_created);
     let status = Status { phase: host::inspect_phase(ctx, instance).await, is_created, problems: cause.problems() };
     let report = build_report(ctx, desired, desired.run_request.request_number, status);

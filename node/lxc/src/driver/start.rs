@@ -168,8 +168,8 @@ impl LxcDriver {
         )
     }
 
-    /// Starts a prepared guest, unless it already runs under the same start number (`guest.start`). `discover` finds
-    /// the guest's processes; with `true`, it first waits for a start, reboot or stop in progress.
+    /// Starts a prepared guest, unless it already runs under the same start number (`guest.start_number`). `discover`
+    /// finds the guest's processes; with `true`, it first waits for a start, reboot or stop in progress.
     pub(super) async fn start_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;

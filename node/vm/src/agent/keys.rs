@@ -41,7 +41,7 @@ pub struct Keys {
 pub enum KeysError {
     #[error("cannot create a certificate for the guest agent")]
     Generate(#[from] rcgen::Error),
-    /// A file operation failed; `doing` is `read` or `write`.
+    /// A file operation failed; `action` is `read` or `write`.
     #[error("cannot {action} {}", .path.display())]
     File { action: &'static str, path: PathBuf, source: io::Error },
 }

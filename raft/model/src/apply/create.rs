@@ -80,7 +80,8 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.instance_tombstones.remove(&instance.id);
     }
-    // A recovered guest may already be running. Keep the start counter (`run.start_number`) that its owner knows.
+    // A recovered guest may already be running. Keep the start counter (`desired_run.start_number`) that its owner
+    // knows.
     let mut new_instance = lookup::find_instance_mut(state, instance.id)?;
     new_instance.desired_run.start_number =
         new_instance.desired_run.start_number.max(instance.desired_run.start_number);

@@ -111,7 +111,7 @@ impl Change for InstanceCommand {
         }
     }
 
-    /// Returns the lowest feature level that supports the command. `since` returns that level for a value in it.
+    /// Returns the lowest feature level that supports the command.
     fn feature_level(&self) -> u32 {
         match self {
             InstanceCommand::Create(instance) => {

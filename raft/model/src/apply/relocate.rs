@@ -394,8 +394,8 @@ fn change_owner(
     instance.report = Some(build_report(instance.generation));
     if let Some(stage) = current_move.stage() {
         instance.desired_run.request_number += 1;
-        // A VM that was sent with its memory continues as it was. For any other guest, a higher `run.start_number` requests a
-        // new start.
+        // A VM that was sent with its memory continues as it was. For any other guest, a higher
+        // `desired_run.start_number` requests a new start.
         instance.desired_run.start_number += u64::from(stage != LiveStage::Sent);
     }
     drop(instance);
@@ -424,7 +424,7 @@ fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reas
     instance.pending.move_target_explanation = None;
     if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
         // A new request makes the owner start the guest if it is stopped, and resume it if it is paused. A guest that
-        // is still running is not restarted, because `run.start_number` does not change.
+        // is still running is not restarted, because `desired_run.start_number` does not change.
         instance.desired_run.request_number += 1;
     }
     Ok(())

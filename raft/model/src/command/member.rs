@@ -76,7 +76,8 @@ pub enum MemberCommand {
         #[serde(rename = "planned")]
         planned_members: PlannedMembers,
     },
-    /// From feature level 2: the leader has completed the evacuation or restore that was ordered at the time `at`.
+    /// From feature level 2: the leader has completed the evacuation or restore that was ordered at the time
+    /// `ordered_at`.
     OrderDone {
         id: NodeId,
         #[serde(rename = "at")]

@@ -11,8 +11,8 @@ use crate::network::balance::{Balancer, Forward};
 use crate::network::peer::Peer;
 use crate::{Generation, InstanceId, NetworkKey, NetworkName, PeerName};
 
-/// `expect` is the state that the object must be in for the command to apply. `listen_address` is the listen address that
-/// identifies a forward or a load balancer.
+/// `expected_generation` is the state that the object must be in for the command to apply. `listen_address` is the
+/// listen address that identifies a forward or a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkCommand {
     Add(Network),

@@ -124,9 +124,9 @@ pub struct Filter {
     pub filters_mac: Option<bool>,
     /// Whether to drop packets from IPv4 addresses other than the interface's fixed one. Bridges only.
     pub filters_ipv4: bool,
-    /// Like `ipv4`, for IPv6.
+    /// Like `filters_ipv4`, for IPv6.
     pub filters_ipv6: bool,
-    /// Whether the interface has no IPv4 address (`ipv4.address=none`). This implies `ipv4`.
+    /// Whether the interface has no IPv4 address (`ipv4.address=none`). This implies `filters_ipv4`.
     pub is_ipv4_disabled: bool,
     /// Like `is_ipv4_disabled`, for IPv6.
     pub is_ipv6_disabled: bool,
@@ -142,7 +142,8 @@ impl Filter {
             .or(self.is_ipv6_disabled.then_some(nic::IPV6_ADDRESS.name()))
     }
 
-    /// Whether IP filtering forces MAC filtering although `mac` is false. Members of earlier releases refuse that.
+    /// Whether IP filtering forces MAC filtering although `filters_mac` is false. Members of earlier releases refuse
+    /// that.
     fn overrules_mac(&self) -> bool {
         self.filters_mac == Some(false) && (self.filters_ipv4 || self.filters_ipv6)
     }

@@ -60,7 +60,6 @@ impl BackupMetrics {
             let is_up_to_date = last_checks
                 .get(key)
                 .is_some_and(|(checked_series, recheck_at)| checked_series == series && Instant::now() < *recheck_at);
-            // `running_backup_id` is the backup in progress, and `newest` the time of the last successful one.
             if !is_up_to_date
                 && series.running_backup_id.is_none()
                 && series.last_success_at != Timestamp::NEVER

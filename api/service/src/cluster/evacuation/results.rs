@@ -16,7 +16,7 @@ pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, n
         let (source, _) = old_instance.placement.owner()?;
         let (target, _) = new_instance.placement.owner()?;
         let guest_effect = match (old_instance.is_running_or_frozen(), new_instance.is_running_or_frozen()) {
-            // `run.start_number` counts the requests that need a fresh guest.
+            // `desired_run.start_number` counts the requests that need a fresh guest.
             (true, true) if old_instance.desired_run.start_number == new_instance.desired_run.start_number => {
                 Guest::Runs
             }

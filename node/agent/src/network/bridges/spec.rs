@@ -117,7 +117,8 @@ fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span
         .filter(may_be_isolated)
         .flat_map(|instance| port::addressed_ports_of(view, instance))
         .filter(is_isolated);
-    // `isolated` holds the isolated interfaces on this host, and the MAC addresses of those on all hosts.
+    // `isolated_ports_and_macs` holds the isolated interfaces on this host, and the MAC addresses of those on all
+    // hosts.
     span.isolated_ports_and_macs.0 = local_isolated_ports
         .filter_map(|port| IfName::new(host_interface_name(port.instance.id, &port.device)).ok())
         .collect();

@@ -98,7 +98,7 @@ impl QemuDriver {
                 "disk {disk} would no longer match it: make it read-only, or remove it"
             )));
         }
-        // `vm.state_directory` is the VM's state directory, on its root volume.
+        // The VM's state directory is on its root volume.
         let directory = description.vm_record.state_directory.clone();
         let header_line = serde_json::to_string(&Header { name, vm_description: description })
             .map_err(|error| Error::Host(error.to_string()))?;
