@@ -303,6 +303,7 @@ impl Inner {
     }
 
     fn fill_new_volume(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
+        // `trees` creates, copies and removes directory trees in the way that suits the file system.
         let trees = &self.capabilities.tree_operations;
         let io_error = |error| self.io_error("fill volume", error);
         let Some(fingerprint) = image else {

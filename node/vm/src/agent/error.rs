@@ -11,10 +11,10 @@ pub enum Error {
     /// No agent answers: the guest has none, or it is not running.
     #[error("VM agent isn't currently running")]
     Absent,
-    /// The action `action` did not finish within the time `after`.
+    /// `action` did not finish within the time `after`.
     #[error("{action}: the guest agent did not respond within {} s", .after.as_secs())]
     Timeout { action: String, after: Duration },
-    /// The connection broke during the action `action`, or the answer is invalid.
+    /// The connection broke during `action`, or the answer is invalid.
     #[error("{action}: no valid response from the guest agent")]
     Failed { action: String, source: BoxError },
     /// The guest agent has stopped waiting for the websockets of a process, and has not started the process.
@@ -23,7 +23,7 @@ pub enum Error {
     /// The agent's own message.
     #[error("{0}")]
     Refused(String),
-    /// The action `action` failed on the host.
+    /// `action` failed on the host.
     #[error("cannot {action}")]
     Host { action: &'static str, source: BoxError },
 }
