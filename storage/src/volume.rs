@@ -176,7 +176,7 @@ pub enum Attached {
     Directory(Root),
     /// A disk, or an ISO image.
     Device {
-        /// A raw image or a block device, unless the volume is [layered](NewVolume::layered). The disk of a
+        /// A raw image or a block device, unless the volume is [layered](NewVolume::is_layered). The disk of a
         /// [`Build`](crate::Build) is never layered.
         disk: PathBuf,
         /// A directory for the VM driver's small files, such as NVRAM. Snapshots, copies and streams include it with

@@ -12,7 +12,7 @@
 //! **Failure.** No part of a volume is visible until all of it has arrived. The temporary snapshots of a transfer are
 //! recorded in the state directory, and removed by the next agent if this one is killed.
 //!
-//! [`Pools::volume_lock`]: basalt_pools::Pools::lock
+//! [`Pools::volume_lock`]: basalt_pools::Pools::volume_lock
 
 mod estimate;
 // Point-in-time copies of volumes in pools without instant snapshots.

@@ -92,7 +92,7 @@ pub struct Interface {
 pub enum Request {
     /// Answers a [`Status`], and never waits.
     Status,
-    /// Answers the [`DescribeProcessor`] that the guest sees.
+    /// Answers the [`Processor`] that the guest sees.
     #[serde(rename = "Processor")]
     DescribeProcessor,
     /// Has no answer: the connection gets a line for each [`Notice`].

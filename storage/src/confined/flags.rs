@@ -64,7 +64,7 @@ impl Node {
         self.open_for_ioctl()?.map_or(Ok(Flags::empty()), read)
     }
 
-    /// See [`write`].
+    /// See [`write()`].
     pub fn set_flags(&self, new_flags: Flags) -> io::Result<bool> {
         self.open_for_ioctl()?.map_or(Ok(true), |descriptor| write(descriptor, new_flags))
     }
