@@ -18,9 +18,9 @@ libfuzzer_sys::fuzz_target!(|input: (u8, Vec<Command<'_>>, &[u8])| {
     }
     bytes.extend(rest);
     let mut stream = Stream::new(bytes.as_slice());
-    let _ = stream.begin();
+    let _ = stream.read_header();
     while let Ok(command) = stream.next_command() {
-        let _ = (command.value(Attribute::Data), command.small(Attribute::Mode));
+        let _ = (command.value(Attribute::Data), command.number_u32(Attribute::Mode));
         let _ = (command.uuid(Attribute::CloneUuid), command.time(Attribute::Modified));
     }
 });

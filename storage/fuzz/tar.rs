@@ -31,7 +31,7 @@ libfuzzer_sys::fuzz_target!(|members: Vec<Member<'_>>| {
 fn read(archive: &[u8]) -> io::Result<()> {
     let mut reader = TarReader::new(archive);
     while let Some(member) = reader.next_member()? {
-        reader.data(&member, &mut |_, _| Ok(()))?;
+        reader.for_each_data_chunk(&member, &mut |_, _| Ok(()))?;
     }
     reader.finish()
 }

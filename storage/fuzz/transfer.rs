@@ -21,7 +21,7 @@ libfuzzer_sys::fuzz_target!(|records: &[u8]| {
     std::fs::create_dir_all(volume.join("d")).unwrap();
     std::fs::write(volume.join("f"), "before").unwrap();
     std::os::unix::fs::symlink("..", volume.join("l")).unwrap();
-    let into = Attached::Directory(Root { path: volume.join("rootfs"), idmap_mounts: false });
+    let into = Attached::Directory(Root { path: volume.join("rootfs"), supports_idmap_mounts: false });
     let _ = RUNTIME.block_on(delta::receive_changes("pool", &into, &mut stream.as_slice(), &Progress::new()));
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "an entry was created outside the volume");
 });
