@@ -4,9 +4,9 @@
 //! [`Destinations`] chosen earlier; see [`basalt_model::evacuation`] for the stages. The leader plans after every
 //! change and proposes the resulting commands. A step that was planned for an outdated state is refused.
 //!
-//! Each affected instance has an `Evacuation` record: `origin_member` is the member to which it returns, and `starts_afterwards` says
-//! whether to start it at the end. Its stages are `Leaving` (stop it, and move it away if `moves_away` is set), `Returning`,
-//! `Arrived` (it is being started) and `Idle` (nothing to do until the next order).
+//! Each affected instance has an `Evacuation` record: `origin_member` is the member to which it returns, and
+//! `starts_afterwards` says whether to start it at the end. Its stages are `Leaving` (stop it, and move it away if
+//! `moves_away` is set), `Returning`, `Arrived` (it is being started) and `Idle` (nothing to do until the next order).
 
 // Decides what an evacuation does to an instance.
 mod action;

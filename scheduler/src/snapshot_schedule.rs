@@ -58,7 +58,6 @@ pub fn is_at_snapshot_limit(view: &StateView, project: &ProjectName) -> bool {
 /// proposes it.
 pub fn startup_snapshot(view: &StateView, instance: &Instance, now: Timestamp) -> Option<Command> {
     let root = Volume::root(view, instance);
-    // `is_root_created` says that the root file system exists.
     let reported_at = instance.current_report().filter(|report| report.is_root_created)?.at;
     // The owner reports every start. If there is a snapshot since the last report, a failed start is being retried, and
     // the files have not changed.

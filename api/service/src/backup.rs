@@ -115,14 +115,13 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
     let may_be_written = volume.users().iter().any(|user| user.is_running_or_starting());
     let options = Options {
         with_volumes,
-        // `omits_snapshots` means without snapshots.
         omits_snapshots: body.instance_only || body.container_only || body.volume_only,
         // LXD and Incus store custom volumes as directories, and cannot read an optimized stream of one.
         uses_native_stream: body.optimized_storage
             && volume.instance().is_some()
             && pool_kind.has_lxd_compatible_streams(),
-        // Read the volume itself (`reads_without_snapshot`) instead of a snapshot only if the client gives no name: such clients
-        // download the file at once.
+        // Read the volume itself (`reads_without_snapshot`) instead of a snapshot only if the client gives no name:
+        // such clients download the file at once.
         reads_without_snapshot: body.name.is_empty()
             && !with_volumes
             && !pool_kind.has_instant_clones()

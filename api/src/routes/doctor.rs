@@ -130,7 +130,7 @@ async fn check_this_host(call: &HttpCall, path: &str) -> Bundle {
 }
 
 /// Requests `path` from a member, even an offline one: without a quorum, the recorded health is not updated. The result
-/// is in the `parse_response_metadata` field of the response.
+/// is in the `metadata` field of the response.
 async fn request_check(call: &HttpCall, member: &Member, path: &str) -> Result<Bundle, Error> {
     let timeout_error = |_| Error::Unavailable(format!("no response within {} s", PEER_DEADLINE.as_secs()));
     let request = call.get_from_member(member.id, path);

@@ -13,7 +13,7 @@ use tower::ServiceExt;
 use crate::client::Answer;
 use crate::world::World;
 
-/// Returns the router of the public listener, with the console in `web_certificate` of the world's directory.
+/// Returns the router of the public listener, with the console in `web` of the world's directory.
 fn router(world: &World) -> Router {
     basalt_api::ui::with_web_console(basalt_api::router(&world.nodes[0].api), world.directory.path().join("web"))
 }

@@ -7,10 +7,10 @@
 //!   counts from its request <------ Grant --- counts from the time of the grant
 //!   stops its guests before the lease ends    starts a failover after the lease has ended
 //! ```
-//! **Invariant.** When [`Grants::block_renewal_if_ended`] reports that a lease has ended, the member has stopped its guests, and starts
-//! none until it has applied the decisions made meanwhile. Clocks are never compared: both sides measure a duration,
-//! which begins earlier on the member. The cluster state records the longest lease that the leader may grant. A new
-//! leader waits that long before any failover.
+//! **Invariant.** When [`Grants::block_renewal_if_ended`] reports that a lease has ended, the member has stopped its
+//! guests, and starts none until it has applied the decisions made meanwhile. Clocks are never compared: both sides
+//! measure a duration, which begins earlier on the member. The cluster state records the longest lease that the leader
+//! may grant. A new leader waits that long before any failover.
 //!
 //! **Failure.** If a member is suspended with all its processes, its guests run briefly when it resumes: only a
 //! hardware watchdog prevents that.

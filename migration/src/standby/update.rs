@@ -69,7 +69,6 @@ impl<'a> Update<'a> {
         let can_continue = holds_complete_round || !original.pool_kind.has_instant_clones();
         let existing_copy = existing_copy
             .filter(|existing_copy| can_continue || is_same_history(existing_copy.epoch, original.history_epoch()));
-        // `native_stream_failure` is the last failure to apply a native stream to this copy.
         let stream_failure = if existing_copy.is_some() {
             previous_record.as_ref().and_then(|previous_record| previous_record.native_stream_failure.clone())
         } else {
@@ -125,8 +124,8 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Returns the snapshot that the owner has to take before the transfers of the round begin. Its field `standby_snapshots` lists
-    /// the snapshots that the copy already has.
+    /// Returns the snapshot that the owner has to take before the transfers of the round begin. Its field
+    /// `standby_snapshots` lists the snapshots that the copy already has.
     pub(super) fn state_to_capture(&self) -> Option<RoundState> {
         let state = self.next_record.consistent_snapshot?;
         let volume = self.original.id;

@@ -155,8 +155,8 @@ impl<'a> MovingVolume<'a> {
             None => false,
         };
         let snapshots = basalt_transfer::volume::snapshots_to_copy(view, id);
-        // `may_refresh_in_place` allows an in-place update. An interrupted one loses the volume and orphans its snapshots, so it is
-        // allowed only without snapshots.
+        // `may_refresh_in_place` allows an in-place update. An interrupted one loses the volume and orphans its
+        // snapshots, so it is allowed only without snapshots.
         let new_volume = NewVolume {
             epoch,
             may_refresh_in_place: snapshots.is_empty(),

@@ -131,13 +131,12 @@ impl Agent {
                 new_view.instances_using(volume).for_each(|instance| self.wake(instance.id));
             }
         }
-        // `is_volume_on_or_moving_to`: the member owns the volume, or the volume is moving there.
         let has_left = |id: &&VolumeId| {
             old_view.is_volume_on_or_moving_to(self.ctx.local_member, **id)
                 && !new_view.is_volume_on_or_moving_to(self.ctx.local_member, **id)
         };
-        // A member that returns after a failover may never see the move, so also check `abandoned_volume_epochs`, the volumes
-        // that were lost with a former owner.
+        // A member that returns after a failover may never see the move, so also check `abandoned_volume_epochs`, the
+        // volumes that were lost with a former owner.
         let candidate_ids = old_view.volume_moves.keys().chain(new_view.abandoned_volume_epochs.keys());
         // Volumes in shared pools also change their owner without a move.
         let may_have_new_owner = new_view.has_shared_pools() && old_view.volumes != new_view.volumes;

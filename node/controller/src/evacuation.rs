@@ -1,4 +1,5 @@
-//! Evacuates members for maintenance and restores them, in the steps returned by [`basalt_scheduler::next_evacuation_commands`].
+//! Evacuates members for maintenance and restores them, in the steps returned by
+//! [`basalt_scheduler::next_evacuation_commands`].
 //!
 //! **Failure.** All progress is in the replicated state, so a new leader continues from there. It chooses new
 //! destinations for the remaining instances.

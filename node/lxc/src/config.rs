@@ -254,7 +254,7 @@ fn add_default_device_rules(config: &mut Config, host: &HostFacts) -> Result<(),
     DEFAULT_DEVICE_RULES.iter().try_for_each(|device| config.set(&format!("{key_prefix}.devices.allow"), device))
 }
 
-/// Returns the key prefix for device rules. Version 2 has no `default_device_paths` controller: LXC loads a BPF program instead.
+/// Returns the key prefix for device rules. Version 2 has no `devices` controller: LXC loads a BPF program instead.
 fn device_rule_key_prefix(host: &HostFacts) -> &'static str {
     cgroup_key_prefix(host.cgroup_layout.version("devices").unwrap_or(Version::V2))
 }

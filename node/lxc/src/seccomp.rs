@@ -1,7 +1,7 @@
 //! System calls that a container may make, as an LXC profile of version 2. `lxc-start` translates it for every
 //! architecture that the kernel runs.
 //!
-//! LXC has no setting for `security.syscalls.denies_compat_syscalls`, which denies the system calls of other architectures. LXC
+//! LXC has no setting for `security.syscalls.deny_compat`, which denies the system calls of other architectures. LXC
 //! applies each rule to all architectures, whichever section of the profile it is in. But it queries the kernel for the
 //! host architecture (uname(2)). On a 32-bit host, it translates the profile only for the architecture that LXC itself
 //! is built for, and the kernel kills any process that makes a system call of another architecture. So, to implement

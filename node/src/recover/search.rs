@@ -48,8 +48,8 @@ pub struct UnknownVolume {
     /// recovery will take ownership.
     pub epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
-    /// If its guest is running, the number of that guest's start, as in the instance's `run.start_number`. Guests keep running
-    /// when the cluster's state is lost.
+    /// If its guest is running, the number of that guest's start, as in the instance's `run.start_number`. Guests keep
+    /// running when the cluster's state is lost.
     #[serde(rename = "running")]
     pub running_start_number: Option<u64>,
     /// The volume's recovery record.

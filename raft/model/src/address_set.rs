@@ -132,7 +132,6 @@ impl Change for AddressSetCommand {
                 violations
                     .push(format!("network address set {name} is kept under another name, or in a wrong project"));
             }
-            // `last_address_set_number` is the number of the last set that was created.
             if set.ovn_number == 0 || set.ovn_number > state.last_address_set_number {
                 violations.push(format!("network address set {name} has a number that was not given out"));
             }

@@ -51,7 +51,6 @@ impl ClusterState {
         let is_possible_target = |member: &&Member| {
             group.is_none_or(|group| member.groups.contains(&group.name))
                 && allowed_groups.as_ref().is_none_or(|allowed_groups| !allowed_groups.is_disjoint(&member.groups))
-                // `vm_capabilities` holds the VM capabilities that the member announces.
                 && (!needs_nesting || member.announced.vm_capabilities.is_some_and(|offer| offer.supports_nesting))
                 && SCHEDULER_INSTANCE.of(&member.config) != "manual"
         };

@@ -74,7 +74,6 @@ impl Instance {
         let evacuation = self.pending.evacuation.as_ref();
         match self.desired_run.intent {
             Intent::Running | Intent::Frozen => true,
-            // `starts_afterwards` means that the evacuation starts the instance again at its end.
             Intent::Stopped => {
                 evacuation.is_some_and(|evacuation| evacuation.starts_afterwards && evacuation.moves_away())
             }

@@ -35,7 +35,7 @@ pub enum Rejected {
     /// The epoch, id or counter is not the current one: the proposer must plan again.
     #[error("{0}")]
     Stale(String),
-    /// Not all members support this command yet. `required_level` is the required feature level, and `current_level` the current one.
+    /// Not all members support this command yet.
     #[error(
         "needs cluster feature level {required_level}, the cluster is at {current_level}: upgrade all members first"
     )]

@@ -8,7 +8,7 @@ use crate::keys::project::LIMITS_TRAFFIC_ACTION;
 use crate::project::Project;
 use crate::{ClusterState, ProjectName};
 
-/// Returns the value of `limits.traffic.over_limit_action` while the project is over its limit.
+/// Returns the value of `limits.traffic.action` while the project is over its limit.
 pub(crate) fn over_limit_action(project: &Project) -> Option<&'static str> {
     project.traffic_excess.map(|_| LIMITS_TRAFFIC_ACTION.of(&project.config))
 }

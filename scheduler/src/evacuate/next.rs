@@ -37,7 +37,7 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
     match instance.current_report() {
         _ if instance.placement.current_move().is_some() => Next::Wait,
         None => Next::Wait,
-        // The root volume is still being created (`is_root_created` is not set yet).
+        // The root volume is still being created.
         Some(report) if !report.is_root_created && !instance.is_settled() => Next::Wait,
         Some(_) => Next::Begin,
     }

@@ -61,7 +61,6 @@ pub struct DiskGeneration(Uuid);
 impl DiskGeneration {
     /// Returns the current generation of an instance's root disk. It changes only after a restore has succeeded.
     pub fn of_root_disk(instance: &Instance) -> Self {
-        // During a restore, `spec_before_restore` is the configuration from before it.
         let spec = instance.pending.spec_before_restore.as_deref().unwrap_or(&instance.spec);
         DiskGeneration(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
     }

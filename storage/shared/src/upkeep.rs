@@ -104,8 +104,8 @@ impl SharedPool {
         if !should_hold || self.backend.link().fault().is_some() {
             return Ok(());
         }
-        // `is_joined_for_migration`: the volume is open for a live migration, but not claimed yet. `is_commit_in_doubt`: the last commit of
-        // its manifest failed, and may still have taken effect.
+        // `is_joined_for_migration`: the volume is open for a live migration, but not claimed yet.
+        // `is_commit_in_doubt`: the last commit of its manifest failed, and may still have taken effect.
         if record.is_joined_for_migration || record.is_commit_in_doubt || volume.unsaved_files_digest().await?.is_some()
         {
             drop(volume);
@@ -114,7 +114,7 @@ impl SharedPool {
         let has_idle_timeout_passed = self.with_activity(id, |activity| {
             activity.last_attached.is_some_and(|attached_at| attached_at.elapsed() > IDLE_TIMEOUT)
         });
-        // A `is_opened_by_qemu` image is opened by QEMU with its own client, instead of through an export.
+        // QEMU opens an `is_opened_by_qemu` image with its own client, instead of through an export.
         if has_idle_timeout_passed && !manifest.is_opened_by_qemu {
             volume.close_if_idle().await?;
         }

@@ -166,7 +166,6 @@ async fn image_volumes(subject: &Subject) {
     assert!(!ok(store.images.has(fingerprint).await));
     let root = root_of(snapshots.restore(id, snapshot_ids[1]).await);
     assert_eq!(read_marker(&root.path), "b: only-a only-b", "snapshots outlive the image");
-    // `subject.unpacks_image_content` says whether volumes get the content of their image.
     if subject.unpacks_image_content {
         assert!(root.path.join(super::SAMPLE_FILE.0).exists());
     }

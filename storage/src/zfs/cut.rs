@@ -4,7 +4,7 @@
 use super::names;
 use basalt_model::SnapshotId;
 
-/// A stream that was interrupted while this part of the snapshot `snapshot` was being received.
+/// A stream that was interrupted while this part of `snapshot` was being received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interruption {
     pub(super) snapshot: SnapshotId,

@@ -17,7 +17,8 @@ use crate::segments::{self, none_if_not_found};
 const BLOCK_BYTES: u64 = 256 << 10;
 
 /// Returns the selected records with sequence numbers below `before_sequence`. Stops at the query's limit, or after the
-/// first block that is completed later than `deadline`; the page's `resume_position` is then the position from which to continue.
+/// first block that is completed later than `deadline`; the page's `resume_position` is then the position from which to
+/// continue.
 /// This call blocks on disk I/O. A record's sequence number is the first one of its segment file plus its byte offset.
 pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadline: Instant) -> io::Result<MemberPage> {
     let needles = query.required_substrings();

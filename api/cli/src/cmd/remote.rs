@@ -136,7 +136,7 @@ async fn connect_with_token(context: &Context, token: &str) -> Result<Remote> {
     Ok(Remote { address, fingerprint: redemption.fingerprint, protocol: None, project })
 }
 
-/// Returns the default project for a new remote: the only project that the client may use, unless that is `default_remote`.
+/// Returns the default project for a new remote: the only project that the client may use, unless that is `default`.
 pub(super) async fn initial_project(context: &Context, client: &Client) -> Option<String> {
     // The trust token is already consumed, so a failure here must not prevent saving the remote.
     let names: Vec<String> = client.list::<Project>().await.ok()?.into_iter().map(|project| project.name).collect();

@@ -68,7 +68,6 @@ fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, S
     let (status, default_message) = match (member.health, member.duty) {
         (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::to_rfc3339(since))),
         (Health::Online, Duty::Evacuated) => {
-            // `evacuation_order` is the evacuation or restore in progress.
             let default_message = match member.evacuation_order {
                 Some(_) => "Its instances are still being moved or stopped",
                 None => "Unavailable due to maintenance",

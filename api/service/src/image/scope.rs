@@ -27,8 +27,8 @@ impl ImageScope {
 }
 
 impl Call {
-    /// Returns the default options for an image that this request adds. For a restricted client, `tenant_project` records the
-    /// request's project, which may use the images of the default project instead of its own.
+    /// Returns the default options for an image that this request adds. For a restricted client, `tenant_project`
+    /// records the request's project, which may use the images of the default project instead of its own.
     pub fn default_image_options(&self) -> Result<ImageOptions, Error> {
         let project = self.project()?;
         let tenant = if self.caller.has_full_access() { None } else { Some(project) };

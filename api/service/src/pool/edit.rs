@@ -95,7 +95,6 @@ async fn grow_loop_file(
     requested_config: &Map,
 ) -> Result<Option<(NodeId, String)>, Error> {
     let mut size = None;
-    // The value of a `is_member_specific` key may differ between members.
     for key in pool::TABLE.iter().filter(|entry| entry.is_member_specific).map(|entry| entry.name) {
         let old_value = current_config.get(key);
         let new_value = requested_config.get(key);

@@ -121,7 +121,6 @@ impl Recorder {
         self.fetched_epochs.retain(|id, _| view.instances.contains_key(id));
         let mut requests_per_member = BTreeMap::<NodeId, usize>::new();
         let plan_fetch = |instance: &Instance| {
-            // `placement_reason` records why the instance is on its member, and `previous_owner` is its previous owner.
             let previous_owner = instance.pending.placement_reason.as_ref()?.previous_owner?;
             let (_, epoch) = instance.placement.owner()?;
             if !view.is_online(previous_owner) || self.fetched_epochs.get(&instance.id) == Some(&epoch) {

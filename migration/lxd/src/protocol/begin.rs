@@ -25,7 +25,7 @@ pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
     if let Some(build) = store.streams.begin_refresh(new_volume).await? {
         return Ok(Some(StartedBuild { build, temporary_snapshot: None }));
     }
-    // Snapshots are cheap in this pool, so a temporary one serves as the base. `temporary_snapshots` records the temporary
+    // Snapshots are cheap in this pool, so a temporary one serves as the base. `scratch` records the temporary
     // snapshots.
     let base_snapshot = scratch.record_new(new_volume.id).await?;
     let start_build = async {

@@ -102,7 +102,8 @@ impl<'a> IncomingVolume<'a> {
         let partial_content = self.resume().await?;
         let request = self.build_request(partial_content.is_some()).await?;
         output.write_message(&request).await?;
-        // The receiver has content that it can describe by checksums, and offers no known state (`receiver_states`) as the base.
+        // The receiver has content that it can describe by checksums, and offers no known state (`receiver_states`) as
+        // the base.
         if request.can_describe_content && partial_content.is_none() && request.receiver_states.is_empty() {
             // The sender will ask for a description. Both ends update their checksums in parallel.
             self.refresh_checksums().await;
@@ -112,8 +113,7 @@ impl<'a> IncomingVolume<'a> {
             Response::Refused(refusal) => return Err(Error::Refused(refusal)),
         };
         check(&offer, &request)?;
-        // `offer.keeps_last_state`: the sender keeps the last state as a base. `request.last_state_snapshot` is the id of that state's snapshot
-        // here.
+        // `request.last_state_snapshot` is the id here of the snapshot that the sender keeps as a base.
         self.round_snapshot = (offer.keeps_last_state && self.is_move() && self.options.target_epoch.is_none())
             .then_some(request.last_state_snapshot);
         self.is_native = offer.native_format.is_some();
@@ -227,8 +227,8 @@ impl<'a> IncomingVolume<'a> {
     /// Starts the build, and returns the content that must be described to the sender.
     async fn prepare(&mut self, offer: &Offer) -> Result<ContentToDescribe, Error> {
         let Target { store, new_volume: to, .. } = self.target;
-        // `may_refresh_in_place` allows a refresh to change the volume in place. If it were interrupted, it would leave snapshots
-        // without their volume.
+        // `may_refresh_in_place` allows a refresh to change the volume in place. If it were interrupted, it would leave
+        // snapshots without their volume.
         let to = &NewVolume {
             may_refresh_in_place: to.may_refresh_in_place
                 && self.existing_snapshots.is_empty()

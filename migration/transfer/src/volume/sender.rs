@@ -209,7 +209,6 @@ impl VolumeSender {
     async fn remove_earlier_rounds(&self, store: &Store, request: &Request) -> Result<(), StepError> {
         let Some(_lock) = self.pools.volume_lock(request.source_volume).try_write() else { return Ok(()) };
         for (snapshot, guid) in store.snapshots.guids(request.source_volume).await? {
-            // `receiver_states` lists the states that the target has.
             if !request.receiver_states.contains(&guid) {
                 // Only snapshots that a transfer has recorded are removed.
                 self.temporary_snapshots()

@@ -64,7 +64,6 @@ pub(super) async fn read_actual_state(
     let view = ctx.cluster.view();
     let root_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
     // A volume whose pool is unavailable is not gone: return the error.
-    // `is_root_created` says that the root file system has been created.
     let created_instance = instance
         .filter(|i| i.desired_run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.is_root_created));
     if let Some(root_pool_name) = root_pool.as_ref()

@@ -165,8 +165,8 @@ impl Samples {
     }
 }
 
-/// Sums the counters of a guest. Interfaces that it has created itself, which have no host end (`host_interface_name`), repeat
-/// the traffic of its devices, and do not count.
+/// Sums the counters of a guest. Interfaces that it has created itself, which have no host end (`host_interface_name`),
+/// repeat the traffic of its devices, and do not count.
 fn sum_counters(live: &LiveState) -> Counters {
     let has_devices = live.interfaces.iter().any(|link| !link.host_interface_name.is_empty());
     let is_counted =

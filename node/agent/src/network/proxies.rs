@@ -117,7 +117,6 @@ impl NatProxies {
 
 /// Returns the applied rules of all local instances that were running at their last report.
 fn adopt_applied_rules(host: &Host, view: &ClusterState, local_member: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
-    // `was_applied_predicate` returns a predicate that tests whether a rule was in the last applied set.
     let is_applied = match host.was_applied_predicate() {
         Ok(is_applied) => is_applied,
         Err(error) => {
@@ -148,7 +147,7 @@ fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Ru
         let target = nat::target(view, &instance.project, &devices, proxy);
         let target = target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
         let Some(nat::Target { ip, subnet }) = target else { continue };
-        // `guest_subnet` are the addresses that reach the guest without being routed by this host.
+        // `guest_subnet` holds the addresses that reach the guest without being routed by this host.
         let make_rule = |forward| (name.clone(), Translation { forward, guest_subnet: subnet });
         rules.extend(proxy_forwards(proxy, ip).into_iter().map(make_rule));
     }

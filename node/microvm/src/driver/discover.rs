@@ -25,8 +25,7 @@ impl MicroDriver {
     /// not know. An interrupted start is resolved only with `may_resolve_start`, which requires that no other operation
     /// works on the guest.
     ///
-    /// In the record of a start, `init` is the `basalt-vmm` process, `monitor` is the shell that started it, and
-    /// `start_number` is the number of the start.
+    /// In the record of a start, `init` is the `basalt-vmm` process, and `monitor` is the shell that started it.
     pub(super) async fn discover(
         &self,
         id: InstanceId,

@@ -53,8 +53,9 @@ impl QemuDriver {
     /// Presses the power button until the guest has ended. Cancel-safe.
     pub(super) async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         self.delete_saved_memory(id).await?;
-        // A VM that was migrated while paused may need its network to shut down, so resume it fully. `awaits_first_resume` means
-        // that the VM has not run on this host since it was migrated or restored from saved memory.
+        // A VM that was migrated while paused may need its network to shut down, so resume it fully.
+        // `awaits_first_resume` means that the VM has not run on this host since it was migrated or restored from saved
+        // memory.
         if self.host.read_vm_record(id).is_ok_and(|record| record.awaits_first_resume) {
             self.resume_guest(id).await?;
         }

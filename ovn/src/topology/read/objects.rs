@@ -42,7 +42,8 @@ fn access_list(acl: &Acl) -> AccessList {
 /// that no rule matches; `None` if neither has a list.
 pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
     let (network_lists, network_defaults) = port.network.acls();
-    // `managed_settings` holds the interface's settings that need a managed network, such as its ACLs and their default actions.
+    // `managed_settings` holds the interface's settings that need a managed network, such as its ACLs and their default
+    // actions.
     let port_defaults = port.managed_settings.acl_defaults;
     let port_lists = port.managed_settings.acls.iter().map(|name| port.network.in_same_project(name.clone()));
     let lists: BTreeSet<AclKey> = network_lists.into_iter().chain(port_lists).collect();

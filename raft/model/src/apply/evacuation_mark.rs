@@ -5,7 +5,7 @@ use super::lookup::find_instance_mut;
 use crate::evacuation::ORIGIN_KEY;
 use crate::{ClusterState, InstanceId};
 
-/// Sets the instance's `volatile.evacuate.origin_member` (`ORIGIN_KEY`) to the member from which it was evacuated, or removes
+/// Sets the instance's `volatile.evacuate.origin` (`ORIGIN_KEY`) to the member from which it was evacuated, or removes
 /// the key if there is none. This overwrites anything that a user wrote there.
 pub(super) fn update_evacuation_mark(state: &mut ClusterState, id: InstanceId) -> Outcome {
     // If the instance is missing, `find_instance_mut` provides the error.

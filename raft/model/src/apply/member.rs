@@ -87,7 +87,6 @@ impl Change for MemberCommand {
             MemberCommand::Announce { announcement, .. } if announcement.best_vm_cpu.is_some() => LEVEL_10,
             MemberCommand::AddGroup(group) if !group.config.is_empty() => LEVEL_10,
             MemberCommand::UpdateGroup { config: Some(_), .. } => LEVEL_10,
-            // `vm_capabilities` lists the member's VM capabilities, and `emulates_vms` says that its VMs are emulated.
             MemberCommand::Announce { announcement, .. }
                 if announcement.vm_capabilities.is_some() || announcement.emulates_vms =>
             {
@@ -198,8 +197,8 @@ fn join(
             current_level: member.announced.feature_level,
         });
     }
-    // A host may have died before it learned that it was admitted, so that it is still `awaits_first_contact`. The next host that
-    // joins with the same name replaces it.
+    // A host may have died before it learned that it was admitted, so that it is still `awaits_first_contact`. The next
+    // host that joins with the same name replaces it.
     let abandoned_joiner =
         state.members.values().find(|m| m.name == member.name && m.awaits_first_contact).map(|m| m.id);
     if abandoned_joiner.is_none() {

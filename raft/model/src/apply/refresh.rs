@@ -13,8 +13,8 @@ use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
 use crate::snapshot::Snapshot;
 use crate::{ClusterState, Generation, InstanceId, Rejected, SnapshotId};
 
-/// Starts a refresh from another instance of this cluster. `source.source` is that instance, and `source.source_snapshot` its
-/// snapshot to copy, if any.
+/// Starts a refresh from another instance of this cluster. `source.source` is that instance, and
+/// `source.source_snapshot` its snapshot to copy, if any.
 pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,

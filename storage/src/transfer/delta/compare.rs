@@ -60,7 +60,6 @@ pub(super) fn write_changes(
     })?;
     comparison.compare_disk(view)?;
     let entries = comparison.end()?;
-    // `EndOfTree` ends the tree, and `EndOfStream` the stream.
     Record::EndOfTree { entry_count: entries }.write(&mut out)?;
     Record::EndOfStream.write(&mut out)?;
     out.end()
@@ -82,7 +81,6 @@ impl Comparison<'_> {
         let is_root = path.as_os_str().is_empty();
         if visit == Visit::Leave {
             self.leave_directory(path)?;
-            // `EndOfDirectory` ends the current directory.
             return if is_root { Ok(()) } else { Record::EndOfDirectory.write(self.packer.out) };
         }
         if let Some(entries) = self.entry_counts.last_mut() {
@@ -137,7 +135,6 @@ impl Comparison<'_> {
             (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
-        // `describes_restore_original` means that the description is of the original from which the compared state was restored.
         if matches!(&self.receiver, ReceiverState::Described(description) if description.describes_restore_original) {
             old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
@@ -235,7 +232,7 @@ impl Comparison<'_> {
         if self.unreported_bytes < PROGRESS_STEP_BYTES {
             return Ok(());
         }
-        // A `UnchangedBytes` reports a number of unchanged bytes as progress.
+        // `UnchangedBytes` serves as a progress report.
         Record::UnchangedBytes(std::mem::take(&mut self.unreported_bytes)).write(self.packer.out)
     }
 

@@ -126,7 +126,7 @@ pub(super) struct Description {
     /// Whether an entry was skipped because the sender does not have it.
     pub(super) has_extra_entries: bool,
     /// Whether this describes the original that the compared state was restored from. See
-    /// [`ReceiverContent::DescribedOriginal`](super::ReceiverContent::Original).
+    /// [`ReceiverContent::DescribedOriginal`](super::ReceiverContent::DescribedOriginal).
     pub(super) describes_restore_original: bool,
 }
 
@@ -293,7 +293,6 @@ impl FileVersion {
     pub(super) const UNKNOWN: FileVersion = FileVersion { inode: 0, ctime: (0, 0) };
 
     pub(super) fn of(attributes: &Attributes) -> Self {
-        // `device_and_inode` is the device and the inode number.
         FileVersion { inode: attributes.device_and_inode.1, ctime: attributes.ctime }
     }
 

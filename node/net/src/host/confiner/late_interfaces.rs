@@ -21,8 +21,8 @@ pub(super) async fn complete_script(interfaces: &StateDirectory, script: String)
 }
 
 /// Adds the recorded interfaces that `script` lacks, in the group that reaches only the internet (`NO_GROUP`). The
-/// elements are the entries of the nft sets and maps. `has_only_cluster_guests` means that the interface's bridge has only the
-/// cluster's own guests.
+/// elements are the entries of the nft sets and maps. `has_only_cluster_guests` means that the interface's bridge has
+/// only the cluster's own guests.
 fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> String {
     let quoted_strings: BTreeSet<&str> = script.split('"').collect();
     let missing_records = records.values().filter(|record| !quoted_strings.contains(record.port.name.as_str()));

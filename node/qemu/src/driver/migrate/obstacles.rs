@@ -36,7 +36,7 @@ impl MemoryGrowth {
 }
 
 /// Explains why this host cannot resume a VM; `None` if it can. `source_description` describes the running VM, whose
-/// `machine_type` is its machine type, and whose `processor` is `None` if it is emulated. `host_cpu` is `None` without KVM.
+/// `processor` is `None` if it is emulated. `host_cpu` is `None` without KVM.
 pub(super) fn resume_obstacle(
     source_description: &Description,
     local_description: &Description,

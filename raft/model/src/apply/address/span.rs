@@ -117,7 +117,7 @@ pub(in crate::apply) fn reassign_addresses(
 }
 
 /// Checks that no IPv4 address filter or access control list of an interface depends on an address that the network no
-/// longer assigns. Such an interface must set `ipv4.allocated_addresses`.
+/// longer assigns. Such an interface must set `ipv4.address`.
 pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -> Outcome {
     for instance in state.instances.values() {
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {
