@@ -1,6 +1,6 @@
 //! This member's lease on the guests that other members may take over, and the leases that it grants while it is the
-//! leader. The protocol is in [`crate::lease::rules`]. In the diagram, "take" and "allow" are `Grants::block_renewal_if_ended`
-//! and `Grants::allow_renewal`.
+//! leader. The protocol is in [`crate::lease::rules`]. In the diagram, "take" and "allow" are
+//! `Grants::block_renewal_if_ended` and `Grants::allow_renewal`.
 //!
 //! ```text
 //!  peer::heartbeat --grant, renew--> Leases <--permission-- failover::fencing --orders--> guard, a process of its own

@@ -145,7 +145,6 @@ impl Northbound for FakeNorthbound {
             Availability::Up => self.apply(&operations).map_err(refusal_error),
             Availability::LosesReplies => {
                 self.apply(&operations).map_err(refusal_error)?;
-                // `OutcomeUnknown` means that the request was sent, but its outcome is unknown.
                 Err(Error::OutcomeUnknown { database: DATABASE_NAME.into(), why: "the connection broke".into() })
             }
         }

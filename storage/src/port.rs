@@ -99,8 +99,8 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// Creates the volume from `origin`, stamps it, and attaches it. Idempotent: a complete volume keeps its content
     /// whatever `origin` says; an incomplete one is made again. A complete volume with another epoch is refused with
-    /// [`Error::EpochMismatch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. The image must be in
-    /// the pool, else [`Error::NotFound`], and of the volume's kind.
+    /// [`Error::EpochMismatch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. The image
+    /// must be in the pool, else [`Error::NotFound`], and of the volume's kind.
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error>;
 
     /// Attaches a complete volume; `None` when there is no complete one.
@@ -257,8 +257,8 @@ pub trait Images: Send + Sync + Debug {
 /// Creating volumes from other volumes, on this member or another one, and from any other content.
 ///
 /// All methods are idempotent like [`Volumes::ensure`]: a complete volume with this epoch is kept and nothing is read,
-/// one with another epoch is replaced or refused with [`Error::EpochMismatch`], an incomplete one is recreated. Replacement is
-/// atomic: the old volume is unchanged until the new one is complete, even after a crash.
+/// one with another epoch is replaced or refused with [`Error::EpochMismatch`], an incomplete one is recreated.
+/// Replacement is atomic: the old volume is unchanged until the new one is complete, even after a crash.
 #[async_trait]
 pub trait Streams: Send + Sync + Debug {
     /// Creates volume `to` from volume `from` of this pool, without copying data where the driver can. Snapshots keep

@@ -21,7 +21,7 @@ pub(super) fn describe_first_omission(root: &Path, sends_xattrs: bool) -> Option
 
 fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io::Result<()> {
     let tree = Tree::open(root)?;
-    // `device_and_inode` is a file's device and inode number. A Btrfs subvolume has a device number of its own.
+    // A Btrfs subvolume has a device number of its own.
     let (device, _) = tree.stat("")?.device_and_inode;
     let mut seen_inodes = HashSet::new();
     tree.walk(&mut |path, node, visit| {

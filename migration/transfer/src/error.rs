@@ -38,7 +38,6 @@ impl From<Error> for StepError {
         let message = error_chain(&error);
         match error {
             Error::Store(error) => error.into(),
-            // `is_temporary` means that the cause of the refusal is temporary.
             Error::Refused(refusal) if refusal.is_temporary => StepError::Busy(message),
             Error::Refused(_) | Error::IncompatibleStream | Error::Protocol(_) => StepError::Refused(message),
             Error::PeerUnreachable(_) => StepError::PeerGone(message),

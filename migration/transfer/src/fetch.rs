@@ -106,7 +106,6 @@ async fn receive_with_retries(
                 tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
             }
             (Err(_), Some(SessionLoss::Peer(error))) => return Err(Error::PeerUnreachable(error.to_string())),
-            // `is_temporary` means that the cause of the refusal is temporary.
             (Err(Error::Refused(refusal)), None) if refusal.is_temporary => {
                 tracing::info!(why = refusal.why, "the sender of a volume is not ready: retrying");
                 last_error = Some(Error::Refused(refusal));

@@ -56,8 +56,9 @@ impl Session {
         )
     }
 
-    /// Returns the greeting for a new connection. `next_chunk_number` is the number of the chunk that this end expects. The caller
-    /// may set `is_first_connection`, which lets the other end create the session, and `accepts_compression`, to accept compressed chunks.
+    /// Returns the greeting for a new connection. `next_chunk_number` is the number of the chunk that this end expects.
+    /// The caller may set `is_first_connection`, which lets the other end create the session, and
+    /// `accepts_compression`, to accept compressed chunks.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             version: VERSION,
@@ -94,7 +95,6 @@ impl Session {
                 Frame::Compressed { number, bytes } => self.window.accept(number, decompress_chunk(bytes).await?)?,
                 Frame::Acknowledged(chunk_count) => self.window.acknowledge(chunk_count)?,
                 Frame::Done => return Ok(()),
-                // `UnknownSession` answers a greeting for a session that the other end does not have.
                 Frame::Hello(_) | Frame::UnknownSession => return Err(invalid_frame_error("greets again")),
             }
         }

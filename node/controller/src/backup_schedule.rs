@@ -1,4 +1,4 @@
-//! Requests scheduled backups of instances and storage volumes (`backups.placement_target` and `backups.schedule`). The member
+//! Requests scheduled backups of instances and storage volumes (`backups.target` and `backups.schedule`). The member
 //! that owns a volume makes the backup: see `basalt_backup::sender`.
 //!
 //! **Invariants.** As with scheduled snapshots, a backup's id is derived from the volume, the target and the minute, so

@@ -210,7 +210,7 @@ pub struct LowLevelSettings {
     pub syscalls: Syscalls,
     /// Whether system calls of another architecture kill the process. Ignored with a complete profile.
     pub denies_compat_syscalls: bool,
-    /// `raw.raw_apparmor`: more rules for its AppArmor profile.
+    /// `raw.apparmor`: more rules for its AppArmor profile.
     pub raw_apparmor: Option<String>,
     /// Modules that the host's kernel must have.
     pub kernel_modules: Vec<String>,
@@ -270,7 +270,7 @@ pub struct Vm {
     pub is_windows: bool,
     /// Limits on the CPU with which it boots.
     pub cpu_baseline: Box<Baseline>,
-    /// `hardware.needs_nested_virtualization`: whether the VM needs KVM to run nested VMs.
+    /// `hardware.nested`: whether the VM needs KVM to run nested VMs.
     pub needs_nested_virtualization: bool,
     /// Whether its memory is mapped privately, unless a device that it starts with needs shared memory.
     pub private_memory: bool,

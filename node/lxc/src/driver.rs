@@ -176,7 +176,6 @@ impl LxcDriver {
         if group.exists() {
             group.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
-        // `host_interface_names` are the host ends of the guest's network interfaces.
         stop::wait_for_links_gone(&stamp.host_interface_names)
             .await
             .map_err(step_error(id, "wait for the network interfaces"))

@@ -102,7 +102,8 @@ impl Hardware {
         let build_card = |nic| {
             let tap = Tap::from_nic(nic)?;
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
-            // A tap with `switch_registration_commands` commands is on a userspace switch, which reads packets as the guest wrote them.
+            // A tap with `switch_registration_commands` is on a userspace switch, which reads packets as the
+            // guest wrote them.
             let offloads = tap.switch_registration_commands.is_empty();
             Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, allows_offloads: offloads })
         };

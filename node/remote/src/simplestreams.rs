@@ -162,7 +162,7 @@ struct Version {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Item {
-    /// The file's type, such as `can_read_squashfs` or `incus.tar.xz`.
+    /// The file's type, such as `squashfs` or `incus.tar.xz`.
     ftype: String,
     path: String,
     size: u64,

@@ -25,8 +25,7 @@ impl Diagnostics {
         let view = self.cluster.view();
         let no_southbound_error = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
         let remotes = self.southbound_address().await.ok_or_else(no_southbound_error)?;
-        // `desired_rows` are the desired rows of the northbound database. `names` translates OVN's names into names for the
-        // user.
+        // `rows` are the desired rows of the northbound database. `names` translates OVN's names into names for the user.
         let logical_topology = topology::read(&view);
         let rows = topology::desired_rows(view.cluster_id, &logical_topology);
         let mut names = Names::new(&logical_topology, &rows);

@@ -10,7 +10,7 @@
 //!               (containers run on while they are moved)
 //!                  |                                      ^            |
 //!                  +-- stays on its member: stop ---------+            |
-//!                  +-- not stopped or moved: `failure` ----+------------+
+//!                  +-- not stopped or moved: `failure` ---+------------+
 //! ```
 
 use serde::{Deserialize, Serialize};

@@ -76,7 +76,6 @@ fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: Node
     }
     let guest_effect = if runs_or_will_run(instance) { GuestEffect::KeepsRunning } else { GuestEffect::Down };
     let reason = if owner == node {
-        // `starts_afterwards` says that the instance is to be started at the end.
         (evacuation.starts_afterwards && guest_effect == GuestEffect::Down).then(|| STARTS_AGAIN.to_owned())
     } else {
         Some(offline_reason(view, owner))

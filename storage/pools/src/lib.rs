@@ -395,7 +395,7 @@ fn config_of(pool: &Pool, member_id: NodeId) -> BTreeMap<String, String> {
 /// Whether two definitions differ only in keys that can be applied to an open pool. Reopening a pool would interrupt
 /// all work on its volumes.
 fn is_same_definition(previous_pool: &Pool, pool: &Pool) -> bool {
-    // A change of a `is_live_updatable` key takes effect without reopening the pool.
+    // A change of an `is_live_updatable` key takes effect without reopening the pool.
     let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.is_live_updatable);
     let fixed_keys = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
         config.clone().into_iter().filter(|(key, _)| is_fixed(key)).collect()

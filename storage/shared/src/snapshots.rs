@@ -1,7 +1,7 @@
 //! Snapshots of shared volumes. A restore clones the snapshot into a new current image, which is atomic and fast.
 //!
-//! A `State` describes a volume's content at one point: its image, its size and, for a disk only, `small_files_archive`, the name of
-//! an archive with small files such as the firmware state.
+//! A `State` describes a volume's content at one point: its image, its size and, for a disk only,
+//! `small_files_archive`, the name of an archive with small files such as the firmware state.
 
 use std::fs::File;
 

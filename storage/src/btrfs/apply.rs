@@ -72,7 +72,6 @@ impl CommandApplier {
             Kind::Link => tree.hard_link(self.check_not_stamp(command.path(Attribute::PathLink)?)?, path),
             Kind::Unlink | Kind::RemoveDirectory => tree.remove(path),
             Kind::Mode | Kind::Owner if self.is_volume && path.as_os_str().is_empty() => Ok(()),
-            // `number_u32` reads a number that must fit into 32 bits.
             Kind::Mode => tree.chmod(path, command.number_u32(Attribute::Mode)? & 0o7777),
             Kind::Owner => set_owner(&tree.node(path)?, command, &ForeignIdMap::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
@@ -120,7 +119,6 @@ impl CommandApplier {
         let source_uuid = command.uuid(Attribute::CloneUuid)?;
         let source = command.path(Attribute::ClonePath)?;
         let from = match &self.parent_state {
-            // `header.state_uuid` is the UUID of the state that this stream creates.
             _ if source_uuid == self.header.state_uuid => self.tree.open_file(source)?,
             Some(parent_state) if Some(source_uuid) == self.header.parent_uuid => parent_state.open_file(source)?,
             Some(_) | None => return Err(malformed_error("shares data with another volume")),

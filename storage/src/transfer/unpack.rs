@@ -73,8 +73,8 @@ struct Unpacker<'a> {
     unvisited: BTreeSet<OsString>,
     /// The directories from the root to the current one.
     open_directories: Vec<OpenDirectory>,
-    /// Number of tree entries so far, which must match the number in the `EndOfTree` record. `EndOfDirectory`, `Disk` and `UnchangedBytes` records
-    /// are not entries.
+    /// Number of tree entries so far, which must match the number in the `EndOfTree` record. `EndOfDirectory`, `Disk`
+    /// and `UnchangedBytes` records are not entries.
     entry_count: u64,
     /// Whether the file system has refused an extended attribute or a flag. Only the first refusal is logged.
     xattr_refused: bool,

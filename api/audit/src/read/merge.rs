@@ -71,7 +71,6 @@ pub fn merge(
         page.push(entry);
     }
     cursor.0.extend(member_pages.iter().map(|(member, member_page)| {
-        // `before_sequence` is the position's sequence number.
         (*member, next_position(member_page).map_or(0, |log_position| log_position.before_sequence))
     }));
     let has_more = member_pages.iter().any(|(member, _)| !cursor.has_finished(*member));

@@ -24,8 +24,7 @@ pub(crate) fn build_index(
     backup: &Backup,
     pool: &Pool,
 ) -> (Index, Vec<SnapshotId>) {
-    // `omits_snapshots` omits the snapshots. An `reads_without_snapshot` backup reads the volume during the download, so it includes later
-    // snapshots too.
+    // A `reads_without_snapshot` backup reads the volume during the download, so it includes later snapshots too.
     let includes_snapshot = |created_at: Timestamp| {
         !backup.options.omits_snapshots && (created_at <= backup.created_at || backup.options.reads_without_snapshot)
     };

@@ -79,7 +79,6 @@ fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
 /// Whether the answer of the member that a warning is about already reports the problem, or shows that it is gone.
 fn is_covered_by_host_check(cause: &Cause, message: &str, answer: Option<&HostCheckResponse>) -> bool {
     match (answer, cause.kind) {
-        // `Unanswered`: the member has not answered.
         (Some(HostCheckResponse::Unanswered(_)), Kind::OfflineMember) => true,
         // A `MissingHostFacility` warning with a project is about one instance, which the host checks do not cover.
         (Some(HostCheckResponse::Checked { .. }), Kind::MissingHostFacility) => cause.project.is_none(),

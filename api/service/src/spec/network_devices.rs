@@ -46,7 +46,6 @@ pub(super) fn check(state: &ClusterState, devices: &Devices, current_devices: &D
 /// Returns the error for a proxy that listens on a port that the cluster uses. The addresses of all members count,
 /// because the instance can move to any of them.
 fn cluster_port_conflict(state: &ClusterState, device: &Proxy) -> Option<(&'static str, String)> {
-    // `listening_side` is the side on which the proxy listens.
     if device.listening_side != Side::Member {
         return None;
     }

@@ -25,7 +25,6 @@ pub async fn saved(
                 "the backup source was moved or deleted meanwhile, or the backup target was deleted".into(),
             );
         };
-        // `running_backup_id` is the backup in progress, and `last_attempt` is the last attempt that has ended.
         if series.running_backup_id == Some(id) {
             return owner_offline_error(view, volume).map(Err);
         }

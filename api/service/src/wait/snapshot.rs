@@ -14,7 +14,7 @@ use crate::error::Error;
 pub async fn taken_or_delete(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let mut delete_command = None;
     let outcome = until(tasks, |view| match view.snapshot((volume, id)).map(|snapshot| &snapshot.stage) {
-        // A `Obsolete` snapshot was taken, and has since been made obsolete by a rebuild or refresh in progress.
+        // An `Obsolete` snapshot was taken, and has since been made obsolete by a rebuild or refresh in progress.
         Some(Stage::Ready | Stage::Obsolete) => Some(Ok(())),
         Some(Stage::Pending | Stage::Receiving) => owner_offline_error(view, volume).map(Err),
         Some(Stage::Failed { reason }) => {

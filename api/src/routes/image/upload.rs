@@ -30,8 +30,8 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        // The rule is not `Access::ProjectWithOwn`, because a project that shares the images of the default project may cache
-        // downloads there.
+        // The rule is not `Access::ProjectWithOwn`, because a project that shares the images of the default project may
+        // cache downloads there.
         Route::post(
             "/1.0/images",
             Access::ProjectsOrSecret,

@@ -65,7 +65,6 @@ impl Archive {
     pub(super) fn put(&mut self, time_secs: u64, point: Point) {
         let [minutes, hours, days] = &mut self.rings;
         minutes.put(time_secs, point);
-        // `combine_interval` combines a ring's points within the hour or day into one point.
         hours.put(time_secs, minutes.combine_interval(time_secs, hours.step_secs));
         days.put(time_secs, hours.combine_interval(time_secs, days.step_secs));
     }

@@ -152,7 +152,6 @@ fn was_paused(desired: &Desired, actual: &Actual) -> bool {
 
 /// Whether a created instance is stopped and has not run since the host booted. If it ran, it was stopped afterwards.
 fn is_stopped_since_boot(desired: &Desired, actual: &Actual) -> bool {
-    // `is_root_created` says that the root volume has been created.
     let last_report = desired.last_report.as_ref().filter(|last_report| last_report.is_root_created);
     let has_run = |guest: &GuestStatus| guest.started_in_this_boot && guest.start_number > 0;
     last_report.is_some_and(|last_report| matches!(last_report.phase, Phase::Stopped | Phase::Failed))

@@ -152,7 +152,8 @@ pub(super) async fn keep_if_resuming(
     guest_status: Option<&GuestStatus>,
     directory: &Path,
 ) -> Result<bool, StepError> {
-    // `Memory::DiscardSaved` applies only to the first start of a request: a later host shutdown may have saved memory again.
+    // `Memory::DiscardSaved` applies only to the first start of a request: a later host shutdown may have saved memory
+    // again.
     let is_first_start = guest_status.is_none_or(|guest| guest.start_number != desired.run_request.start_number);
     if !(is_first_start && desired.run_request.memory_action == Memory::DiscardSaved) {
         match drivers.saved_memory_name(directory).await {

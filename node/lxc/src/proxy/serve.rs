@@ -72,7 +72,6 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
     // The record in the directory identifies this process, the init and the proxy that it serves.
     Record::new(own_process, init, recorded_proxy)?.write(directory)?;
 
-    // `listening_side` is the side that listens.
     let connects_in_guest = proxy.listening_side == Side::Member;
     if connects_in_guest {
         setns(&network_namespace, CloneFlags::CLONE_NEWNET)?;

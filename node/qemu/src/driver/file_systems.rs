@@ -83,7 +83,6 @@ impl QemuDriver {
         if current_directories.is_empty() && desired_directories.is_empty() {
             return desired_directories;
         }
-        // `record.state_directory` is the VM's state directory.
         if let Err(error) = write_mounts(&record.state_directory.join("config"), &guest_mounts(guest)) {
             tracing::warn!(instance = %guest.id, %error, "the guest may not mount its directories when it reboots");
         }

@@ -39,8 +39,8 @@ impl QemuDriver {
             return self.abort_migration_paused(id).await;
         }
         // A VM that was migrated while paused needs active disks for snapshots. Since version 10.0, QEMU by itself
-        // activates them only when the VM resumes. `awaits_first_resume` means that the VM has not run here since it was migrated,
-        // or loaded from saved memory.
+        // activates them only when the VM resumes. `awaits_first_resume` means that the VM has not run here since it
+        // was migrated, or loaded from saved memory.
         if self.host.read_vm_record(id).is_ok_and(|record| record.awaits_first_resume)
             && self.version().await.is_ok_and(|Version(major, ..)| major >= 10)
         {

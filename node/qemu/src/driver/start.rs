@@ -204,7 +204,6 @@ impl QemuDriver {
             // If QEMU opens the root disk with its own client for shared storage, the pool records that client.
             let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
             self.record_hardware(guest, hardware, &mut qmp).await?;
-            // `saved_memory_directory` is set if the VM resumes from saved memory.
             if let Some(directory) = &hardware.saved_memory_directory {
                 drop(qmp);
                 self.load_memory(id, directory.clone()).await?;

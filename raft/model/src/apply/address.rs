@@ -1,8 +1,8 @@
 //! Assignment of IP addresses to the network interfaces of instances. Addresses on logical networks and on bridges that
 //! span the cluster are stored in the cluster state, and released together with their instance.
 //!
-//! A `Port` is an interface together with its network. A fixed address is one that the user configured; `Port::fixed_addresses`
-//! holds the fixed IPv4 and IPv6 addresses, in that order.
+//! A `Port` is an interface together with its network. A fixed address is one that the user configured;
+//! `Port::fixed_addresses` holds the fixed IPv4 and IPv6 addresses, in that order.
 
 // Addresses on bridges that span the cluster.
 pub(super) mod span;

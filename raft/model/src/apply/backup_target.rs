@@ -148,7 +148,6 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
     }
     // The id makes the name unique.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
-    // `omits_snapshots` omits the volume's snapshots from the backup.
     let options =
         Options { omits_snapshots: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
     let create =

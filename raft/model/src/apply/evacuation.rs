@@ -38,9 +38,9 @@ pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, ordered_at: T
     Ok(())
 }
 
-/// Applies one step of an instance's evacuation. `step.expected_evacuation` is the evacuation state that the step was planned for,
-/// `step.next_evacuation` is the state after it, and `step.run_request` is a start or stop request. An evacuation
-/// refers to its order by the order's time.
+/// Applies one step of an instance's evacuation. `step.expected_evacuation` is the evacuation state that the step was
+/// planned for, `step.next_evacuation` is the state after it, and `step.run_request` is a start or stop request. An
+/// evacuation refers to its order by the order's time.
 pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &EvacuationStep) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
     if old_instance.pending.evacuation != step.expected_evacuation {

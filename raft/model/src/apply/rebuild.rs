@@ -110,7 +110,6 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
         instance.current_report().map_or((0, report.at), |existing| (existing.request_number, existing.at));
     let request = request.max(report.request_number);
     let reported_at = reported_at.max(report.at);
-    // `is_root_created` means that the root file system exists.
     instance.report = Some(Report {
         generation,
         phase: Phase::Stopped,

@@ -8,8 +8,6 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     let Some(instance) = state.instances.get(&id).cloned() else { return };
     state.instance_names.remove(&(instance.project, instance.name));
     state.instances.remove(&id);
-    // `instance_copy_sources` has the source of each instance that is still being copied, and `standby_members` the members with standby
-    // copies.
     state.instance_copy_sources.remove(&id);
     state.standby_members.remove(&id);
     super::address::release(state, id);

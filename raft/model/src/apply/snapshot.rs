@@ -78,7 +78,6 @@ impl Change for SnapshotCommand {
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         snapshot_stage::check_invariants(state, violations);
-        // `instance_copy_sources` has the copies of instances that are in progress.
         for (copy, _) in state.instance_copy_sources.iter() {
             if !state.instances.contains_key(copy) {
                 violations.push(format!("copy {copy} is being made, and is not there"));

@@ -37,7 +37,6 @@ impl Change for WarningCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
-            // `required_feature_level` is the feature level that introduced this kind of warning.
             WarningCommand::Raise { cause, .. } => cause.kind.required_feature_level(),
             WarningCommand::Resolve { .. } | WarningCommand::SetStatus { .. } | WarningCommand::Remove(_) => 2,
         }

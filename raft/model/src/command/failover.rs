@@ -20,8 +20,8 @@ pub enum FailoverCommand {
         #[serde(rename = "lease_ms")]
         max_lease_ms: u64,
     },
-    /// Records in `is_guarded` whether the owner terminates the guest when the owner's lease ends. Only if it does may another
-    /// member take over the instance automatically.
+    /// Records in `is_guarded` whether the owner terminates the guest when the owner's lease ends. Only if it does may
+    /// another member take over the instance automatically.
     #[serde(rename = "Guard")]
     SetLeaseGuard {
         id: InstanceId,

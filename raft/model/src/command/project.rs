@@ -22,7 +22,7 @@ pub enum ProjectCommand {
         to: ProjectName,
     },
     Remove(ProjectName),
-    /// From feature level 10: records that a project has reached its traffic limit. A `excess` of `None` clears that
+    /// From feature level 10: records that a project has reached its traffic limit. An `excess` of `None` clears that
     /// record when the month is over.
     #[serde(rename = "SetTraffic")]
     SetTrafficExcess {

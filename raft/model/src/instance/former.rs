@@ -23,7 +23,6 @@ pub struct FormerRoot {
 impl Instance {
     /// Whether a new root file system replaces the one left by an earlier epoch.
     pub fn replaces_root(&self) -> bool {
-        // `pending.rebuild_epoch` is the epoch under which the root file system is rebuilt.
         self.pending.rebuild_epoch.is_some()
             && self.pending.rebuild_epoch == self.placement.owner().map(|(_, epoch)| epoch)
     }

@@ -151,8 +151,8 @@ fn check_bridged(
         check_keys_unset(&ACL_KEYS, device_config, "only works on managed networks")?;
     }
     let key_error = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
-    // In a subnet of up to /64, the IPv6 address is derived from the MAC address. `has_ipv4_setting` and `has_ipv6_setting` tell
-    // whether the device sets its address, or disables it with `none`.
+    // In a subnet of up to /64, the IPv6 address is derived from the MAC address. `has_ipv4_setting` and
+    // `has_ipv6_setting` tell whether the device sets its address, or disables it with `none`.
     let has_derived_ipv6 = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
     if filter.filters_ipv4 && !device.has_ipv4_setting() && !network.is_some_and(Network::assigns_ipv4) {
         return key_error(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");

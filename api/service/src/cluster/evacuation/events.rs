@@ -48,8 +48,8 @@ fn instance_status(instance: &Instance) -> Option<InstanceStatus> {
     Some(InstanceStatus { owner, epoch, may_run: instance.is_running_or_starting() })
 }
 
-/// Whether the instance has been moved from one member to another. A failover, which adds the old epoch to `abandoned_epochs`,
-/// is not a move: the leader reports it.
+/// Whether the instance has been moved from one member to another. A failover, which adds the old epoch to
+/// `abandoned_epochs`, is not a move: the leader reports it.
 fn is_moved(instance: &Instance, old_status: InstanceStatus, new_status: InstanceStatus) -> bool {
     old_status.owner != new_status.owner && !instance.pending.abandoned_epochs.contains(&old_status.epoch)
 }

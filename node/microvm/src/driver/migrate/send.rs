@@ -43,9 +43,9 @@ struct Progress {
 }
 
 impl Progress {
-    /// Records a round, which has sent `round.sent_bytes` bytes and leaves `round.remaining_bytes` bytes of changed memory. Returns the
-    /// expected downtime, or `None` if another round is worthwhile. Increases throttling if the downtime would exceed
-    /// `max_downtime` and the round did not halve the remaining memory.
+    /// Records a round, which has sent `round.sent_bytes` bytes and leaves `round.remaining_bytes` bytes of changed
+    /// memory. Returns the expected downtime, or `None` if another round is worthwhile. Increases throttling if the
+    /// downtime would exceed `max_downtime` and the round did not halve the remaining memory.
     fn record_round(&mut self, round: Round, round_duration: Duration, max_downtime: Duration) -> Option<Duration> {
         self.rounds += 1;
         (self.sent_bytes, self.elapsed) =
