@@ -38,7 +38,6 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, curre
         Err(stop_error) => {
             tracing::warn!(instance = %instance.name, why = %stop_error, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
-            // `ctx.local_member` is the id of this member.
             let reason = redact_for_record(view, id, ctx.local_member, &stop_error.to_string()).into();
             InstanceCommand::AbortMove { id, target_epoch, reason }
         }

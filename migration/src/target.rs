@@ -154,8 +154,8 @@ async fn receive_instance(
         is_guest_running: false,
     };
     let new_volume = layout::new_root_volume(view, instance, current_move.target_epoch, &root);
-    // `may_refresh_in_place` allows updates in place. An interrupted in-place update loses the volume and orphans its snapshots, so
-    // it is allowed only without snapshots.
+    // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
+    // snapshots.
     let new_volume = NewVolume { may_refresh_in_place: source.selection.snapshots.is_empty(), ..new_volume };
     let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &new_volume).await?;
     if current_move.stage() == Some(LiveStage::Lost) {

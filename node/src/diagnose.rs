@@ -67,7 +67,7 @@ impl Diagnostics {
     async fn southbound_address(&self) -> Option<String> {
         match (&self.options.southbound, &self.switch) {
             (Some(remotes), _) => Some(remotes.clone()),
-            // `settings` returns the switch's OVN settings, in which `remote` is the southbound database.
+            // `remote` is the southbound database.
             (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.settings()).await.ok()?.ok()?.remote,
             (None, None) => None,
         }

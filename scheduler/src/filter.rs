@@ -194,7 +194,6 @@ fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
     if !request.may_restart {
         check_vm_can_resume(member, request)?;
     }
-    // `vm_capabilities` is the member's VM capabilities.
     if request.needs_nesting && member.announced.vm_capabilities.is_some_and(|offer| !offer.supports_nesting) {
         return Err(Reason::NoNestedVirtualisation);
     }

@@ -114,7 +114,6 @@ pub async fn has_protected_files(view: TreeView) -> bool {
 /// Opens an entry if it is the top directory of a subvolume.
 fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
     let attributes = node.attributes();
-    // `device_and_inode` is the device and the inode number.
     if attributes.kind != NodeKind::Dir || attributes.device_and_inode.1 != call::ROOT_INODE {
         return Ok(None);
     }

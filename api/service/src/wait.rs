@@ -136,7 +136,6 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
     };
     let reason_text = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
-        // `is_root_created` means that the root file system exists.
         Phase::Failed if !report.is_root_created => {
             Some(Err(Error::Refused(format!("Failed creating instance: {}", reason_text()))))
         }

@@ -71,7 +71,6 @@ async fn read_member_page(
     if member.id == call.local_member_id() {
         call.api.audit.read(query.clone(), cursor).await
     } else if call.view.is_online(member.id) {
-        // `parse_response_metadata` extracts the result from the envelope of the response.
         parse_response_metadata(&call.query_member(member.id, url).await?)
     } else {
         Err(Error::Unavailable("it is offline".into()))

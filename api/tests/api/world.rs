@@ -448,7 +448,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     Some(Command::Instance(InstanceCommand::Report { id, report }))
 }
 
-/// Applies a new configuration to a running guest. Those called `rigid…` and `contested…` cannot have `limits.best_vm_cpu`, and
+/// Applies a new configuration to a running guest. Those called `rigid…` and `contested…` cannot have `limits.cpu`, and
 /// another client changes the latter at the same time; `absent…` do not answer.
 fn followed(instance: &Instance) -> Option<Command> {
     let held = instance.current_report().filter(|report| matches!(report.phase, Phase::Running | Phase::Frozen))?;

@@ -319,7 +319,7 @@ fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortEr
     }
 }
 
-/// Length of the disk in bytes, as a value for `Header::virtual_size`.
+/// Length of the disk in bytes, as a value for `Header::size`.
 fn disk_length(view: &TreeView) -> io::Result<Option<i64>> {
     use std::io::{Seek, SeekFrom};
     let Some(disk) = disk_of(view)? else { return Ok(None) };

@@ -41,7 +41,7 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     };
     // This step is not cancelled, and runs under the locks: in a failover, all volumes must use the same recorded
     // round, even across a restart.
-    // Root volumes have no name. `captured_at` is the point in time that an update has copied.
+    // Root volumes have no name.
     let root_updates = updates.iter().filter(|update| update.original.name.is_none());
     let capture_times: Vec<_> = root_updates.map(|root| (InstanceId(root.original.id.0), root.captured_at)).collect();
     let volumes = updates.iter().map(|update| (update.original.id, update.next_record.clone())).collect();

@@ -79,7 +79,6 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
 async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result<Option<(Box<dyn Connection>, Hello)>> {
     let greet = async {
         let mut connection = link.open().await?;
-        // `accepts_compression` tells the sender whether this end accepts compressed chunks.
         let hello = Hello { is_first_connection: is_new, accepts_compression: link.may_compress(), ..session.hello() };
         frame::write(&mut *connection, &Frame::Hello(hello)).await?;
         connection.flush().await?;

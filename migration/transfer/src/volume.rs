@@ -156,7 +156,6 @@ pub async fn fetch(
         selection: source.selection.clone(),
         rate_limit: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
     };
-    // `temporary_snapshots` records the temporary snapshots of transfers.
     let scratch = ctx.volume_sender.temporary_snapshots();
     let error_context = format!("pool {pool}");
     let target = Target {

@@ -76,7 +76,6 @@ impl Digests {
 
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
     fn update_digest(&mut self, old_view: &StateView, new_view: &StateView, id: InstanceId) -> bool {
-        // `is_on_or_moving_to`: the instance is on this member, or is moving to it.
         let Some(instance) =
             new_view.instances.get(&id).filter(|instance| instance.placement.is_on_or_moving_to(self.member))
         else {

@@ -198,7 +198,7 @@ impl Agent {
         self.reconcile_networks(&view).await;
         let queue = autostart::build_queue(&self, &view).await;
         self.ctx.supervisor.spawn("start after boot", OnPanic::Log, autostart::run(Arc::clone(&self), queue));
-        // `guarded_guests` tracks the guests that the lease guard watches. Tell it that the agent now manages its instances.
+        // Tell the lease guard that the agent now manages its instances.
         self.migration_context.guarded_guests.mark_managing_instances();
         self.ctx.supervisor.spawn(
             instance::shutdown::REPORT_TASK,

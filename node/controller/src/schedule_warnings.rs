@@ -118,7 +118,7 @@ impl ScheduledVolume<'_> {
         match (snapshot_name::name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
-            // `is_schedule_active`: the schedule currently applies. By default, that of a stopped instance does not.
+            // By default, the schedule of a stopped instance is not active.
             (Ok(_), Ok(_)) if is_schedule_active(self.volume) => self.owner_offline_reason(view),
             (Ok(_), Ok(_)) => None,
         }

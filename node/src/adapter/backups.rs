@@ -50,7 +50,7 @@ impl Backups for NodeBackups {
         let store = self.sender.pools.get(&pool).map_err(PortError::Unavailable)?;
         let subject = parse_subject(&index.kind)?;
         let config = (subject != Subject::Volume).then(|| index::write(&index.config)).transpose()?;
-        // An `reads_without_snapshot` backup has no snapshot: it reads the volume itself, which must be unused meanwhile.
+        // With `reads_without_snapshot`, a backup reads the volume itself, which must be unused meanwhile.
         let point = if backup.options.reads_without_snapshot { Point::Now } else { Point::Snapshot(backup.id) };
         let parts = index.snapshots.iter().zip(snapshots);
         let parts = parts.map(|(name, id)| Part { point: Point::Snapshot(id), name: name.clone(), config: None });

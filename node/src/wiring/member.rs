@@ -223,7 +223,7 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
         heartbeats: heartbeats.clone(),
         standby_ages: Arc::new(standbys),
         clock: clock.clone(),
-        // A round is a series of failover decisions by one leader. `is_round_committed` says that the round is committed.
+        // A round is a series of failover decisions by one leader.
         round: Round::default(),
         is_round_committed: false,
         attempts: Attempts::default(),

@@ -17,8 +17,9 @@ pub const MAX_INTERFACES: usize = 16;
 pub const MAX_COMMAND_LINE: usize = 2047;
 /// The longest request or answer in bytes.
 pub const MAX_LINE: usize = 1 << 20;
-/// The directory with the sockets of vsock(7), in [`Config::runtime_directory`], and the socket there that leads into the guest. A client sends
-/// `CONNECT <port>\n`, and reads `OK <port>\n`. The guest's own connections go to `guest_<port>`.
+/// The directory with the sockets of vsock(7), in [`Config::runtime_directory`], and the socket there that leads into
+/// the guest. A client sends `CONNECT <port>\n`, and reads `OK <port>\n`. The guest's own connections go to
+/// `guest_<port>`.
 pub const VSOCK_DIRECTORY: &str = "vsock";
 pub const VSOCK_SOCKET: &str = "guest";
 
@@ -131,16 +132,16 @@ pub enum Request {
     TrackDiskChanges {
         name: String,
     },
-    /// Answers the next changed ranges of a disk from the byte offset `start_offset` on, as offsets and lengths, and marks them
-    /// as clean.
+    /// Answers the next changed ranges of a disk from the byte offset `start_offset` on, as offsets and lengths, and
+    /// marks them as clean.
     #[serde(rename = "TakeChanges")]
     TakeDiskChanges {
         name: String,
         #[serde(rename = "from")]
         start_offset: u64,
     },
-    /// Sends memory to the socket while the guest runs: all pages if `sends_all_pages` is set, or else those that have changed.
-    /// Answers a [`Round`].
+    /// Sends memory to the socket while the guest runs: all pages if `sends_all_pages` is set, or else those that have
+    /// changed. Answers a [`Round`].
     SendMemory {
         #[serde(rename = "all")]
         sends_all_pages: bool,

@@ -76,7 +76,6 @@ fn rule_name(facts: &Facts, key: &str) -> Option<String> {
     match (parts.next()?, parts.next()?, parts.next()) {
         ("acl", number, Some(direction)) => {
             let number: u32 = number.parse().ok()?;
-            // `facts.access_lists` holds the network ACLs.
             let list = facts.access_lists.values().find(|list| list.number == number)?;
             Some(format!("ACL {}, {direction} rule {}", list.name, parts.next()?))
         }

@@ -5,11 +5,14 @@
 //! settled once the owner has executed it, or reported its failure.
 //!
 //! ```text
-//!  user     Run { intent, request: 7, start: 3 }      `request_number` counts every start, stop, restart and pause by
-//!                                                     the user, `start_number` only those that need a fresh guest
-//!  agent    Report { request: 6, phase: Running, .. }  6 < 7: work is pending
-//!           Report { request: 7, phase: Stopped, .. }  settled. A guest that exits later only changes the phase: only
-//!                                                     autorestart or a new request starts it again
+//!  user     Run { intent, request_number: 7, start_number: 3 }
+//!               `request_number` counts every start, stop, restart and pause by the user, `start_number` only those
+//!               that need a fresh guest
+//!  agent    Report { request_number: 6, phase: Running, .. }
+//!               6 < 7: work is pending
+//!           Report { request_number: 7, phase: Stopped, .. }
+//!               settled. A guest that exits later only changes the phase: only autorestart or a new request starts it
+//!               again
 //! ```
 
 pub(crate) mod address;
@@ -59,7 +62,7 @@ pub type Config = BTreeMap<String, String>;
 /// Devices by name. The `type` of each map determines how the rest is parsed (see [`crate::device`]).
 pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 
-/// Memory of a virtual machine without `limits.memory_action`, in bytes.
+/// Memory of a virtual machine without `limits.memory`, in bytes.
 pub const DEFAULT_VM_MEMORY: u64 = 1 << 30;
 /// File that records the virtual hardware of a VM, in the engine's directory on the VM's volume.
 pub const VM_HARDWARE_FILE: &str = "hardware.json";

@@ -172,8 +172,8 @@ impl Member {
 }
 
 /// Whether a warning is about a member that the leader cannot connect to. Members below feature level 9 know no
-/// separate kind for that, so it is a `MissingHostFacility` warning without a node. The `MissingHostFacility` warnings that a member raises
-/// itself have a node.
+/// separate kind for that, so it is a `MissingHostFacility` warning without a node. The `MissingHostFacility` warnings
+/// that a member raises itself have a node.
 pub fn is_unreachable_warning(cause: &Cause) -> bool {
     cause.kind == Kind::MissingHostFacility && cause.node.is_none()
 }

@@ -1,4 +1,4 @@
-//! Enforces `restricted.snapshot_id_pairs` for every command that adds snapshots to a project.
+//! Enforces `restricted.snapshots` for every command that adds snapshots to a project.
 //!
 //! The API checks this before each proposal. Apply does not: a project keeps the snapshots that it had before they were
 //! blocked, and a recovery brings them back with the same commands.

@@ -169,8 +169,8 @@ impl ImageCache {
         store: &Store,
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
-        // Lock even if the pool has the image: `evict_unused_tenant_images` may have decided to remove it before the instance
-        // existed.
+        // Lock even if the pool has the image: `evict_unused_tenant_images` may have decided to remove it before the
+        // instance existed.
         let _guard = self.lock(fingerprint, Some(pool)).lock_owned().await;
         if !store.images.has(fingerprint).await? {
             let image = view.image_with_fingerprint(fingerprint);

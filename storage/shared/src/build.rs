@@ -186,7 +186,8 @@ impl SharedBuild {
             let epoch = new_volume.epoch;
             let is_custom = new_volume.belongs_to == Owner::Custom;
             let content = new_volume.content;
-            // In a shared pool, `is_layered` and `is_opened_by_qemu` both mean that QEMU opens the image with its own client.
+            // In a shared pool, `is_layered` and `is_opened_by_qemu` both mean that QEMU opens the image with its own
+            // client.
             let is_remote = new_volume.is_layered;
             Manifest {
                 version: Version::CURRENT,

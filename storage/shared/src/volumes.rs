@@ -38,8 +38,8 @@ impl LockedVolume<'_> {
         let image = &manifest.current_state.image;
         self.pool.check_space().await?;
         self.check_claim(self.local_record().epoch).await?;
-        // `is_opened_by_qemu` means that QEMU opens the image with its own client. Otherwise it uses an export: a local file that
-        // a daemon backs with the image.
+        // `is_opened_by_qemu` means that QEMU opens the image with its own client. Otherwise it uses an export: a local
+        // file that a daemon backs with the image.
         if !manifest.is_opened_by_qemu {
             self.attach().await?;
             let device = export.device();
@@ -124,8 +124,8 @@ impl Volumes for SharedPool {
             Origin::Empty => {
                 let default_size = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
                 build.reset_to_empty(volume.size.or(default_size)).await?;
-                // `fit_to_volume_size` resizes the content to the volume's size. Its arguments are the minimum size for a volume
-                // without one, and the name of the origin for errors.
+                // `fit_to_volume_size` resizes the content to the volume's size. Its arguments are the minimum size for
+                // a volume without one, and the name of the origin for errors.
                 build.fit_to_volume_size(0, ORIGIN_IN_ERRORS).await?;
             }
             Origin::Image(fingerprint) => {

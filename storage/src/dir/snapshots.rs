@@ -264,7 +264,6 @@ impl Inner {
             Point::Now => None,
             Point::Snapshot(_) => {
                 let stamp = SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))?;
-                // `started_at` is the time at which the snapshot was started.
                 stamp.and_then(|stamp| stamp.started_at)
             }
         };

@@ -36,7 +36,7 @@ impl ZfsBuild {
         }
         // Free the data that the dataset holds beyond its snapshots.
         store.shrink_branch(self.new_volume.id, &volume).await?;
-        // `cleanup_guard` is a guard that would destroy the build's dataset when it is dropped. Cancel that.
+        // The guard would destroy the build's dataset when it is dropped. Cancel that.
         self.cleanup_guard.keep_dataset();
         self.dataset = volume;
         self.base = None;

@@ -170,8 +170,8 @@ impl ValueCompleter for NameCompleter {
             return remote_names.filter(|name| name.starts_with(typed_text)).map(CompletionCandidate::new).collect();
         }
         let words = super::typed_words();
-        // `LastWord::ObjectName` is an object's name, which may begin with `REMOTE:`. `LastWord::NotAName` is any other word,
-        // and holds the remote of the preceding names.
+        // `LastWord::ObjectName` is an object's name, which may begin with `REMOTE:`. `LastWord::NotAName` is any other
+        // word, and holds the remote of the preceding names.
         let last_word = target::classify_last_word(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
         let is_source_image = self.collection == IMAGES && last_word != LastWord::ObjectName;

@@ -70,7 +70,6 @@ fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp)
         let Some(scheduled_at) = calendar::last_due(&schedule, first_minute..=minute) else { continue };
         let local_volumes = state.backup_sources(local_member, &target.name).into_iter();
         let series = local_volumes.filter_map(|volume| state.backup_series.get(&(volume, target.name.clone())));
-        // `last_success_at` is the time of the series' newest backup, and `last_trial_restore` is its last verification.
         let series = series.filter(|series| {
             series.last_success_at != Timestamp::NEVER
                 && series.last_trial_restore.as_ref().is_none_or(|trial| trial.ended_at < scheduled_at)

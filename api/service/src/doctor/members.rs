@@ -65,7 +65,6 @@ pub(crate) fn merge_host_checkups(
 
 /// Describes which instances of an unresponsive member were taken over, and which are still on it.
 fn describe_instances(state: &ClusterState, node: NodeId) -> String {
-    // `placement_reason` records why the instance is on its member.
     let was_taken_over = |instance: &&Instance| {
         instance
             .pending

@@ -250,7 +250,6 @@ impl VolumeCopies {
         let Origin::Copy(copy) = &mut instance.spec.origin else { return Ok(()) };
         let may_be_written =
             call.view.instance_group_of(&self.source).instances.iter().any(|user| user.is_running_or_starting());
-        // `copy.source_snapshot` is the snapshot to copy from, if the request has named one.
         if copy.source_snapshot.is_some() || !may_be_written || call.view.volumes_to_back_up(&self.source).is_empty() {
             return Ok(());
         }

@@ -136,8 +136,8 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             handle.set_progress(PROGRESS_KEY, "Rebuilding the root file system");
             return None;
         };
-        // A failed rebuild can leave the old root file system in place (`kept_root_epoch`). `report.is_root_created` means that a root
-        // file system exists, whether old or new.
+        // A failed rebuild can leave the old root file system in place (`kept_root_epoch`). `report.is_root_created`
+        // holds for the old one too.
         let unchanged_note = if instance.pending.kept_root_epoch.is_some() { ", which stays as it was" } else { "" };
         match (report.is_root_created, report.phase) {
             (true, _) if unchanged_note.is_empty() => Some(Ok(())),

@@ -86,7 +86,6 @@ impl Store {
                 .unsaved_sample_time
                 .take_if(|time| *time / archive::STEP_SECS != now / archive::STEP_SECS)
             {
-                // `combine_interval` combines the samples of the archive's interval into one point.
                 due_points.push((
                     self.path(object),
                     time,

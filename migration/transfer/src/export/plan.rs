@@ -59,7 +59,6 @@ impl Plan {
             // `request.last_state_snapshot` is the snapshot id that the receiver has chosen for the last state.
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last_state_snapshot.into() },
         });
-        // `request.receiver_states` lists the states that the receiver already has.
         let receiver_guids: BTreeSet<Guid> = request.receiver_states.iter().copied().collect();
         let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
         let first_position = positions[0].unwrap_or(snapshots.len());
@@ -136,8 +135,7 @@ pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<A
 /// common. It is also preferred in pools where a snapshot is a full copy: both ends cache the checksums of their
 /// volumes, so a description is faster than reading a snapshot.
 pub(super) async fn needs_receiver_description(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
-    // `request.can_describe_content` says whether the receiver has content that it can describe. With `Never` the sender takes no
-    // snapshot of the current content, and with `Taken` that snapshot exists already.
+    // With `Never` the sender takes no snapshot of the current content, and with `Taken` that snapshot exists already.
     if !request.can_describe_content
         || request.receiver_states.is_empty()
         || matches!(export.snapshot_policy, Freeze::Never | Freeze::Taken(_))

@@ -67,7 +67,6 @@ impl VolumeProvider for Exporter {
         match self.standby_member(request) {
             Some(standby_member) => {
                 let result = self.export_to(standby_member, request).await;
-                // `is_temporary` means that the cause is temporary.
                 result
                     .map_err(|error| Refusal { is_temporary: error.is_transient(), why: self.with_member_name(&error) })
             }

@@ -298,7 +298,8 @@ fn start_steps() -> Vec<Step> {
 
 /// Plans a request that is not settled yet.
 fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    // `start_number` counts the start and restart requests. Equal numbers mean that the guest was started for the latest one.
+    // `start_number` counts the start and restart requests. Equal numbers mean that the guest was started for the
+    // latest one.
     let is_requested_start = actual.guest.as_ref().is_some_and(|g| g.start_number == desired.run_request.start_number);
     let stop = Step::from(HostStep::Stop(desired.run_request.stop_mode));
     match (desired.run_request.intent, actual.guest_state()) {

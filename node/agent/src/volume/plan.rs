@@ -68,8 +68,8 @@ pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<Snapshot
     let snapshots = state.snapshots_of_any_volume(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(volume).map(|backup| (backup.id, &backup.stage));
     let requests = snapshots.chain(backups).filter_map(|(id, stage)| match stage {
-        // `snapshot_group_root` finds the instance's snapshot or backup that includes this one. The task of that instance takes
-        // them all.
+        // `snapshot_group_root` finds the instance's snapshot or backup that includes this one. The task of that
+        // instance takes them all.
         Stage::Pending => state.snapshot_group_root((volume, id)).is_none().then_some(SnapshotRequest::Take(id)),
         Stage::Deleting => Some(SnapshotRequest::Remove(id)),
         Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Obsolete => None,

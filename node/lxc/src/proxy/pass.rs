@@ -30,7 +30,6 @@ type Connections = JoinSet<io::Result<()>>;
 pub(super) async fn forward_all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
     let mut tasks = JoinSet::new();
     for (socket, (listen, upstream)) in sockets.into_iter().zip(proxy.socket_pairs()) {
-        // `uses_proxy_protocol`: each connection begins with a PROXY protocol header.
         tasks.spawn(serve_socket(socket, listen, upstream, proxy.uses_proxy_protocol));
     }
     match tasks.join_next().await {

@@ -118,7 +118,6 @@ impl GuestCalls for MicroDriver {
     }
 
     async fn handshake(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        // `record.state_directory` is the VM's state directory, on its volume.
         let keys = self
             .host
             .read_record(id)

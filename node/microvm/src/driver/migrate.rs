@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   source                                                       target
-//!     the monitor reports changed disk blocks       == disk ===>   this driver writes them          see `root_disk_stream`
+//!     the monitor reports changed disk blocks       == disk ===>   this driver writes them          see `disk`
 //!     the monitor sends dirty pages repeatedly      == memory =>   an empty monitor loads them      see `send`
 //!     paused: the last changes, pages and the state ===========>   paused, ready to run
 //! ```

@@ -96,8 +96,7 @@ async fn update_resumed_guest(host: &Host, id: InstanceId, process: Process) {
     let clock_marker = host.directory(id).file(CLOCK_BEHIND_MARKER);
     if fs::exists(&clock_marker) {
         set_clock(id, || host.guest_agent(id).ok()).await;
-        // The guest agent has not reread its configuration share since the memory was saved. `record.state_directory` is the VM's
-        // state directory.
+        // The guest agent has not reread its configuration share since the memory was saved.
         let api_access =
             host.read_record(id).ok().and_then(|record| read_access(&record.state_directory.join("config")));
         if let Some((agent, api_access)) = host.guest_agent(id).ok().zip(api_access)

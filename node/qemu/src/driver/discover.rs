@@ -1,7 +1,8 @@
 //! Finds the process of an instance: from its record, checked against the processes of the host.
 //!
-//! The record (`Run`) holds the `last_start` successful start, and a start in progress (`start_in_progress`). In a start's record,
-//! `init` is the QEMU process, and `monitor` is the shell that started QEMU and writes its exit status.
+//! The record (`Run`) holds the last successful start (`last_start`), and a start in progress (`start_in_progress`). In
+//! a start's record, `init` is the QEMU process, and `monitor` is the shell that started QEMU and writes its exit
+//! status.
 
 use std::time::Duration;
 

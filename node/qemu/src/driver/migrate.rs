@@ -399,7 +399,6 @@ impl Migratable for QemuDriver {
     }
 
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
-        // `awaits_first_resume` means that the VM has not run on this host yet.
         if self.host.read_vm_record(id).is_ok_and(|record| record.awaits_first_resume) {
             // The VM was about to resume from saved memory when `basaltd` was killed.
             return self.resume_guest(id).await;

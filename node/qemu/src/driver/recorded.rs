@@ -1,5 +1,5 @@
 //! Chooses the virtual hardware of a VM, and records it, so that the VM keeps the hardware of its first start. In the
-//! [`HardwareRecord`], `machine_type` is QEMU's machine type, and `device_positions` has the position of each device on its controller.
+//! [`HardwareRecord`], `device_positions` has the position of each device on its controller.
 //!
 //! ```text
 //!   start:      read record -> command line -> paused VM -> write record -> run
@@ -143,7 +143,6 @@ impl QemuDriver {
     /// Records the current positions (ports and slots) of a running VM's devices.
     pub(super) async fn record_devices(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_vm_record(id)?;
-        // `record.state_directory` is the VM's state directory.
         let hardware_record =
             HardwareRecord::read_any_version(&record.state_directory).map_err(step_error(id, READ_HARDWARE_STEP))?;
         match (record.devices, hardware_record) {

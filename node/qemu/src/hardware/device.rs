@@ -165,7 +165,6 @@ impl Device {
             (Device::Drive(device), Device::Drive(other)) => {
                 Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..device.io }, ..device })
             }
-            // `extra_queue_count` is the number of packet queues besides the first one.
             (Device::Interface(device), Device::Interface(Interface { bus, extra_queue_count: more_queues, .. })) => {
                 Device::Interface(Interface { bus: *bus, extra_queue_count: *more_queues, ..device })
             }

@@ -61,7 +61,6 @@ impl Change for AclCommand {
             if *id != acl.id() {
                 violations.push(format!("network ACL {} is kept under another name", acl.name));
             }
-            // `last_acl_number` is the last number that was given to a list.
             if acl.ovn_number == 0 || acl.ovn_number > state.last_acl_number {
                 violations.push(format!("network ACL {} has a number that was not given out", acl.name));
             }

@@ -11,7 +11,6 @@ pub(super) fn check_not_being_copied(
     snapshot: Option<SnapshotId>,
 ) -> Outcome {
     let id = id.into();
-    // `state.instance_copy_sources` maps each unfinished copy of an instance to its source instance.
     let root_copies =
         state.instance_copy_sources.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(
             |(target, _)| {

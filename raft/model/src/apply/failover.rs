@@ -229,7 +229,7 @@ fn continue_from_copy(
         instance.desired_run.request_number += 1;
     }
     drop(instance);
-    // Set or remove `volatile.evacuate.origin_member` accordingly.
+    // Set or remove `volatile.evacuate.origin` accordingly.
     update_evacuation_mark(state, id)?;
     if repeated_restore.is_none() {
         // Standby copies are not updated during a restore, so this copy has the content from before the restore.

@@ -1,5 +1,5 @@
 //! Applies the commands for networks. Addresses are handled in `address`; forwards, load balancers and peerings in
-//! `listen_address`.
+//! `listen`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -169,7 +169,6 @@ impl Change for NetworkCommand {
             if *id != network.id() {
                 violations.push(format!("network {name} is kept under another name"));
             }
-            // `last_network_number` is the last number that was given to a network.
             if network.ovn_number > state.last_network_number
                 || (network.ovn_number > 0 && !numbers.insert(network.ovn_number))
             {

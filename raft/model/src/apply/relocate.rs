@@ -236,7 +236,8 @@ pub(super) fn find_move(
     }
 }
 
-/// Sets the target member that the leader chose. `why` explains the choice to users, and is kept in `pending.move_target_explanation`.
+/// Sets the target member that the leader chose. `why` explains the choice to users, and is kept in
+/// `pending.move_target_explanation`.
 pub(super) fn assign_target(
     state: &mut ClusterState,
     id: InstanceId,

@@ -6,8 +6,8 @@ use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
 use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
 
-/// Records a request to start, stop, freeze or delete an instance. `run.request_number` counts such requests, and `run.start_number`
-/// those that need a newly started guest.
+/// Records a request to start, stop, freeze or delete an instance. `run.request_number` counts such requests, and
+/// `run.start_number` those that need a newly started guest.
 pub(super) fn set_run(
     state: &mut ClusterState,
     id: InstanceId,
@@ -128,8 +128,8 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     }) {
         return Ok(());
     }
-    // `is_root_created` means that the root volume has been created. Once set, it stays set: an agent that reports a failure may
-    // not have seen its own earlier report yet.
+    // Once set, `is_root_created` stays set: an agent that reports a failure may not have seen its own earlier report
+    // yet.
     let has_root_volume =
         report.is_root_created || previous_report.is_some_and(|previous_report| previous_report.is_root_created);
     let is_newly_created =

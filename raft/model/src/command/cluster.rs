@@ -13,7 +13,8 @@ use crate::{Generation, NodeId, Timestamp};
 pub enum ClusterCommand {
     /// First command of every cluster: sets its keys, its first member, and the default project and profile.
     Init(Box<Init>),
-    /// Sets (`Some`) and unsets (`None`) cluster-wide keys. `expected_generation` is the required generation of the configuration.
+    /// Sets (`Some`) and unsets (`None`) cluster-wide keys. `expected_generation` is the required generation of the
+    /// configuration.
     SetConfig {
         #[serde(rename = "set")]
         changes: BTreeMap<String, Option<String>>,

@@ -23,8 +23,8 @@ pub enum NetworkCommand {
         description: String,
         config: BTreeMap<String, String>,
     },
-    /// An update after which a bridge spans the cluster. `leased_addresses` lists the current DHCP leases; interfaces keep these
-    /// addresses unless they are duplicates.
+    /// An update after which a bridge spans the cluster. `leased_addresses` lists the current DHCP leases; interfaces
+    /// keep these addresses unless they are duplicates.
     #[serde(rename = "Span")]
     SpanCluster {
         name: NetworkKey,

@@ -31,7 +31,6 @@ impl<'a> FreeAddresses<'a> {
         };
         let mut ranges: Vec<(u32, u32)> = ranges.into_iter().map(|(first, last)| (first.into(), last.into())).collect();
         ranges.sort_unstable();
-        // `network.last_allocated_ipv4` is the address that the network assigned last.
         let first_candidate =
             network.last_allocated_ipv4.map_or(0, |last_assigned| u32::from(last_assigned).saturating_add(1));
         let after_last_assigned =

@@ -25,14 +25,14 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
         "managed" if is_managed => {}
         _ => return Err(key),
     }
-    // `listening_side` is the side that listens, and the other side connects. A proxy that connects on the host can reach any
-    // server there, including Basalt's administrative socket.
+    // `listening_side` is the side that listens, and the other side connects. A proxy that connects on the host can
+    // reach any server there, including Basalt's administrative socket.
     let connects_on_host =
         matches!(&parsed_device, Some(Device::Proxy(proxy)) if proxy.listening_side == Side::Instance);
     if connects_on_host && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
-    // With `is_id_mapped`, files have the same numeric owners in the guest as on the host.
+    // With `shift`, files have the same numeric owners in the guest as on the host.
     if matches!(&parsed_device, Some(Device::Mount(mount)) if mount.options.is_id_mapped)
         && let Some(key) = restriction_on_host_owners(project)
     {

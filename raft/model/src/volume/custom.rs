@@ -83,7 +83,6 @@ impl CustomVolume {
 
     /// Whether this volume will replace another volume, which remains in use until this one is complete.
     pub fn is_move_target(&self) -> bool {
-        // `replaces_source`: the copy replaces its source, which is deleted afterwards.
         self.copy_source().is_some_and(|copy| copy.replaces_source)
     }
 

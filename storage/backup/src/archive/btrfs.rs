@@ -235,7 +235,6 @@ impl<'a> StreamApplier<'a> {
         let (_, inode) = node.attributes().device_and_inode;
         match command.kind {
             K::Owner => apply::set_owner(&node, *command, self.id_map),
-            // `number_u32` reads a number of at most 32 bits.
             K::Mode => node.chmod(command.number_u32(A::Mode)? & self.mode_limits.get(&inode).unwrap_or(&0o7777)),
             K::Times => node.set_modified(command.time(A::Modified)?),
             _ if command.value(A::XattrName)? == b"system.posix_acl_access" => {

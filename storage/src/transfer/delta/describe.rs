@@ -92,7 +92,6 @@ pub(super) fn describe(
     })?;
     describer.describe_disk(view, extent_maps)?;
     if let Some(mut full_stream) = describer.full_stream {
-        // `EndOfTree` ends the tree, and `EndOfStream` ends the stream.
         Record::EndOfTree { entry_count: describer.packer.entry_count }.write(&mut full_stream)?;
         Record::EndOfStream.write(&mut full_stream)?;
         full_stream.end()?;

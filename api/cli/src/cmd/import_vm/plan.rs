@@ -307,7 +307,6 @@ fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Dev
     let needs_default_nic = vm.nics.is_empty() && !networks.is_empty();
     let nics = if needs_default_nic { default_nic.as_slice() } else { vm.nics.as_slice() };
     let mut devices = Devices::new();
-    // `is_without_network`: the VM is known to have no network interfaces.
     if vm.is_without_network && nics.is_empty() && profile_nic.is_some() {
         devices.insert(first_name.to_owned(), none_device());
     }

@@ -6,8 +6,8 @@ use crate::request::{Base, Offer, Request};
 
 /// Refuses an offer that does not match the request.
 pub(super) fn check(offer: &Offer, request: &Request) -> Result<(), Error> {
-    // The base of the changes: nothing, content that the receiver `can_describe_content` by checksums, or a state that the
-    // receiver has (`receiver_states`).
+    // The base of the changes: nothing, content that the receiver describes by checksums, or a state that the receiver
+    // has (`receiver_states`).
     let has_valid_base = match offer.base {
         Base::Nothing => !request.can_describe_content,
         Base::Described => request.can_describe_content && offer.native_format.is_none(),

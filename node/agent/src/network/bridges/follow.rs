@@ -104,8 +104,7 @@ impl Networks {
     }
 }
 
-/// Returns the addresses that are assigned to an interface. `is_guest_stopped` says that its guest is shut down, and so has no
-/// former address configured.
+/// Returns the addresses that are assigned to an interface. A stopped guest has no former address configured.
 fn address_assignment(port: &Port<'_>) -> Option<Assignment> {
     let (ipv4, ipv6) = port.addresses();
     let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).collect();

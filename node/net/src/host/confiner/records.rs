@@ -13,8 +13,8 @@ use crate::{Error, HwAddr, IfName};
 const ENCLOSED: &str = "enclosed";
 const FILTERED: &str = "filtered";
 
-/// The inputs of an interface's rules, apart from its group. `port.allowed_sources` has the addresses from which it may send,
-/// if they are filtered.
+/// The inputs of an interface's rules, apart from its group. `port.allowed_sources` has the addresses from which it may
+/// send, if they are filtered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) port: Port,

@@ -12,8 +12,7 @@ use crate::hardware::{Devices, HardwareRecord};
 
 impl Description {
     /// Returns the spec and hardware for a VM that resumes here with these `devices`. `self` describes the VM as it ran
-    /// before, and `machine_type` is its QEMU machine type. `memory_directory` holds its saved memory, if it resumes from a
-    /// file. Does blocking I/O.
+    /// before. `memory_directory` holds its saved memory, if it resumes from a file. Does blocking I/O.
     pub(super) fn spec_and_hardware_to_resume(
         &self,
         guest: &GuestSpec,
