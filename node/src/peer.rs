@@ -46,7 +46,9 @@ const STREAMS: &str = "/internal/streams";
 const TRAFFIC: &str = "/internal/traffic/{month}";
 /// The progress of volume transfers.
 const TRANSFERS: &str = "/internal/transfers";
+/// Describes a running VM to the target of its live migration. `{epoch}` is the target epoch of the move.
 const VM_DESCRIPTION: &str = "/internal/machines/{id}/{epoch}";
+/// Returns the record of the virtual hardware that a VM keeps across restarts, for the target of its move.
 const VM_HARDWARE: &str = "/internal/machines/{id}/{epoch}/hardware";
 /// Opens one connection of a live migration; `{line}` names what it carries, such as the memory or a disk.
 const VM_LINE: &str = "/internal/machines/{id}/{epoch}/{line}";

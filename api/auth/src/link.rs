@@ -16,8 +16,8 @@ use basalt_types::login as wire;
 use crate::authenticator::{Authenticator, LoginStore, find_or_ask_quorum, propose_login_command};
 use crate::token;
 
-/// Lifetimes in seconds of a link that a caller requests for itself, of one that ends a login at the identity provider,
-/// and of an invitation to choose a password.
+/// Lifetimes in seconds of a link that a caller requests for itself, of one that completes a login through the identity
+/// provider, and of an invitation to choose a password.
 const OWN_LINK_LIFETIME: u64 = 5 * 60;
 const PROVIDER_LINK_LIFETIME: u64 = 60;
 const INVITATION_LIFETIME: u64 = 24 * 3600;

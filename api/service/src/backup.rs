@@ -109,7 +109,8 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
         if with_volumes {
             saved_disks::check_volume_project_restriction(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
         }
-        // Volumes that the client has excluded explicitly need no warning.
+        // Pass `true` even if `with_volumes` is false: the attached volumes that a backup includes by default are then
+        // missing only because the client has excluded them, which needs no warning.
         warnings = omission_warnings(saved_disks::describe_omitted_disks(&call.view, instance, true));
     }
     let may_be_written = volume.users().iter().any(|user| user.is_running_or_starting());

@@ -1,5 +1,5 @@
-//! Tracks the versions of the replicated state that this host has applied, so that responses to clients can wait for
-//! them.
+//! Tracks the versions of the replicated state for which this host has set up its networks, tunnels and DNS zones, so
+//! that responses to clients can wait for them. "Applied" refers to this setup, not to Raft applying a log entry.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -313,7 +313,8 @@ fn add_devices(
 }
 
 /// Adds a start hook that sets the cgroup weights on the instance's group, which LXC does not configure. The hook must
-/// follow the interfaces in the file, because a hook before an interface is parsed as part of that interface.
+/// follow the interfaces in the file: when this crate reads the file back, `ConfigParts::parse` treats a hook before an
+/// interface as part of that interface.
 fn add_weights_hook(
     config: &mut Config,
     limits: &[Setting],

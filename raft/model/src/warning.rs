@@ -61,7 +61,8 @@ pub enum Kind {
     DeferredChange,
     /// Level 11: a private key that was shown as part of a certificate is still in use.
     ExposedKey,
-    /// Level 11: an incomplete copy is being sent to LXD or Incus. The warning has the ID of the original's volume.
+    /// Level 11: a copy that is being sent to LXD or Incus lacks part of the original. The warning blocks the first
+    /// deletion of the original, which would end a move. Its `WarningId` is the UUID of the original's volume.
     IncompleteCopy,
 }
 
@@ -164,9 +165,9 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// Whether the warning is raised and resolved outside the leader's warning controller. Warnings about failover, the
-    /// web certificate and standby copies that have no member come from their own controllers; the others come from the
-    /// affected member.
+    /// Whether the warning is raised and resolved outside the leader's warning controller. Warnings about failover or
+    /// the web certificate come from their own controllers, and so does a `StandbyCopy` warning whose `node` is `None`.
+    /// The others come from the affected member.
     pub fn has_own_reporter(&self) -> bool {
         match self.kind {
             Kind::MissingHostFacility

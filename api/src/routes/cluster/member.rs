@@ -11,6 +11,8 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     const OBJECT_PATH: &str = "/1.0/cluster/members/{name}";
     // `Need::Inspect` is the right to read, and `Need::Cluster` the right to change, objects that belong to no project.
+    // `Access` is the scope in which the caller must have that right: `Access::Admin` means the whole cluster rather
+    // than some projects, so it also admits read-only callers where the route needs only `Need::Inspect`.
     // `serialized_on_leader` runs the requests on the leader, one at a time.
     vec![
         Route::get("/1.0/cluster/members", Access::Admin, Need::Inspect, list, "Members.")
@@ -36,6 +38,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .edits_object(),
         Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a member.")
             .takes_json::<wire::MemberName>()
+            // A rename responds like a creation: 201, with the new URL in `Location`.
             .creates_object(),
         Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a member from the cluster.")
             .with_parameters(&[Parameter::Force])

@@ -1,6 +1,7 @@
 // Navigation, and state that is stored in the URL. A console path is a URL path without the `/ui` prefix.
 import { createBrowserHistory, useParams, useSearch } from "@tanstack/react-router";
 import type { ComponentProps, MouseEvent } from "react";
+// `escapeNode` shows the control and bidirectional characters in the text of a React node as escapes.
 import { escapeNode } from "./Text";
 
 export const BASE_PATH = "/ui";

@@ -1,9 +1,9 @@
 //! Assigns the host uids and gids of containers: each container on this member has its own range, except for those that
 //! share one (`security.idmap.isolated=false`).
 //!
-//! The range is stored with the instance as `volatile.idmap.base` and `volatile.idmap.size`, and stays the same as long
-//! as the instance is on this member and its configuration asks for no other. Ranges never overlap, whatever their
-//! sizes. If another instance on this member already has some of its IDs (after a move), an instance gets a new range.
+//! The range is stored with the instance as `volatile.idmap.base` and `volatile.idmap.size`. The instance keeps it
+//! across starts, unless its configuration requires a different range, or it has moved to a member where another
+//! instance already has some of the IDs. Automatically chosen ranges never overlap, whatever their sizes.
 
 use std::collections::BTreeMap;
 
@@ -57,8 +57,8 @@ impl IdMapOptions {
         }
     }
 
-    /// Whether the instance keeps its present range unchanged, because it fits the configuration and another one would
-    /// require changing the owners of all files on disk.
+    /// Whether to keep `current_range` even if a preferred size is free. This is so if it satisfies the configuration
+    /// and a new range would require a shift: changing the owner of every file on disk.
     fn keeps_range_to_avoid_shift(&self, current_range: IdMap) -> bool {
         self.shifts_on_disk
             && self.is_usable(current_range)

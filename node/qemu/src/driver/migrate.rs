@@ -400,7 +400,8 @@ impl Migratable for QemuDriver {
 
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
         if self.host.read_vm_record(id).is_ok_and(|record| record.awaits_first_resume) {
-            // The VM was about to resume from saved memory when `basaltd` was killed.
+            // An abort must leave the guest running on this host. This VM was about to resume from saved memory when
+            // `basaltd` was killed, so there is no transfer to cancel: only the resume is left to do.
             return self.resume_guest(id).await;
         }
         self.delete_saved_memory(id).await?;

@@ -79,12 +79,15 @@ impl QemuDriver {
             }
         }
         let change_error = |detail| Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail, source: None };
+        // A root disk grows by getting a larger top layer. QEMU must write to that layer before it resizes the disk, or
+        // it would grow a frozen one.
         self.switch_layers_if_grown(id, &record, &desired_devices)
             .await
             .map_err(|cause| change_error(error_chain(&*cause)))?;
         let deferred_error = |detail| Error::DeferredToNextStart { id, action: LIVE_UPDATE_STEP, detail };
         let tpm = guest.vm()?.tpm_device.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(deferred_error));
+        // `directories` holds the shared directories that the guest should have, not the removed ones.
         let directories = self.unmount_removed_directories(guest, &record, &desired_devices, &unavailable_names).await;
         let cgroup_procs_files = if directories.is_empty() {
             Vec::new()

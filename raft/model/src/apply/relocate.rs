@@ -103,7 +103,8 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Whether an evacuation or a restore moves the instance together with others that share its volumes.
+/// Whether the instance moves together with others that share its volumes, because a member is being evacuated or
+/// restored. Restoring a member moves its evacuated instances back.
 fn is_group_evacuation(state: &ClusterState, instance: &Instance, plan: &MovePlan) -> bool {
     let is_being_evacuated = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
     let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
@@ -247,7 +248,7 @@ pub(super) fn assign_target(
 ) -> Outcome {
     let (old_instance, mut current_move) = find_move(state, id, target_epoch)?;
     check_member_active(state, node)?;
-    // The move of a planned evacuation or restore already has its target, and only lacks the explanation.
+    // A move planned to evacuate or restore a member already has its target, and only lacks the explanation.
     let lacks_explanation = current_move.to == Some(node) && old_instance.pending.move_target_explanation.is_none();
     if lacks_explanation && !why.is_empty() && state.feature_level >= LEVEL_11 {
         find_instance_mut(state, id)?.pending.move_target_explanation = Some(why.to_owned());
@@ -375,6 +376,7 @@ fn change_owner(
     }
     instance.pending.move_target_explanation = None;
     instance.placement = Placement::On { node, epoch: target_epoch };
+    // `last_restore` is a restore from a snapshot, unrelated to restoring an evacuated member.
     instance.pending.last_restore = None;
     // The root volume on the target has the new epoch, even if a failed rebuild had kept an older one.
     instance.pending.kept_root_epoch = None;

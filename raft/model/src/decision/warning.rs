@@ -66,8 +66,8 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
     problems
 }
 
-/// Keeps the warnings about incomplete standby copies open while their original volumes exist. The member that sends
-/// the copy resolves them.
+/// Keeps the warnings about incomplete copies to LXD or Incus open while their original volumes exist. The member that
+/// sends the copy resolves them.
 fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for warning in state.warnings.values() {
         let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
@@ -171,7 +171,8 @@ fn instance_failure(instance: &Instance) -> Option<Reason> {
         // also if the guest refused to stop. The second case is no warning: the user who requested the stop already got
         // the error.
         (Placement::On { .. }, Some(report)) => match (report.phase, instance.desired_run.intent) {
-            // The guest should be running, as its user or `boot.autostart` requires: see `Report::starts_by_itself`.
+            // A stopped guest has a reason if it failed to start: see `Report::starts_by_itself`. This includes
+            // `Intent::Stopped`, because `boot.autostart` starts a guest after a host boot whatever its intent.
             (Phase::Stopped, Intent::Running | Intent::Stopped) => report.reason.clone(),
             (Phase::Stopped, _) | (Phase::Running | Phase::Frozen, Intent::Stopped) => None,
             (Phase::Running | Phase::Frozen | Phase::Failed, _) => report.reason.clone(),

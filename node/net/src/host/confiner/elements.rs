@@ -159,6 +159,7 @@ fn source_elements(port: &IfName, sources: &Sources, group_number: u32) -> Vec<E
     for address in sources.addresses.iter().copied().chain(link_local) {
         elements.push(port_element(set_for(address, "sources4", "sources6"), Field::Address(address)));
         if let IpAddr::V6(address) = address {
+            // The addresses that the guest may claim as the target of an IPv6 neighbor advertisement.
             elements.push(port_element("targets", Field::raw_address(address)));
         }
     }
@@ -167,6 +168,7 @@ fn source_elements(port: &IfName, sources: &Sources, group_number: u32) -> Vec<E
         if let IpNet::V6(route) = route {
             let first = Field::raw_address(route.network());
             let last = Field::raw_address(route.broadcast());
+            // Like `targets`, for the address ranges that are routed to the guest.
             elements.push(port_element("target_routes", Field::Text(format!("{first}-{last}"))));
         }
     }
@@ -231,6 +233,7 @@ pub(super) fn cluster_elements(policy: &Policy, host_subnets: &[IpNet]) -> BTree
     for subnet in IpNet::aggregate(&[host_subnets, policy.protected_subnets.as_slice()].concat()) {
         add_element(set_for(subnet.addr(), "protected4", "protected6"), vec![Field::text(subnet)]);
     }
+    // Services are the ports that members publish. Confined guests may reach them.
     for service in &policy.services {
         let set = match service.transport {
             Transport::Tcp => set_for(service.address, "tcp_services4", "tcp_services6"),
