@@ -308,7 +308,10 @@ fn an_instance_is_created_from_an_image_in_a_project_of_another_cluster() {
     let source = &bed.nodes[0];
     let target = &bed.nodes[1];
     source.basalt(&["project", "create", "shop", "-c", "features.images=true"]).unwrap();
-    source.basalt(&["image", "import", text(&material.unified), "--alias", "app", "--project", "shop"]).unwrap();
+    // A private image is found by its download secret, whatever its project.
+    source
+        .basalt(&["image", "import", text(&material.unified), "--alias", "app", "--public", "--project", "shop"])
+        .unwrap();
 
     let cli = Cli::new(Client::Basalt, &bed).unwrap();
     for (name, node) in [("source", source), ("target", target)] {
