@@ -13,8 +13,8 @@ use crate::api::Api;
 use crate::auth::Origin;
 use crate::dialect::Dialect;
 
-/// Whether to serve the request before this host is part of a cluster. A host that has joined one and is waiting for
-/// its state must not look empty.
+/// Whether to serve the request before this host is part of a cluster. A host that has joined a cluster, and is still
+/// waiting for the replicated state, serves no request: it would answer as if the cluster were empty.
 pub(crate) fn is_served_without_cluster(api: &Api, request: &Request) -> bool {
     // The member's own id, `local_id`, has the default value until it has joined.
     let has_not_joined = api.tasks.cluster.raft_status().local_id == NodeId::default();

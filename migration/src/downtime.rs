@@ -80,8 +80,8 @@ impl Downtimes {
         }
         let is_container = instance.spec.kind == Kind::Container;
         match (timeline, boot_started_at) {
-            // If this move has restarted a VM, its downtime is not stored, because the next move will not restart the
-            // VM.
+            // `stopped_at` is set only if the guest was stopped instead of paused. The downtime of a VM that this move
+            // has restarted is not stored, because it would be no estimate for a later live migration.
             (Some(timeline), _) if is_container || timeline.stopped_at.is_none() => {
                 save(pools, id, timeline.to_downtime(boot_started_at, Instant::now()));
             }
@@ -121,8 +121,9 @@ fn save(pools: &Pools, id: InstanceId, downtime: Downtime) {
     }
 }
 
-/// Overwrites the file in place, padded with spaces to a fixed length. Truncating it would wait for its previous write,
-/// and ext4 would then flush it at once. Both would delay the start of a guest.
+/// Overwrites the file in place, padded with spaces to a fixed length. Truncating the file would wait until its
+/// previous content has been written to disk, and would make ext4 flush the new content at once. Both would delay the
+/// start of a guest.
 fn overwrite(file: &Path, mut text: Vec<u8>) -> io::Result<()> {
     block_in_place(|| {
         text.resize(text.len().max(FILE_LENGTH), b' ');
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_has_parts_and_a_pause_has_none() {
+    fn a_restart_has_three_phases_and_a_pause_only_the_transfer() {
         let begun = Instant::now();
         let at = |ms: u64| begun + Duration::from_millis(ms);
         let parts = |stop_ms, changes_ms, start_ms| Downtime {
@@ -162,7 +163,7 @@ mod tests {
             start_ms: Some(start_ms),
         };
         let restarted = Timeline { started_at: begun, stopped_at: Some(at(700)), copied_at: Some(at(1000)) };
-        // An earlier attempt to start it has failed.
+        // The start begins only at 5000 ms, as after a failed first attempt. The time in between belongs to no phase.
         assert_eq!(restarted.to_downtime(Some(at(5000)), at(5200)), parts(700, 300, 200));
         let paused = Timeline { started_at: begun, stopped_at: None, copied_at: None };
         assert_eq!(paused.to_downtime(None, at(80)), parts(0, 80, 0));

@@ -19,16 +19,18 @@
 //! **Invariants.** Votes and entries are on disk before they are acknowledged. A term ends when its leader restarts.
 //! When the state machine rejects a command, that is a normal result, not a failure. One view of the state is published
 //! per applied batch. A damaged log or snapshot is never served. Files with private parts of the state have mode 0600.
-//! A member has lost its vote before its removal enters the log. openraft's generic types stay inside this crate.
+//! A voter is demoted before its removal enters the log. openraft's generic types stay inside this crate.
 //!
 //! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free
 //! space. Any other failed write stops the consensus engine (after a failed fsync, the next one may report success for
 //! data that was never written), and commands are refused until the program is restarted. A lost leader is replaced in
 //! about half a second, and a leader whose disk hangs within five seconds. A removed member is notified, and stops
-//! requesting votes. Without a majority nothing is committed, until an operator makes one [`Replica`] the only voter.
+//! requesting votes. Without a majority nothing is committed, until an operator recovers the cluster from one member's
+//! stored copy of the state (a [`Replica`]), which makes that member the only voter.
 //!
-//! **Out of scope.** The meaning of commands, and the listener: `basaltd` serves [`RaftCluster::service`] and
-//! [`RaftCluster::serve_frames`] on its own listener.
+//! **Out of scope.** The meaning of commands, and the listening socket. `basaltd` accepts the connections of other
+//! members, and passes them to [`RaftCluster::service`] (gRPC) or [`RaftCluster::serve_frames`] (Basalt's own framed
+//! protocol).
 
 // The running consensus engine with its log, connections and status.
 mod core;

@@ -15,7 +15,7 @@ pub fn last_due(schedule: &Schedule, minutes: RangeInclusive<u64>) -> Option<Tim
     minutes.rev().map(|number| Timestamp(number * MINUTE_MICROS)).find(|time| schedule.matches(minute(*time)))
 }
 
-/// Adds a calendar span to `start`. Days past the end of a month run over into the next one, as in Go.
+/// Adds a calendar span to `start`. Days past the end of a month run over into the next month, as with `AddDate` in Go.
 pub fn add_span(start: Timestamp, span: &Span) -> Timestamp {
     let Some(start_time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(start.0) * 1000).ok() else {
         return Timestamp::NEVER;
@@ -77,6 +77,7 @@ mod tests {
 
     #[test]
     fn spans_go_by_the_calendar() {
+        // `m` means months, and `M` minutes. The year 1 stands for "never".
         let span = |text: &str| basalt_model::keys::parse::parse_span(text).unwrap();
         for (from, add, to) in [
             ("2024-01-30T10:00:00Z", "1m", "2024-03-01T10:00:00Z"),

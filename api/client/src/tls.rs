@@ -26,7 +26,8 @@ pub fn pinned_config(pin: &str, identity: Option<&Identity>) -> Result<ClientCon
     config(AcceptedCertificate::Pin(pin), identity)
 }
 
-/// A client configuration that accepts any certificate and records it, only to show it to the user.
+/// A client configuration that accepts any certificate, and stores it in `presented_certificate`. Use it only to show
+/// the certificate to the user.
 pub(crate) fn recording_config(
     presented_certificate: Arc<Mutex<Option<CertificateDer<'static>>>>,
 ) -> Result<ClientConfig> {

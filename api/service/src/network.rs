@@ -12,11 +12,11 @@ mod dnsmasq;
 pub mod forward;
 pub mod host;
 pub mod lease;
-// Checks that forwards and load balancers share.
+// The checks that are common to forwards and load balancers.
 mod listen;
 pub mod logical;
 pub mod peer;
-// Warnings about forwards of bridges that do not span the cluster.
+// Warnings about network forwards on bridges that do not span the cluster.
 mod reach;
 // Limits what a tenant sees of the default project's networks.
 mod shared;
@@ -42,6 +42,7 @@ use crate::{await_applied, etag, spec};
 
 const PARENT_KEY: &str = keys::uplink::PARENT.name();
 
+/// Returns the `locations` of a network: the names of all members, or `none` on a single server, as in LXD and Incus.
 fn member_names(call: &Call) -> Vec<String> {
     match call.view.members.len() {
         0 | 1 => vec!["none".into()],
@@ -127,14 +128,15 @@ impl Call {
     /// Returns the key of the network that a name refers to in this request.
     ///
     /// # Errors
-    /// The name is not valid for a network, or as [`Call::network_project`].
+    /// The name is not valid for a network, or the request's project does not exist or may not be used by the caller.
     fn network_id(&self, name: &str) -> Result<NetworkKey, Error> {
         let name = NetworkName::new(name).map_err(|_| Error::NotFound("Network".into()))?;
         Ok(NetworkKey { project: self.network_project()?, name })
     }
 
-    /// Returns the interfaces of this host that are not managed networks. They concern only callers with full access,
-    /// and are listed with the networks of the default project, as far as the request's project may use them.
+    /// Returns the interfaces of this host that are not managed networks. The list is empty unless the caller has full
+    /// access and the request covers the networks of the default project. It omits interfaces that the request's
+    /// project may not use.
     pub fn unmanaged_interfaces(&self) -> Vec<String> {
         let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
         let is_allowed = self.caller.has_full_access() && project.is_none_or(restriction::allows_host_interfaces);
@@ -202,7 +204,8 @@ pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Network> {
 }
 
 pub async fn get(call: Call, name: String) -> ObjectResult<wire::Network> {
-    // `target=` asks for the view of one member; a bridge is the same on all.
+    // Only check that the member in `?target=` exists. The request is not forwarded to that member, because a bridge
+    // is the same on all members.
     call.remote_target_member()?;
     // Host interfaces may have names that are not valid for networks.
     if let Ok(id) = call.network_id(&name)
@@ -256,6 +259,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let owned_call = call.clone();
     let created_id = id.clone();
     let creation = async move { owned_call.await_network_or_undo(created_id, commit.version, removal).await };
+    // `unconfirmed_members` are those that have not confirmed in time that they have set up the network.
     let unconfirmed_members = call.complete_pending(pending_object(&id), creation).await?;
     call.publish_project_event("network-created", path(&id), &id.project);
     outcome::with_warnings(unconfirmed_members.add_warning(outcome::created(&location)), warnings)
@@ -377,6 +381,8 @@ async fn update(
         call.publish_project_event("network-updated", path(&current_network.id()), &current_network.project);
         call.await_network_changes(changed_network, commit.version).await?
     };
+    // Warn about fixed addresses outside a new subnet, about leased addresses that instances could not keep, and about
+    // changes that running instances get only after a restart.
     let address_warnings = subnet::stranded_addresses_warning(call, current_network)
         .into_iter()
         .chain(span::renumbering_warning(call, &leased_addresses));

@@ -38,7 +38,9 @@ pub struct Put {
     pub server_name: String,
     pub enabled: bool,
     pub member_config: Vec<MemberKey>,
+    // Used as `server_address` if that field is empty.
     pub cluster_address: String,
+    // Ignored: the join token has the fingerprint of the cluster's certificate.
     pub cluster_certificate: String,
     /// `host:port` of this member's API.
     pub server_address: String,
@@ -52,7 +54,9 @@ pub struct Put {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JoinToken {
+    /// Name of the member that may join.
     pub server_name: String,
+    /// Fingerprint of the certificate by which the joining member recognises the cluster.
     pub fingerprint: String,
     /// At most five addresses of members.
     pub addresses: Vec<String>,

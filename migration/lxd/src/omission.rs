@@ -10,7 +10,7 @@ use basalt_storage::confined::{NodeKind, Tree, Visit, acl};
 /// The parts of a VM, besides its disk, that are not transferred.
 pub(super) const VM_OMISSIONS: &str = "the UEFI variables and the TPM state";
 
-/// Describes the first property of the files below `root` that rsync does not transfer. Blocks.
+/// Describes the first property of the files below `root` that rsync does not transfer. Does blocking I/O.
 pub(super) fn describe_first_omission(root: &Path, sends_xattrs: bool) -> Option<String> {
     let mut omission = None;
     let search_result = search(root, sends_xattrs, &mut omission);
@@ -70,7 +70,8 @@ mod tests {
         std::fs::hard_link(root.join("a"), root.join("b")).unwrap();
         assert_eq!(describe_first_omission(&root, true).unwrap(), "hard links, as of \"/b\"");
 
-        // The owner, the user 5, the group, the mask and others, each as tag, permissions and ID.
+        // A POSIX ACL in the kernel's format: version 2, followed by entries for the file owner, the user 5, the group,
+        // the mask and others. Each entry has a tag, permissions and an ID.
         let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 6, 0, 5, 0, 0, 0]);
         file.set_xattr(acl::XATTR_NAMES[0], &[[2, 0, 0, 0].as_slice(), entries.as_flattened()].concat()).unwrap();
         assert_eq!(describe_first_omission(&root, true).unwrap(), "ACLs, as of \"/a\"");

@@ -8,6 +8,10 @@
 //! later state would need a comparison too. So the whole volume is resent instead, at most once a day and if there is
 //! enough space. A resend does not help if the instance's snapshots do not form a chain, as after restoring an old
 //! snapshot. Files are then compared until those snapshots are deleted. See [`NativeStreamFailure`].
+//!
+//! A state is the volume's content at one point in time. The epoch of a standby copy identifies the history that its
+//! snapshots belong to: a new history begins with each change of owner, rebuild and restore. A full resend increments
+//! the low bits of that epoch, so that the new copy replaces the existing one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,7 +65,7 @@ fn stream_attempts(existing_epoch: Option<Epoch>, new_epoch: Epoch, may_resend: 
 /// What was received as ZFS streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StreamKind {
-    /// The changes that the copy was missing.
+    /// The changes that the copy was missing, or the whole volume if there was no copy yet.
     Changes,
     /// A full copy that replaces the existing one.
     Full,
@@ -130,11 +134,13 @@ impl IncomingState<'_> {
         Ok(None)
     }
 
+    /// Runs one transfer. With `refresh`, it updates the existing copy. `Native` is the format of ZFS streams, and
+    /// `Changes` compares files.
     async fn fetch(&self, ctx: &Context, epoch: Epoch, refresh: bool, format: StreamFormat) -> Result<(), Error> {
         let (store, pool) = self.store_and_pool;
         let new_volume = NewVolume { epoch, ..*self.new_volume };
         let store = match format {
-            // This store also records when receiving a stream rolls the copy back.
+            // Receiving a ZFS stream can roll the copy back to an earlier snapshot. The wrapped store records that.
             StreamFormat::Native => with_rewind_recorder(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };
@@ -156,10 +162,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_comes_once_more_as_a_whole() {
-        let [first, may_resend, last, next] = [0x100, 0x101, 0x1ff, 0x200].map(Epoch);
+    fn failed_incremental_streams_are_followed_by_one_full_resend() {
+        // `first` and `last` are the lowest and highest epoch of one history, and `next` begins the following one.
+        let [first, after_resend, last, next] = [0x100, 0x101, 0x1ff, 0x200].map(Epoch);
         assert_eq!(stream_attempts(None, first, true), [(first, false); 2]);
-        assert_eq!(stream_attempts(Some(first), first, true), [(first, true), (first, true), (may_resend, false)]);
+        assert_eq!(stream_attempts(Some(first), first, true), [(first, true), (first, true), (after_resend, false)]);
         assert_eq!(stream_attempts(Some(first), first, false), [(first, true); 2]);
         assert_eq!(stream_attempts(Some(last), last, true), [(last, true); 2]);
         assert!(is_same_history(first, last) && !is_same_history(last, next));

@@ -28,7 +28,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// A connection is lost if nothing arrives for this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The connection's side of a session. Dropping it ends the streams.
+/// The part of a session that sends and receives chunks on connections. The application uses the other part, an
+/// [`Input`] and an [`Output`]. Dropping the `Session` ends both streams.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: Uuid,
@@ -131,7 +132,7 @@ impl Session {
         }
     }
 
-    /// Sends a keepalive frame.
+    /// Sends a keepalive, which is an acknowledgement of the chunks that the application has read so far.
     async fn send_keepalive(&self, out: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         frame::write(out, &Frame::Acknowledged(self.window.read_count())).await?;
         out.flush().await

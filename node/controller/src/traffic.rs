@@ -21,8 +21,8 @@ const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Source of the traffic of all members.
 #[async_trait]
 pub trait TrafficSums: Send + Sync {
-    /// Returns the current month, and the bytes that each project has sent in it. A project is identified by its
-    /// creation time.
+    /// Returns the current month (such as 203001 for January 2030), and the bytes that each project has sent in it. A
+    /// project is identified by its creation time.
     async fn sums(&self) -> (u32, BTreeMap<Timestamp, u64>);
 }
 
@@ -47,9 +47,9 @@ impl TrafficLimits {
     }
 }
 
-/// Returns the excess to record for a project, or `None` if it has not reached its limit. An excess is the month, and
-/// the bytes sent in it, with which the limit was reached. A lower sum does not clear an excess recorded in the same
-/// month: it only means that a member did not report.
+/// Returns the excess to record for a project, or `None` if it has not reached its limit. An excess consists of the
+/// month in which the limit was reached, and the bytes sent until then. A lower sum does not clear an excess recorded
+/// in the same month: it only means that a member did not report.
 fn excess_to_record(project: &Project, measured_traffic: TrafficExcess) -> Option<TrafficExcess> {
     let recorded_excess =
         project.traffic_excess.filter(|recorded_excess| recorded_excess.month == measured_traffic.month);
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crossing_is_recorded_once_and_ends_with_its_month() {
+    fn an_excess_is_recorded_once_and_ends_with_its_month() {
         let mut project = Project { config: map(&[("limits.traffic", "100")]), ..testing::project("p") };
         let at = |month, sent| TrafficExcess { month, sent_bytes: sent };
         assert_eq!(excess_to_record(&project, at(203_001, 99)), None);

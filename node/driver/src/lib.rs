@@ -60,8 +60,8 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// The engine behind this driver.
     fn engine(&self) -> Engine;
 
-    /// Whether the guest has a runtime directory of this engine. Only called on engines that share a kind of guest with
-    /// another engine.
+    /// Whether this engine has a runtime directory for the guest. Only called if several engines can run that kind of
+    /// guest, as QEMU and `basalt-vmm` both run VMs.
     fn has_guest(&self, _id: InstanceId) -> bool {
         false
     }
@@ -91,7 +91,8 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error>;
 
     /// Starts a prepared guest and returns once its init runs. Does nothing if the guest already runs under the same
-    /// start number (`guest.start`). If its memory was [saved](Stateful), the guest resumes from it.
+    /// start number (`guest.start_number`), which identifies one start of the instance. If its memory was
+    /// [saved](Stateful), the guest resumes from it.
     async fn start(&self, guest: &GuestSpec) -> Result<(), Error>;
 
     /// Stops the guest: cleanly within the mode's timeout, or at once with `force`. Stopping a stopped guest succeeds.
@@ -112,7 +113,8 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// Current resource usage. Cheap: reads cgroup files, starts no process.
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error>;
 
-    /// Where to read the interfaces of a running guest.
+    /// Returns the source of information about a running guest's network interfaces: its network namespace, or a list
+    /// that the guest has reported.
     async fn links(&self, id: InstanceId) -> Result<Links, Error>;
 
     /// The stream of events, which can be taken once. An event says that an instance's state may have changed without a

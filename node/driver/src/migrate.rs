@@ -14,9 +14,10 @@
 //!     finish  ------------------------------->  receive returns, with the guest paused
 //!                                              verify_and_flush, resume
 //! ```
-//! **Failure.** Until the guest is resumed on the target, [`Migratable::abort_migration`] lets it continue on the source, even
-//! after an agent restart, and so does [`resume`](crate::InstanceDriver::resume). For a guest that its user has paused,
-//! [`Migratable::abort_migration_paused`] and [`pause`](crate::InstanceDriver::pause) take their places.
+//! **Failure.** Until the guest is resumed on the target, [`Migratable::abort_migration`] or
+//! [`resume`](crate::InstanceDriver::resume) lets it continue on the source, even after an agent restart. For a guest
+//! that its user has paused, call [`Migratable::abort_migration_paused`] or [`pause`](crate::InstanceDriver::pause)
+//! instead.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -32,13 +33,15 @@ use crate::{ByteStream, Disk, Error, GuestSpec};
 pub struct MigrationStreams {
     /// Transfers the memory.
     pub memory_stream: Box<dyn ByteStream>,
-    /// Transfer memory pages in parallel, if the engine [has channels](Migratable::has_channels).
+    /// Further connections that transfer memory pages in parallel, if the engine
+    /// [supports them](Migratable::has_channels).
     pub memory_channels: Vec<Box<dyn ByteStream>>,
     /// Whether the pages on the channels are compressed.
     pub compress: bool,
     /// Transfers the changes to the root disk since it was copied. `None` if both hosts have the same disk.
     pub root_disk_stream: Option<Box<dyn ByteStream>>,
-    /// Transfer the changes to each other writable disk, with its device name. Source and target use the same order.
+    /// For each writable disk besides the root disk: its device name, and the connection that transfers its changes.
+    /// Source and target use the same order.
     pub volume_streams: Vec<(String, Box<dyn ByteStream>)>,
 }
 
@@ -57,7 +60,8 @@ pub trait Migratable: Send + Sync {
     }
 
     /// Returns a description of the virtual hardware that a guest keeps across starts, from its engine's files in
-    /// `state_directory`. `None` if it keeps none, because it will get new hardware for this `hardware.version`.
+    /// `state_directory`. `version` is the value of the instance's key `hardware.version`, whose change gives the guest
+    /// new hardware. The result is `None` if the guest will get new hardware at its next start.
     async fn hardware(&self, _state_directory: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {
         Ok(None)
     }
@@ -78,7 +82,8 @@ pub trait Migratable: Send + Sync {
         None
     }
 
-    /// Checks whether this host can start a guest with such hardware.
+    /// Checks whether this host can start a guest whose hardware another host has described with
+    /// [`hardware`](Migratable::hardware).
     async fn check_hardware(&self, _hardware: &str) -> Result<(), Error> {
         Ok(())
     }
@@ -112,8 +117,8 @@ pub trait Migratable: Send + Sync {
     async fn receive(&self, id: InstanceId, streams: MigrationStreams) -> Result<(), Error>;
 
     /// Starts to buffer the packets that logical networks send to the guest on this host, until the guest resumes. Call
-    /// this once the guest is paused on the source, even while [`receive`](Migratable::receive) runs: the guest has
-    /// received all earlier packets on the source.
+    /// this once the guest is paused on the source, even while [`receive`](Migratable::receive) runs. Earlier packets
+    /// need no buffering, because the guest has received them on the source.
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error>;
 
     /// Verifies that a received guest is complete, and flushes it to the host's disk. Idempotent.

@@ -37,6 +37,7 @@ pub(super) fn check_server(url: &Url, policy: &ServerPolicy) -> Result<(), Strin
         return Ok(());
     }
     let allowed_servers: Vec<&str> = allowed_servers.iter().map(String::as_str).collect();
+    // `remedy` returns the advice on how to lift the restriction.
     let remedy = remedy(RESTRICTED_IMAGES_SERVERS.name());
     Err(format!(
         "is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}, or {remedy}",
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_near_is_refused_however_it_is_written() {
+    fn local_and_special_addresses_are_refused_in_every_notation() {
         for bad in [
             "127.0.0.1",
             "127.8.8.8",
@@ -185,6 +186,7 @@ mod tests {
         assert_eq!(check_address("127.0.0.1".parse().unwrap(), &allowed), Ok(()));
         assert_eq!(check_address("fe80::5".parse().unwrap(), &allowed), Ok(()));
         assert!(check_address("169.254.1.2".parse().unwrap(), &allowed).is_err());
+        // An allowed IPv4 network does not include the IPv6 notations of its addresses.
         assert!(check_address("::ffff:127.0.0.1".parse().unwrap(), &allowed).is_err(), "only as it is written");
     }
 }

@@ -1,4 +1,4 @@
-//! Converts the image store's description of an image to the type that the API's ports use.
+//! Converts the image store's description of an image to `ImageFacts`, the form in which the API receives it.
 
 use basalt_port::image::ImageFacts;
 use basalt_storage::image::ImageInfo;

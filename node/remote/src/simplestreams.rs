@@ -2,7 +2,7 @@
 //! a version has files with hashes.
 //!
 //! The product file has the hash of each file and the *combined* hash of the metadata followed by the root file system,
-//! which is the image's fingerprint.
+//! which is the image's fingerprint. An `Offer` has the files, fingerprint and properties of one image.
 
 use std::collections::BTreeMap;
 
@@ -184,6 +184,7 @@ struct Item {
 /// One usable combination of a version's files, with their common fingerprint.
 struct Build<'a> {
     metadata: &'a Item,
+    /// The root file system or disk. `None` for a unified image, whose `metadata` file also contains the root.
     root: Option<&'a Item>,
     fingerprint: Fingerprint,
 }
@@ -221,7 +222,7 @@ fn find_by_fingerprint(products: &[Product], base_url: &Url, query: &Query<'_>) 
     if query.name.len() < SHORTEST_PREFIX || !query.name.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
-    // A fingerprint alone determines the kind and the format.
+    // A fingerprint identifies exactly one build, so both kinds are searched, whatever `query.kind` is.
     for kind in [Kind::Container, Kind::VirtualMachine] {
         let kind_query = Query { kind, ..*query };
         for product in products {

@@ -72,7 +72,8 @@ impl Access {
 pub trait ClusterFacts {
     fn has_project(&self, name: &ProjectName) -> bool;
 
-    /// Returns the projects that a project manager may manage.
+    /// Returns the restricted projects, except the default project. The server-wide role of project manager grants
+    /// rights on these projects.
     fn tenant_projects(&self) -> Vec<ProjectName>;
 
     /// Returns the permissions that a certificate has without any group; `None` if it is not trusted.

@@ -1,8 +1,8 @@
 //! Replacement of the cluster's CA, and of the key and the certificate of every member.
 //!
 //! Each member passes through the [`Stage`]s, and enters a stage only after all members have reported the previous one.
-//! Any two members therefore trust each other at all times, however long one of them is down during the rotation. The
-//! last report replaces the old CA and certificates in the state with the new ones.
+//! Any two members therefore trust each other at all times, however long one of them is down during the rotation. When
+//! all members have reported the last stage, the new CA and certificates replace the old ones in the replicated state.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -22,7 +22,8 @@ impl Streams for FakeStore {
         if let Some(attached) = self.attach_existing(&state, new_volume)? {
             return Ok(attached);
         }
-        let mut build = FakeBuild::new(self, new_volume, false);
+        let is_refresh = false;
+        let mut build = FakeBuild::new(self, new_volume, is_refresh);
         for (source_snapshot, copied_snapshot) in &selection.snapshots {
             let directory = self.directory_at(&state, from, Point::Snapshot(*source_snapshot))?;
             let guid = self.guid(&state, from, *source_snapshot)?;
@@ -32,6 +33,7 @@ impl Streams for FakeStore {
         build.install(&mut state)
     }
 
+    /// With `base`, the build refreshes an existing volume, starting from that snapshot. Otherwise it starts empty.
     async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error> {
         let state = self.lock_or_inject_fault("build")?;
         let existing_volume = self.attach_existing(&state, new_volume)?;

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use basalt_model::{Epoch, VolumeId};
 
-// `begin` starts the build of a volume, and `advance` performs some of its `STEPS` steps.
+// In a build, the caller writes a volume's content as a series of states. `begin` starts a build, which refreshes an
+// existing volume if it has a base snapshot. `advance` performs some of the `STEPS` steps of a test build.
 use super::build::{STEPS, advance, assert_untouched, begin};
 // A marker identifies a state of a volume. `read_marker` returns the last text that `write_marker` wrote, followed by a
 // name `only-TEXT` for each marker that the state contains.
 use super::snapshots::{new_snapshot, random_bytes, read_marker, write_marker};
+// `create_origin` creates a volume with two snapshots, marked `a` and `b`, and a later change.
 use super::streams::create_origin;
 use super::transfer::{receive, send};
-// `id` returns a new volume id, and `ok` unwraps a result.
+// `id` returns a new volume id, and `ok` unwraps a result. `archive_with` builds an image archive with the given data.
+// The last argument of `make_container_volume` and `new_container_volume` is the volume's size limit.
 use super::{archive_with, id, import, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
 
@@ -93,15 +96,19 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     let has_failed = failed_for_lack_of_space(store, receive(store, &received_volume, &sent_states).await).await;
     assert!(has_failed, "a pool cannot receive more than it has space for");
     check_outcome_and_destroy(has_failed, store, received_volume.id).await;
+    // A refresh must fail, at the latest when more data is written. The new state starts with its base's content.
+    let keeps_content = true;
     match store.streams.build(&new_container_volume(source_id, Epoch(1), None), Some(first_snapshot)).await {
-        Ok(BuildStart::New(mut build)) => match build.begin_state(true, None).await.map(super::expect_directory) {
-            Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
-            Ok(root) => {
-                let write_result = std::fs::write(root.path.join("more"), random_bytes(TEST_DATA_BYTES))
-                    .and_then(|()| std::fs::File::open(root.path.join("more"))?.sync_all());
-                assert!(write_result.is_err());
+        Ok(BuildStart::New(mut build)) => {
+            match build.begin_state(keeps_content, None).await.map(super::expect_directory) {
+                Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
+                Ok(root) => {
+                    let write_result = std::fs::write(root.path.join("more"), random_bytes(TEST_DATA_BYTES))
+                        .and_then(|()| std::fs::File::open(root.path.join("more"))?.sync_all());
+                    assert!(write_result.is_err());
+                }
             }
-        },
+        }
         Ok(BuildStart::AlreadyComplete(attached)) => panic!("{attached:?} is complete already"),
         Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
     }
@@ -136,7 +143,8 @@ async fn fill(store: &Store, filler_root: &Root) {
     wait_until_space_is_released(store).await;
 }
 
-/// Whether a call has failed; only an out-of-space error is accepted. The space that it used is released.
+/// Returns whether a call has failed. If so, asserts that the error is `NoSpace`, and waits until the space that the
+/// call has used is free again.
 async fn failed_for_lack_of_space<T>(store: &Store, result: Result<T, Error>) -> bool {
     let Err(error) = result else { return false };
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}: {error:?}");

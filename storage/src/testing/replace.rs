@@ -2,10 +2,14 @@
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 
+// A marker identifies a state of a volume. `read_marker` returns the last text that `write_marker` wrote, followed by a
+// name `only-TEXT` for each marker that the state contains.
 use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::streams::{CURRENT_MARKER, check_snapshots, create_origin};
 use super::transfer::{receive, send, truncated};
 // `id` returns a new volume id, `ok` unwraps a success, and `error_kind` returns the kind of an expected error.
+// `Subject` is the pool under test, with a test image. The last argument of `make_container_volume` and
+// `new_container_volume` is the volume's size limit.
 use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
@@ -29,6 +33,7 @@ pub(super) async fn suite(subject: &Subject) {
 
     // A failed replacement leaves the old volume unchanged.
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
+    // One stream for each snapshot, and one for the current content. `truncated` cuts the end off the second stream.
     let states = ok(send(store, from, &select_all(new_snapshot_ids)).await);
     assert_eq!(
         error_kind(receive(store, &replacement_with_epoch(2), &truncated(&states, 1)).await),
@@ -42,7 +47,7 @@ pub(super) async fn suite(subject: &Subject) {
         ErrorKind::NotFound
     );
     assert_untouched(store, id, old_snapshot).await;
-    // The image is not unpacked in the pool.
+    // Creating the volume from the test image fails too, because the image has not been unpacked in the pool.
     let image = Origin::Image(&subject.image.0);
     assert_eq!(error_kind(store.volumes.ensure(&replacement_with_epoch(2), image).await), ErrorKind::NotFound);
     assert_untouched(store, id, old_snapshot).await;

@@ -2,6 +2,10 @@
 //!
 //! Each directory stays open while its entries are created, and gets its attributes afterwards, because each new entry
 //! changes its modification time and would inherit a default ACL or a set-gid bit.
+//!
+//! A `Keep` record names an entry that the receiver already has and that is unchanged. A `Patch` record changes parts
+//! of an existing file. A `Disk` record does the same for the volume's disk or ISO image, whose file names are in
+//! `IMAGE_FILES`. `STAMPS` lists the files that identify this copy of the volume, which are never sent.
 
 mod content;
 // Handles the records that refer to files which the receiver already has.
@@ -139,7 +143,6 @@ impl<'a> Unpacker<'a> {
         self.entry_count += 1;
         match record {
             Record::Dir(meta) => self.enter_directory(meta),
-            // The end of the current directory.
             Record::EndOfDirectory => {
                 self.entry_count -= 1;
                 self.leave_directory()
@@ -305,7 +308,8 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// Accepts that the pool cannot store an attribute of an entry, unless its original is about to be deleted.
+    /// Handles an attribute of an entry that the pool cannot store. A copy continues without the attribute. A move
+    /// fails, because the source volume would be deleted, and the attribute lost with it.
     fn handle_loss(&mut self, meta: &Meta, loss: Loss<'_>) -> Result<(), Error> {
         if self.progress.is_move() {
             return Err(loss.move_error(self.error_context, &self.path(&meta.name)));
@@ -335,8 +339,8 @@ impl<'a> Unpacker<'a> {
         Ok(mode)
     }
 
-    /// Classifies an error from creating an entry. The stream is at fault if only an invalid stream can cause the
-    /// error.
+    /// Converts an error from creating the entry `name`. Errors that only an invalid stream can cause are reported as
+    /// invalid input, and all others as I/O errors of the pool.
     fn entry_context<T, E: Into<io::Error>>(&self, name: &[u8], result: Result<T, E>) -> Result<T, Error> {
         result.map_err(|error| {
             let error = error.into();
@@ -367,7 +371,7 @@ impl<'a> Unpacker<'a> {
         })
     }
 
-    /// Classifies an error from reading the stream.
+    /// Converts an I/O error from reading the stream to a storage error.
     fn stream_context<T>(&self, result: io::Result<T>) -> Result<T, Error> {
         result.map_err(|error| stream_read_error(self.error_context, error))
     }

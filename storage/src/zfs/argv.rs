@@ -64,8 +64,8 @@ pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[P
     command.arg(pool).arg(path_text(vdev))
 }
 
-/// `directory` holds the pool's file or device, or links to it. Without `force`, ZFS refuses a zpool that a host with
-/// another ID has not exported.
+/// Imports a zpool. `directory` holds the pool's file or device, or a link to it. Without `force`, ZFS refuses a zpool
+/// that was last used by a host with another host ID and was not exported there.
 pub(super) fn import_pool(flavour: Flavour, pool: &str, directory: &Path, force: bool) -> Invocation {
     let command =
         zpool("import").args(force.then_some("-f")).args(["-o", "cachefile=none", "-d"]).arg(path_text(directory));
@@ -100,7 +100,7 @@ pub(super) enum Scope {
     All,
 }
 
-/// Properties of datasets and snapshots.
+/// Reads properties of datasets and snapshots.
 pub(super) fn get(dataset: &str, scope: Scope, properties: &[&str]) -> Invocation {
     let command = zfs("get").args(["-H", "-p"]);
     let command = match scope {
@@ -111,7 +111,7 @@ pub(super) fn get(dataset: &str, scope: Scope, properties: &[&str]) -> Invocatio
     command.args(["-o", "name,property,value,source"]).arg(properties.join(",")).arg(dataset)
 }
 
-/// A dataset that only contains others.
+/// Creates a dataset that is never mounted, and only serves as the parent of other datasets.
 pub(super) fn create_parent_dataset(dataset: &str, properties: &[Property<'_>]) -> Invocation {
     with_properties(zfs("create").args(["-o", "canmount=off", "-o", "mountpoint=none"]), "-o", properties).arg(dataset)
 }
@@ -124,7 +124,7 @@ pub(super) fn clone(snapshot: &str, dataset: &Dataset, properties: &[Property<'_
     with_mount_point(zfs("clone"), dataset, properties).arg(snapshot).arg(&dataset.name)
 }
 
-/// A clone that is not mounted while it has this name.
+/// Creates a clone without a mount point.
 pub(super) fn clone_unmounted(snapshot: &str, dataset: &str, properties: &[Property<'_>]) -> Invocation {
     let command = zfs("clone").args(["-o", "canmount=noauto", "-o", "mountpoint=none"]);
     with_properties(command, "-o", properties).args([snapshot, dataset])
@@ -163,6 +163,7 @@ pub(super) fn snapshot(snapshot: &str) -> Invocation {
     zfs("snapshot").args(["-r", snapshot])
 }
 
+/// Like [`snapshot`], and sets `property` on the new snapshot.
 pub(super) fn snapshot_with(snapshot: &str, property: Property<'_>) -> Invocation {
     with_properties(zfs("snapshot").arg("-r"), "-o", &[property]).arg(snapshot)
 }
@@ -186,7 +187,7 @@ pub(super) fn unmount(dataset: &str) -> Invocation {
     zfs("unmount").arg(dataset)
 }
 
-/// Destroys the dataset with its snapshots and everything below it, but never with clones of them.
+/// Destroys the dataset with its snapshots and descendants. Clones of the snapshots are never destroyed.
 pub(super) fn destroy(dataset: &str) -> Invocation {
     zfs("destroy").args(["-r", dataset]).time_limit(DESTROY_DEADLINE)
 }
@@ -259,7 +260,7 @@ impl Flavour {
 mod tests {
     use super::*;
 
-    /// One command a line. `BASALT_BLESS=1` rewrites the file.
+    /// Compares the commands with the golden file, which has one per line. `BASALT_BLESS=1` rewrites the file.
     #[test]
     fn golden() {
         let volume = Dataset { name: "p/instances/i".into(), mount_point: "/s/instances/i".into() };

@@ -27,7 +27,8 @@ impl Streams for ZfsStore {
             Destination::Free(dataset) => dataset,
         };
         self.require_volume(from).await?;
-        // A volume that will be replaced stays usable until then, and must not be mistaken for an unfinished one.
+        // `begin_change` marks the volume as unfinished until `finish` is called. That is skipped if the copy is made
+        // in a separate dataset to replace an existing volume, because the existing volume stays usable meanwhile.
         let change = (dataset == self.dataset_names.volume(new_volume.id)).then(|| self.begin_change(new_volume.id));
         if let Err(error) = self.clone_all(from, selection, new_volume, &dataset).await {
             self.remove_incomplete(new_volume.id, &dataset).await;
@@ -36,6 +37,7 @@ impl Streams for ZfsStore {
         if let Some(change) = change {
             change.finish();
         }
+        // Replaces the existing volume, if there is one, and attaches the new volume.
         self.activate(new_volume, &dataset).await
     }
 
@@ -45,8 +47,8 @@ impl Streams for ZfsStore {
 }
 
 impl ZfsStore {
-    /// Clones the selected snapshots, and then the volume. The volume is last, because branches count as garbage until
-    /// their volume exists.
+    /// Clones the selected snapshots, and then the volume. The volume is cloned last, so that an interrupted copy
+    /// leaves only branches without a volume, which count as garbage.
     async fn clone_all(
         &self,
         from: VolumeId,
@@ -78,6 +80,7 @@ impl ZfsStore {
             Point::Snapshot(snapshot) => self.find_snapshot(from, snapshot).await?.name(),
             Point::Now => {
                 self.finish_id_shift_and_sync(from).await?;
+                // A clone needs a snapshot as its origin. Users do not see this snapshot.
                 let hidden_snapshot = names::hidden_snapshot(&self.dataset_names.volume(from).name);
                 self.zfs.run("take snapshot", argv::snapshot(&hidden_snapshot)).await?;
                 hidden_snapshot
@@ -94,7 +97,9 @@ impl ZfsStore {
             self.clone_zvol(&source, &dataset.name).await?;
         }
         self.zfs.mount(dataset).await?;
-        self.check_and_resize(dataset, new_volume, 0, ORIGIN_IN_ERRORS).await?;
+        let min_bytes = 0;
+        // `ORIGIN_IN_ERRORS` is the phrase by which error messages refer to the source volume.
+        self.check_and_resize(dataset, new_volume, min_bytes, ORIGIN_IN_ERRORS).await?;
         if is_ready_at_once { Ok(()) } else { self.mark_complete(new_volume, dataset).await }
     }
 

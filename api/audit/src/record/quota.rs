@@ -16,7 +16,8 @@ fn quota_reached_record(project: &str, key: &str) -> Record {
     }
 }
 
-/// Returns a `quota-reached` record if a project limit caused the failure.
+/// Returns a `quota-reached` audit record if a project limit caused a request to fail. There is none if the caller has
+/// no access to the project (`Role::Outsider`).
 pub(crate) fn record_for_refusal(failed_request: &Record) -> Option<Record> {
     // `limit` is the key of the project limit that caused the failure.
     if failed_request.limit.is_empty() || failed_request.role == Some(Role::Outsider) {

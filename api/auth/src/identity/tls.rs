@@ -42,6 +42,8 @@ pub(super) fn removal_command(id: &IdentityId) -> Result<Command, Error> {
     }))
 }
 
+/// Creates an identity from a certificate or, with `body.token`, a pending identity with a trust token. A caller that
+/// is not trusted yet can only redeem such a token.
 pub async fn create(call: Call, body: TlsPost) -> Result<CreatedIdentity, Error> {
     if !call.caller.is_trusted() {
         return certificate::create(call, Post { trust_token: body.trust_token, ..Post::default() })

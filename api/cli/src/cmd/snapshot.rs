@@ -76,6 +76,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Create { instance, name, expires, no_expiry, reuse, stateful, with_volumes } => {
+            // The API uses the zero time for "never".
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
             let take_with_name = async |name: &str| {
                 let request =
@@ -96,7 +97,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { instance, names, with_volumes } => {
             for name in names {
                 if with_volumes {
-                    // Delete these first: after an interruption, a retry finds them through the instance's snapshot.
+                    // Delete the volumes' snapshots first: after an interruption, a retry needs the instance's
+                    // snapshot to find them.
                     volumes::delete(context, &client, &instance, &name).await?;
                 }
                 snapshots_of(context, &client, &instance).delete(&name).await?;
@@ -128,6 +130,7 @@ async fn take_snapshot(context: &Context, client: &Client, instance: &str, reque
 async fn restore(context: &Context, client: &Client, instance: &str, name: &str, stateful: bool) -> Result<()> {
     let operation = client.restore_snapshot(instance, name, stateful).await?;
     let final_operation = context.wait_for(client, &operation, &format!("Restoring {instance}")).await?;
+    // `left_out` lists what the snapshot's configuration refers to, but was not restored because it no longer exists.
     let omitted_items = final_operation.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
     if context.is_quiet() {
         return Ok(());

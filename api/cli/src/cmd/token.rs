@@ -19,7 +19,7 @@ pub(super) enum TokenKind {
 struct Token {
     name: String,
     expires_at: String,
-    /// Id of its operation.
+    /// Id of the operation that represents the token.
     id: String,
     /// `None` for join tokens.
     #[serde(flatten)]
@@ -30,6 +30,7 @@ struct Token {
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Scope {
+    /// The type of certificate that the token adds, such as `client`.
     #[serde(rename = "type")]
     kind: String,
     restricted: bool,
@@ -60,13 +61,15 @@ impl Token {
 }
 
 async fn read_tokens(client: &Client, token_kind: TokenKind) -> Result<Vec<Token>> {
-    let operations = client.operations(false).await?;
+    let all_projects = false;
+    let operations = client.operations(all_projects).await?;
     Ok(operations.iter().filter_map(|operation| Token::from_operation(operation, token_kind)).collect())
 }
 
 /// Returns the names of the clients whose tokens do not expire.
 pub(super) async fn names_without_expiry(client: &Client) -> Result<Vec<String>> {
     let tokens = read_tokens(client, TokenKind::Client).await?.into_iter();
+    // `format_date_time` returns an empty string for the time that means "never".
     Ok(tokens.filter(|token| output::format_date_time(&token.expires_at).is_empty()).map(|token| token.name).collect())
 }
 

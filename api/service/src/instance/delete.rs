@@ -57,7 +57,8 @@ pub async fn delete(call: Call, name: String) -> Outcome {
             return Err(Error::Unavailable(why));
         }
     }
-    // If a copy of the instance to another server was left incomplete, the first deletion is refused.
+    // `lxc move` and `incus move` delete an instance after copying it to another server. If that copy is incomplete,
+    // the first request to delete the instance is refused, to prevent data loss. A second request is carried out.
     incomplete_copies::check_deletion(&call, instance.id.into()).await?;
     call.propose(delete_command).await?;
     match offline_error {
@@ -67,6 +68,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 }
 
 fn start_deletion(call: &Call, instance: Instance) -> Outcome {
+    // Requests to start, stop or delete an instance are numbered. The latest one is the deletion.
     let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
     let operation_spec = call.instance_operation("Deleting instance", &instance);
     call.continue_in_operation(operation_spec, |call, _| async move {

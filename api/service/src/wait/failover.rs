@@ -24,8 +24,8 @@ pub struct FailoverResult {
     pub reason: Option<String>,
 }
 
-/// Waits until the outcome is known for the instances that were placed on `fenced_member`. `lost_instances` lists them, each with its
-/// highest epoch before the member was fenced. Instances deleted meanwhile are omitted.
+/// Waits until the outcome is known for the instances that were placed on `fenced_member`. `lost_instances` lists them,
+/// each with its highest epoch before the member was fenced. Instances deleted meanwhile are omitted.
 ///
 /// # Errors
 /// There is no quorum.
@@ -99,6 +99,7 @@ fn failover_result(
 fn reported_refusal(view: &StateView, instance: &Instance) -> Option<String> {
     let project = Some(instance.project.clone());
     let entity = format!("/1.0/instances/{}", instance.name);
+    // The leader records its refusal as a warning. A warning's `Cause` is its kind and the object that it is about.
     let cause = Cause { kind: Kind::Failover, project, entity, node: None };
     let warning = view.warnings.values().find(|warning| warning.cause == cause && warning.status != Status::Resolved);
     warning.map(|warning| warning.message.clone())

@@ -1,4 +1,6 @@
-// The buttons and menus that start actions, and the component that renders their dialogs.
+// The buttons and menus that start actions, and the component that renders their dialogs. An action is something that a
+// user can do to an object, its target, such as stopping an instance. `inputOf` returns the action's initial form
+// values, and `commandOf` the equivalent `basalt` command. `blocked` is the reason why an action cannot run at present.
 import { Ellipsis, Terminal } from "lucide-react";
 import type { ReactNode } from "react";
 import {
@@ -156,7 +158,7 @@ export function BulkActions<T extends Target>({ actions, targets }: { actions: A
 
 /**
  * Renders the open action dialog. It is mounted outside the pages, so that the dialog outlives the row or menu that
- * opened it.
+ * opened it. While no dialog is open, it shows the secrets that actions have returned, such as new tokens, one by one.
  */
 export function ActionHost() {
   const openedDialog = dialogStore.useValue();

@@ -1,17 +1,21 @@
 import { hasCause } from "../api";
 import { messageOf } from "../ui";
 
-/** Finds the field that an error is about. The server writes `field: reason`, with a prefix for nested fields. */
+/**
+ * Returns the form field among `names` that an error is about. The server writes `field: reason`, with a prefix for
+ * nested fields, as in `config.field: reason`. If several names match, the longest is chosen.
+ */
 export function fieldOf(error: unknown, names: readonly string[]): string | undefined {
   if (!error) return undefined;
   const message = messageOf(error);
-  const heads = message
+  // The field is named in one of the first two segments of the message, but not in the last, which is the reason.
+  const leadingSegments = message
     .split(": ")
     .slice(0, -1)
     .slice(0, 2)
-    .map((head) => head.replaceAll('"', ""));
-  const named = (name: string) =>
-    heads.some((head) => head === name || head.endsWith(`.${name}`) || head.endsWith(` ${name}`));
-  const found = names.filter(named).sort((a, b) => b.length - a.length)[0];
-  return found ?? (hasCause(error, "already-exists") && names.includes("name") ? "name" : undefined);
+    .map((segment) => segment.replaceAll('"', ""));
+  const isMentioned = (name: string) =>
+    leadingSegments.some((text) => text === name || text.endsWith(`.${name}`) || text.endsWith(` ${name}`));
+  const longestMatch = names.filter(isMentioned).sort((a, b) => b.length - a.length)[0];
+  return longestMatch ?? (hasCause(error, "already-exists") && names.includes("name") ? "name" : undefined);
 }

@@ -23,9 +23,10 @@ use crate::device::nic;
 
 /// Interval between readings of the counters.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval while any project has a traffic limit. It is shorter because a guest's reboot resets its counters.
+/// The interval while any project has a traffic limit. It is shorter because a guest's reboot resets its counters, so
+/// that what the guest has sent since the last reading is never counted.
 const LIMITED_READ_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between writes of the file, while the interfaces stay the same.
+/// Interval at which the readings and sums are saved to disk, while the interfaces stay the same.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Byte counter of one host interface, with the kernel's interface index. A recreated interface has the same name and
@@ -76,7 +77,7 @@ impl Counts {
                 .filter(|previous| previous.interface_index == reading.interface_index)
                 .map_or(0, |previous| previous.bytes);
             let mut bytes = previous_bytes;
-            // A veth shows zero while it is being deleted.
+            // A lower reading is ignored, because a veth's counter reads zero while the veth is being deleted.
             if let Some(project) = projects.get(&name)
                 && reading.bytes > previous_bytes
             {
@@ -215,13 +216,13 @@ mod tests {
 
     const PROJECT: Timestamp = Timestamp(7);
 
-    /// Reads the only interface, and returns the sum of the month.
-    fn read(counts: &mut Counts, (boot, month): (&str, u32), index: u32, bytes: u64) -> u64 {
+    /// Adds a reading of the test's only interface, and returns the bytes that its project has sent in the month.
+    fn read(counts: &mut Counts, (boot_id, month): (&str, u32), interface_index: u32, bytes: u64) -> u64 {
         let name = "bst1".to_owned();
         counts.add_readings(
-            boot,
+            boot_id,
             month,
-            [(name.clone(), Reading { interface_index: index, bytes })].into(),
+            [(name.clone(), Reading { interface_index, bytes })].into(),
             &[(name, PROJECT)].into(),
         );
         counts.sent_by_month.get(&month).map_or(0, |sent| sent[&PROJECT])

@@ -14,11 +14,11 @@ pub(crate) const MISSING_VOLUME_MESSAGE: &str = "its volume is missing from the 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Desired<'a> {
     pub(crate) epoch: Epoch,
-    /// The epoch of the previous volume, which remains valid after a failed rebuild.
+    /// After a failed rebuild of an instance: the older epoch of its previous root volume, which stays in use.
     pub(crate) kept_volume_epoch: Option<Epoch>,
-    /// Whether its creation has been reported.
+    /// Whether this member has reported that it has created the volume.
     pub(crate) is_created: bool,
-    /// Whether its creation replaces a volume of an earlier epoch.
+    /// Whether creating the volume replaces one of an earlier epoch in the pool.
     pub(crate) replaces_earlier_epoch: bool,
     pub(crate) job: Option<&'a Job>,
     pub(crate) snapshot_requests: &'a [SnapshotRequest],
@@ -42,7 +42,7 @@ pub struct FoundVolume {
 /// One idempotent change of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeStep {
-    /// Creates the volume from its origin.
+    /// Creates the volume with the initial content that its record specifies, such as an image.
     Create,
     TakeSnapshot(SnapshotId),
     /// Runs the job with this number. No guest may use the volume meanwhile.
@@ -53,7 +53,7 @@ pub enum VolumeStep {
 /// What a volume needs next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// The pool has a later epoch than the view: nothing may be changed.
+    /// The volume in the pool has a later epoch than its record in this member's view: nothing may be changed.
     Stale,
     /// Requests fail for this reason.
     Unusable(&'static str),
@@ -68,8 +68,8 @@ pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<Snapshot
     let snapshots = state.snapshots_of_any_volume(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(volume).map(|backup| (backup.id, &backup.stage));
     let requests = snapshots.chain(backups).filter_map(|(id, stage)| match stage {
-        // `snapshot_group_root` finds the instance's snapshot or backup that includes this one. The task of that
-        // instance takes them all.
+        // A storage volume's snapshot can be part of an instance's snapshot or backup, which `snapshot_group_root`
+        // returns. It is skipped here, because the task of that instance takes the snapshots of all its volumes.
         Stage::Pending => state.snapshot_group_root((volume, id)).is_none().then_some(SnapshotRequest::Take(id)),
         Stage::Deleting => Some(SnapshotRequest::Remove(id)),
         Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Obsolete => None,
@@ -95,7 +95,7 @@ pub(crate) fn plan(desired: &Desired<'_>, volume_on_disk: Option<FoundVolume>) -
     }
 }
 
-/// Plans for an existing volume. Snapshots are taken before a job, which was requested after them.
+/// Plans for an existing volume. Pending snapshots are taken before a job runs, because they were requested first.
 fn plan_existing_volume(desired: &Desired<'_>) -> Plan {
     let mut take_steps = Vec::new();
     let mut remove_steps = Vec::new();

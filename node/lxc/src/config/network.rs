@@ -20,11 +20,12 @@ pub(super) fn add_interface(
     if let Attachment::Ipvlan(ipvlan_settings, addresses) = &nic.attachment
         && let Some(cleanup_command) = ipvlan::cleanup_command(ipvlan_settings, addresses)
     {
-        // Removes the routes and proxy entries that remain if LXC's monitor was killed.
+        // Removes the routes and proxy ARP/NDP entries that remain if LXC's monitor was killed.
         config.set("lxc.hook.pre-start", &cleanup_command)?;
     }
     let is_bridge_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::BridgeWithVlans(..));
-    // On a bridge, a hook sets the MTU.
+    // On a bridge, a hook sets the guest's MTU. LXC would set it on both ends of the veth pair, and a bridge takes the
+    // lowest MTU of its ports.
     if let Some(guest_mtu) = nic.mtu
         && is_bridge_port
     {
@@ -47,8 +48,9 @@ pub(super) fn add_interface(
     set("flags", "up")?;
     let host_interface = &nic.host_interface_name;
     match &nic.attachment {
-        // LXC cannot see this bridge, so a script attaches the interface. LXC runs the script in a shell each time it
-        // creates the interface, also when the guest reboots. `#` hides the arguments that LXC appends.
+        // LXC cannot see this bridge, because `/sys` shows another network namespace, so a script attaches the
+        // interface. LXC runs the script in a shell each time it creates the interface, also when the guest reboots.
+        // `#` hides the arguments that LXC appends.
         Attachment::Bridge(bridge) if context.hidden_bridges.contains(bridge) => {
             check_shell_safe(nic, &[host_interface, bridge])?;
             set("script.up", &format!("/sbin/ip link set dev {host_interface} master {bridge} #"))?;
@@ -64,9 +66,10 @@ pub(super) fn add_interface(
                 set("veth.vlan.tagged.id", &vlan.to_string())?;
             }
         }
+        // Interfaces on logical networks become ports of a switch: Open vSwitch in the kernel, or a userspace switch.
         Attachment::KernelSwitch | Attachment::UserspaceSwitch(_) => {}
-        // This is LXC's default. Writing it lets `crate::device` distinguish the interface from those of logical
-        // networks.
+        // This mode is LXC's default. It is written anyway, because `crate::device` could otherwise not tell from the
+        // config whether an interface is unattached or on a logical network.
         Attachment::Unattached => set("veth.mode", "bridge")?,
         Attachment::Ipvlan(ipvlan_settings, addresses) => {
             check_shell_safe(nic, &[&ipvlan_settings.host_interface])?;
@@ -110,7 +113,7 @@ fn routed_settings(host_interface: &str, routed: &Routed) -> Vec<(String, String
     let mut proxy_removals = Vec::new();
     for (ip, is_default_gateway) in &routed.addresses {
         // The next hops are link-local addresses, the same on every host.
-        let (family, prefix_length, next_hop, flag) = match ip {
+        let (family, prefix_length, next_hop, address_flag) = match ip {
             IpAddr::V4(_) => (4, 32, "169.254.0.1", ""),
             IpAddr::V6(_) => (6, 128, "fe80::1", " nodad"),
         };
@@ -120,13 +123,15 @@ fn routed_settings(host_interface: &str, routed: &Routed) -> Vec<(String, String
         }
         if *is_default_gateway {
             lines.push((format!("ipv{family}.gateway"), next_hop.to_owned()));
-            next_hops
-                .push(format!("/sbin/ip -{family} address add {next_hop}/{prefix_length} dev {host_interface}{flag}"));
+            next_hops.push(format!(
+                "/sbin/ip -{family} address add {next_hop}/{prefix_length} dev {host_interface}{address_flag}"
+            ));
         }
     }
     if !next_hops.is_empty() {
-        // LXC only adds proxy entries for the next hops, which answer after up to a second and need a route. So assign
-        // the addresses to the host end. `#` hides the arguments that LXC appends.
+        // LXC only adds proxy ARP/NDP entries for the next hops. With those, the host answers the guest after a delay
+        // of up to a second, and only if it has a route to the next hop. So the script assigns the next hops as
+        // addresses to the host end. `#` hides the arguments that LXC appends.
         lines.push(("script.up".into(), format!("/bin/sh -c '{}' #", next_hops.join(" && "))));
     }
     if !proxy_removals.is_empty() {
@@ -161,9 +166,9 @@ fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Erro
             nic.device, switch_port.logical_port
         )));
     }
-    let fill_checksums = format!("/usr/bin/nsenter -t $LXC_PID -n /sbin/ethtool -K {} tx off", nic.name);
+    let disable_checksum_offload = format!("/usr/bin/nsenter -t $LXC_PID -n /sbin/ethtool -K {} tx off", nic.name);
     let vsctl = format!("/usr/bin/ovs-vsctl --timeout=10 \"--db=unix:{database}\"");
-    // Two transactions: within one, the switch would see no change.
+    // Delete and add the switch port in two transactions. Within one transaction, the switch would see no change.
     let register = format!(
         "{vsctl} --if-exists del-port {host_interface}; {vsctl} --may-exist add-port {bridge} {host_interface}"
     );
@@ -171,6 +176,6 @@ fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Erro
     let ids = switch_port.external_id_keys.iter().map(format_id).collect::<Vec<_>>().join(" ");
     // Use a separate shell, as LXC accepts only a program here. `#` hides the arguments that LXC appends.
     Ok(format!(
-        "/bin/sh -c '{fill_checksums}; {register} -- set interface {host_interface} {ids}; /sbin/ip link set dev {host_interface} up; :' #"
+        "/bin/sh -c '{disable_checksum_offload}; {register} -- set interface {host_interface} {ids}; /sbin/ip link set dev {host_interface} up; :' #"
     ))
 }

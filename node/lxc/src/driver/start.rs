@@ -1,5 +1,6 @@
-//! Prepares and starts containers. The order of writes lets a later driver recover from a crash at any point. A monitor
-//! is the LXC process that supervises one container.
+//! Prepares and starts containers. The order of writes lets a restarted agent recover from a crash at any point. A
+//! monitor is the LXC process that supervises one container. The module `staged` manages the bind mounts that the host
+//! prepares for a container's disks.
 
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -47,9 +48,12 @@ impl LxcDriver {
             return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         // `change_guest` returns `None` if the guest has ended or rebooted meanwhile; the change is then repeated.
+        // `includes_start_settings` says whether `config` has the new values of the settings that take effect only at a
+        // start, such as the seccomp profile.
+        let wait_for_transition = true;
         let ChangeOutcome { config, includes_start_settings, failure } = loop {
             let processes = match &old_stamp {
-                Some(old_stamp) => self.discover(old_stamp, true).await?,
+                Some(old_stamp) => self.discover(old_stamp, wait_for_transition).await?,
                 None => GuestProcesses::default(),
             };
             let config = self.render_and_prepare_host(guest, &directory).await?;
@@ -91,7 +95,7 @@ impl LxcDriver {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Renders the config, and runs the checks that need the host.
+    /// Renders the config, validates `raw.lxc`, and loads the guest's kernel modules and AppArmor profile.
     async fn render_and_prepare_host(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
         let mut config = self.render_config(guest, directory)?;
         let container = guest.container()?;
@@ -99,7 +103,7 @@ impl LxcDriver {
             Some(_) => self.check_config(guest.id, &config.text).await,
             None => Ok(()),
         };
-        // Do this before the start: a restart must not stop a guest that could not start again.
+        // Load these here and not only at the start, so that a failure is known before a restart stops the guest.
         let modules_result = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
         let apparmor_result = self.load_apparmor_profile(container).await;
         let errors = [raw_lxc_result, modules_result, apparmor_result].into_iter().filter_map(Result::err);
@@ -108,7 +112,8 @@ impl LxcDriver {
         Ok(config)
     }
 
-    /// Loads the AppArmor profile of a container, unless LXC does. A reboot from inside needs it, too.
+    /// Loads the AppArmor profile that containers share, if this container uses it. LXC loads the other profiles. The
+    /// profile must also be loaded when a running guest reboots itself.
     async fn load_apparmor_profile(&self, container: &Container) -> Result<(), Error> {
         if self.host.apparmor.uses_shared_profile(container) {
             self.apparmor.ensure_loaded(&*self.runner).await
@@ -119,7 +124,8 @@ impl LxcDriver {
 
     /// Makes LXC parse a config, to validate the lines of `raw.lxc`.
     async fn check_config(&self, id: InstanceId, config: &str) -> Result<(), Error> {
-        // Under a separate name: LXC would also read the current config, which may have the error that this one fixes.
+        // Use another container name. Under the guest's name, LXC would also read the current config, which may have an
+        // error that the new config fixes.
         let name = format!("{id}.check");
         let file = self.lxc_path.join(format!("{id}.config"));
         let check_error = |error| step_error(id, "check the config")(error);
@@ -169,14 +175,15 @@ impl LxcDriver {
     }
 
     /// Starts a prepared guest, unless it already runs under the same start number (`guest.start_number`). `discover`
-    /// finds the guest's processes; with `true`, it first waits for a start, reboot or stop in progress.
+    /// finds the guest's processes; with `wait_for_transition`, it first waits for a start, reboot or stop in progress.
     pub(super) async fn start_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         if stamp.epoch != guest.epoch {
             return Err(Error::EpochMismatch { id, found: stamp.epoch, given: guest.epoch });
         }
-        let processes = self.discover(&stamp, true).await?;
+        let wait_for_transition = true;
+        let processes = self.discover(&stamp, wait_for_transition).await?;
         if let (Some(last_start), true) = (&processes.last_start, processes.init.is_some()) {
             if last_start.start_number == guest.start_number {
                 return Ok(());
@@ -193,7 +200,8 @@ impl LxcDriver {
         if let Some((_, error)) = first_failure {
             return Err(error);
         }
-        // The root may have been mounted, or its init replaced, since prepare.
+        // Render the config again: since `prepare_guest`, the root file system may have been mounted, or its init
+        // program replaced.
         let config = self.render_config(guest, &directory)?.into_text_if_complete()?;
         self.load_apparmor_profile(guest.container()?).await?;
         self.check_ipvlan_modes(id, &config).await?;
@@ -263,7 +271,7 @@ impl LxcDriver {
         self.runner.run(invocation).await.map(drop)
     }
 
-    /// Cleans up after a failed start: only the directory stays.
+    /// Cleans up after a failed start, and records `previous_start` as the last start. The runtime directory stays.
     async fn undo_failed_start(
         &self,
         stamp: &Stamp,
@@ -317,14 +325,14 @@ fn is_hidden_in_sysfs(bridge: &str) -> bool {
 /// Returns the stamp of a prepared guest. After a failure it has no generation, because the guest has neither the
 /// complete old nor the complete new configuration.
 fn build_stamp(guest: &GuestSpec, old_stamp: Option<&Stamp>, has_failed: bool) -> Stamp {
-    let mut host_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
+    let mut host_interface_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
     if has_failed {
         let old_names = old_stamp.into_iter().flat_map(|stamp| stamp.host_interface_names.clone());
-        let kept_names: Vec<String> = old_names.filter(|name| !host_names.contains(name)).collect();
-        host_names.extend(kept_names);
+        let kept_names: Vec<String> = old_names.filter(|name| !host_interface_names.contains(name)).collect();
+        host_interface_names.extend(kept_names);
     }
     let generation = if has_failed { Generation::default() } else { guest.generation };
-    Stamp { id: guest.id, epoch: guest.epoch, generation, host_interface_names: host_names }
+    Stamp { id: guest.id, epoch: guest.epoch, generation, host_interface_names }
 }
 
 /// Writes the config and the seccomp `profile`. Without a `profile`, the existing one stays.

@@ -1,7 +1,7 @@
 //! Per-client DNS search domains: the instance `web` of project `blue` searches the subdomain `blue` before the
 //! bridge's domain. Otherwise it would resolve `db` to an instance of another project.
 //!
-//! dnsmasq selects DHCP options by tags. The hosts file must not set tags, because dnsmasq 2.90 crashes on SIGHUP after
+//! dnsmasq selects DHCP options by tags. Its hosts file must not set tags, because dnsmasq 2.90 crashes on SIGHUP after
 //! it has served a client that is tagged there. Tags in other files change only with a restart, which interrupts DNS.
 //! So a constant file gives each client one tag per byte of its MAC address, and an option requires all six tags.
 
@@ -27,7 +27,8 @@ pub(super) fn tags_file() -> String {
 
 /// Returns the content for `--dhcp-optsfile`, in a stable order.
 pub(super) fn options_file(spec: &BridgeSpec) -> String {
-    // Only a bridge that spans the cluster has per-project subdomains, and `dns.search` overrides them.
+    // Only a bridge that spans the cluster (`span` lists its other hosts) has per-project subdomains, and `dns.search`
+    // overrides them.
     if spec.span.is_none() || !spec.dns_search.is_empty() {
         return String::new();
     }

@@ -30,16 +30,17 @@ use crate::vsock::{self, Vsock, VsockHelper};
 
 /// How long a guest may take to answer. It may be short of CPU time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Interval between probes of a booting guest, and the time for which a guest counts as booting.
+/// Interval between probes of a booting guest.
 const BOOT_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a guest counts as booting.
 const BOOT_DURATION: Duration = Duration::from_secs(300);
 /// Interval between probes of a guest that is in contact, or has no agent.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Shortest and longest delay between attempts to replace a device: a guest may boot slowly before it releases the old one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Number of attempts to replace a device that find no socket, after which the helper is restarted. The helper creates
-/// a socket for each device.
+/// The helper is restarted after this many consecutive attempts to replace a device have found no process listening on
+/// the helper's socket. The helper creates that socket again for each device.
 const ATTEMPTS_BEFORE_RESTART: u32 = 4;
 /// Number of serial port writes by the guest agent after which the guest is assumed to have overlooked a vsock device
 /// that it does not use. Guest agents write every 5 s.
@@ -77,8 +78,8 @@ impl PendingContacts {
     }
 }
 
-/// Waits until the guest's agent listens. With the kernel's vsock, only waits for a guest with an `Unknown` device to
-/// be unpaused.
+/// Waits until the guest's agent listens. If the kernel provides vsock instead of the helper, this only waits until the
+/// guest is not paused, and only if `device` is `Unknown`.
 pub(super) async fn wait_for_agent(host: &Host, id: InstanceId, device: VsockState) {
     if device == VsockState::Unknown {
         wait_until_running(host, id).await;
@@ -140,7 +141,7 @@ async fn establish_contact(host: &Host, id: InstanceId, mut device: VsockState, 
             PortState::NoDriver if agent_write_count < writes_until_replacement => VsockState::New,
             PortState::NoDriver => {
                 tracing::info!(instance = %id, "the guest is not using its vsock device: replacing it with another one");
-                // The guest may only be slow, or have no driver at all.
+                // Wait twice as long before the next replacement, because the guest may be slow, or have no driver.
                 writes_until_replacement = writes_until_replacement.saturating_mul(2);
                 VsockState::Dead
             }
@@ -214,7 +215,8 @@ async fn replace_vsock_device(host: &Host, id: InstanceId) {
 
 async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
     let mut qmp = Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
-    // QEMU refuses a step that is already done, and refuses the next step until the previous one is complete.
+    // Refusals to remove the device and its socket are ignored: an earlier attempt may already have removed them. If
+    // the old ones still exist, QEMU refuses to add the new ones, and this attempt fails.
     for step_result in
         [qmp.run(&DeviceDel { id: "vsock".to_owned() }).await, qmp.run(&ChardevRemove { id: "vsock".to_owned() }).await]
     {
@@ -226,6 +228,7 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
     let address = json!({ "type": "unix", "data": { "path": vsock::control_socket(host.directory(id).path()) } });
     let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
     qmp.run(&ChardevAdd { id: "vsock".to_owned(), backend }).await?;
+    // `VSOCK_PORT` is the PCIe port that the device is plugged into.
     let device = json!({ "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock" });
     qmp.run(&DeviceAdd { device }).await.map(drop)
 }

@@ -8,8 +8,11 @@
 //!   DEVICE_TRAY_MOVED   remove the ejected CD, so that a guest does not boot from it again after an installation
 //!   MIGRATION, MIGRATION_PASS   wake live migrations, which query their state again
 //! ```
-//! **Failure.** After a missed reboot, a guest whose image has cloud-init files reboots once more. Whether its vsock
-//! device still works is detected by connecting: see `contact`.
+//! Template files are files of the image, such as those for cloud-init, that the guest agent writes at boot. The vsock
+//! helper is the program vhost-device-vsock, which can provide the guest's vsock device instead of the kernel.
+//!
+//! **Failure.** If a reboot is missed, the guest agent writes the cloud-init files again, and then reboots the guest
+//! once more. The module `contact` detects by connecting whether the vsock device still works after such a reboot.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,7 +50,7 @@ pub(super) enum EventsSince {
 #[derive(Debug)]
 pub(super) struct EventListeners {
     host: Arc<Host>,
-    /// Asks the agent to inspect an instance again.
+    /// Asks `basaltd` to inspect an instance again.
     wakeups: mpsc::Sender<Event>,
     tasks: Mutex<BTreeMap<InstanceId, (Process, Task<()>)>>,
 }
@@ -114,7 +117,7 @@ async fn handle_events(
     let mut _agent_task = spawn_agent_task(host, id, vsock_state, listening_since == EventsSince::SavedMemory);
     loop {
         match events.next_event().await?.as_str() {
-            // Without a receiver, no one needs the event.
+            // Sending fails only if there is no receiver, and then no one needs the event.
             "STOP" | "RESUME" => drop(wakeups.send(Event { id }).await),
             // A guest can report a panic repeatedly. Only the first report is recorded.
             "GUEST_PANICKED" if crash::read_reason(&host.directory(id)).is_none() => {
@@ -128,7 +131,9 @@ async fn handle_events(
                     let _ = wakeups.send(Event { id }).await;
                 }
                 update_share(host, id).await;
-                _agent_task = spawn_agent_task(host, id, VsockState::Dead, false);
+                // A reboot resets the vsock device, which must then be replaced (`Dead`).
+                let is_from_saved_memory = false;
+                _agent_task = spawn_agent_task(host, id, VsockState::Dead, is_from_saved_memory);
             }
             "MIGRATION" | "MIGRATION_PASS" => host.migration_events.notify_waiters(),
             "DEVICE_TRAY_MOVED" => remove_ejected_cds(host, id).await,
@@ -137,7 +142,8 @@ async fn handle_events(
     }
 }
 
-/// Starts a task that reaches the guest agent, sets the clock and onlines memory through it, and keeps contact.
+/// Starts a task that waits for the guest agent, onlines hot-plugged memory through it, and then keeps probing it. A
+/// guest that resumes from saved memory is first sent the current time and the current guest API setting.
 fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, vsock_state: VsockState, is_from_saved_memory: bool) -> Task<()> {
     let host = Arc::clone(host);
     spawn("care for a guest", async move {
@@ -152,7 +158,7 @@ fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, vsock_state: VsockState, i
 
 /// Removes the CDs from the drives whose trays the guest has opened. QEMU closes the trays at a reboot.
 async fn remove_ejected_cds(host: &Host, id: InstanceId) {
-    // Keep the agent's CD: guests eject it at each boot, and need it again at the next one.
+    // Keep the CD with the guest agent: guests eject it at each boot, and need it again at the next one.
     let agent_cd_id = host.read_vm_record(id).ok().and_then(|record| record.agent_cd().map(PluggedDevice::id));
     if let Err(error) = remove_ejected_media(&host.directory(id).file("qmp.sock"), agent_cd_id).await {
         tracing::warn!(instance = %id, error = error_chain(&error), "an ejected CD may reappear when the guest reboots");
@@ -230,8 +236,8 @@ mod tests {
             }
             removed
         };
-        let (removed, taken) = tokio::join!(serve, remove_ejected_media(&path, Some("dev-incus_agent".into())));
-        taken.unwrap();
+        let (removed, result) = tokio::join!(serve, remove_ejected_media(&path, Some("dev-incus_agent".into())));
+        result.unwrap();
         assert_eq!(removed, ["dev-incus_c"]);
     }
 }

@@ -10,7 +10,7 @@ use basalt_model::InstanceId;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Time after a resume for which requests wait for the guest agent. The guest may have no agent.
+/// Time after a resume for which requests wait for the guest agent. It is limited because the guest may have no agent.
 const AGENT_RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -26,8 +26,8 @@ impl ResumedGuests {
         guests.insert(id, (process, now + AGENT_RETURN_TIMEOUT));
     }
 
-    /// Repeats `ping` while it reports `NoAgent` for a guest that has just resumed. Other errors are left to the
-    /// request that follows.
+    /// Repeats `ping` while it reports `NoAgent` for a guest that has just resumed. Any other error ends the wait
+    /// and is not returned, because the caller's own request to the guest agent follows and reports its own error.
     pub(super) async fn wait_for_agent<F>(&self, id: InstanceId, ping: impl Fn() -> F)
     where
         F: Future<Output = Result<(), Error>>,
@@ -57,24 +57,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_wait_only_for_an_agent_that_is_expected() {
-        let returning = ResumedGuests::default();
+        let resumed_guests = ResumedGuests::default();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         let process = Process::find(std::process::id()).unwrap();
-        // Returns the number of calls to an agent that answers the one with this number.
-        let calls = async |answers: u32| {
+        // Waits for a guest agent that answers only the ping number `answered_ping` (0 for none), and returns how many
+        // pings were sent.
+        let count_pings = async |answered_ping: u32| {
             let count = Cell::new(0);
-            let call = || {
+            let ping = || {
                 count.set(count.get() + 1);
-                std::future::ready(if count.get() == answers { Ok(()) } else { Err(Error::NoAgent { id }) })
+                std::future::ready(if count.get() == answered_ping { Ok(()) } else { Err(Error::NoAgent { id }) })
             };
-            returning.wait_for_agent(id, call).await;
+            resumed_guests.wait_for_agent(id, ping).await;
             count.get()
         };
-        assert_eq!(calls(3).await, 0, "it boots");
-        returning.expect_agent(id, process);
-        assert_eq!([calls(3).await, calls(3).await], [3, 0]);
-        returning.expect_agent(id, process);
-        assert!(calls(0).await > 3);
-        assert_eq!(calls(3).await, 0, "it has no agent");
+        // Requests do not wait for a guest that has booted instead of resuming.
+        assert_eq!(count_pings(3).await, 0, "it boots");
+        resumed_guests.expect_agent(id, process);
+        assert_eq!([count_pings(3).await, count_pings(3).await], [3, 0]);
+        resumed_guests.expect_agent(id, process);
+        assert!(count_pings(0).await > 3);
+        assert_eq!(count_pings(3).await, 0, "it has no agent");
     }
 }

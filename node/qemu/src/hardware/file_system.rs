@@ -46,12 +46,12 @@ impl FileSystem {
         name_in_guest(&self.name)
     }
 
-    /// Whether a guest cannot have both at once.
+    /// Whether the two file systems have the same device name or mount point, so that a guest cannot have both.
     pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         self.name == other.name || self.path == other.path
     }
 
-    /// Returns the guest-visible device, without its id, backend and port.
+    /// Returns QEMU's arguments for the device that the guest sees, without its id, backend and PCIe port.
     pub(super) fn frontend_arguments(&self) -> Value {
         json!({ "driver": "vhost-user-fs-pci", "tag": self.mount_tag() })
     }

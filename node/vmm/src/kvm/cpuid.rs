@@ -18,10 +18,11 @@ const CMP_LEGACY: u32 = 1 << 1;
 const SVM: u32 = 1 << 2;
 const TOPOLOGY_EXTENSIONS: u32 = 1 << 22;
 const PERFORMANCE_COUNTERS: u32 = 1 << 23;
-/// Shadow stacks and branch tracking have a register that is not saved.
+/// Shadow stacks and branch tracking are hidden, because they use a register that is not saved with the guest's state.
 const SHADOW_STACK: u32 = 1 << 7;
 const BRANCH_TRACKING: u32 = 1 << 20;
-/// AMX has more state than is saved. Linux before 6.4 offers a part of it anyway, which crashes the guest.
+/// AMX is hidden, because its registers are not saved with the guest's state. KVM in Linux before 6.4 reports some AMX
+/// features as supported anyway, and a guest that sees them crashes.
 const AMX: u32 = 1 << 22 | 1 << 24 | 1 << 25;
 const AMX_FP16: u32 = 1 << 21;
 const AMX_STATE: u32 = 1 << 17 | 1 << 18;
@@ -70,7 +71,7 @@ fn filter_for_guest(mut entries: Vec<kvm_cpuid_entry2>, has_tsc_deadline: bool) 
                 entry.ecx = entry.ecx & !(VMX | PDCM) | timer | HYPERVISOR;
                 entry.edx &= !HTT;
             }
-            // No cache is shared.
+            // Cache parameters: clear the counts of processors and cores that share a cache.
             (4 | 0x8000_001d, _) => entry.eax &= 0x3fff,
             (7, 0) => {
                 entry.ecx &= !SHADOW_STACK;
@@ -86,7 +87,7 @@ fn filter_for_guest(mut entries: Vec<kvm_cpuid_entry2>, has_tsc_deadline: bool) 
                 entry.edx = 0;
             }
             (0x8000_0001, _) => entry.ecx &= !(CMP_LEGACY | SVM | TOPOLOGY_EXTENSIONS | PERFORMANCE_COUNTERS),
-            // One core.
+            // Report one core per socket.
             (0x8000_0008, _) => entry.ecx = 0,
             _ => {}
         }
@@ -97,14 +98,17 @@ fn filter_for_guest(mut entries: Vec<kvm_cpuid_entry2>, has_tsc_deadline: bool) 
 /// Returns `common_entries` with the APIC ID of one processor.
 pub(super) fn entries_for_vcpu(common_entries: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_entry2> {
     let with_apic_id = |entry: &kvm_cpuid_entry2| match entry.function {
+        // Bits 16 to 23 are the number of logical processors in the socket, and bits 24 to 31 the APIC ID.
         1 => kvm_cpuid_entry2 { ebx: entry.ebx & 0xffff | 1 << 16 | id << 24, ..*entry },
+        // The topology leaves report the x2APIC ID in edx.
         0xb | 0x1f => kvm_cpuid_entry2 { edx: id, ..*entry },
         _ => *entry,
     };
     common_entries.iter().map(with_apic_id).collect()
 }
 
-/// Describes a processor as sets of feature bits, so that hosts can be compared.
+/// Describes a processor as sets of feature bits, so that hosts can be compared. `capabilities` is the value of
+/// [`ARCH_CAPABILITIES`].
 pub(crate) fn describe(entries: &[kvm_cpuid_entry2], capabilities: u64) -> Processor {
     let read_leaf = |leaf, subleaf| {
         let leaf_entry = entries.iter().find(|entry| (entry.function, entry.index) == (leaf, subleaf));
@@ -122,6 +126,7 @@ pub(crate) fn describe(entries: &[kvm_cpuid_entry2], capabilities: u64) -> Proce
     // resume on a host with fewer.
     let address_width =
         ("address bits".to_owned(), !(u32::MAX << (read_leaf(0x8000_0008, 0)[0] & 0xff).saturating_sub(32).min(31)));
+    // Invert the vulnerability bits, so that every set bit is a guarantee on which a guest may rely.
     let safety_bits = capabilities ^ VULNERABILITY_BITS;
     let halves = [("eax", safety_bits as u32), ("edx", (safety_bits >> 32) as u32)];
     let safety_bits = halves.map(|(half, bits)| (format!("IA32_ARCH_CAPABILITIES:{half}"), bits));
@@ -135,21 +140,23 @@ pub(crate) fn describe(entries: &[kvm_cpuid_entry2], capabilities: u64) -> Proce
 mod tests {
     use super::*;
 
-    fn full(function: u32, index: u32) -> kvm_cpuid_entry2 {
+    fn entry_with_all_bits(function: u32, index: u32) -> kvm_cpuid_entry2 {
         kvm_cpuid_entry2 { function, index, eax: !0, ebx: !0, ecx: !0, edx: !0, ..kvm_cpuid_entry2::default() }
     }
 
     #[test]
     fn features_whose_state_is_not_saved_are_not_offered() {
-        let all = [(1, 0), (7, 0), (0xd, 0), (0xd, 18), (0x8000_0001, 0)].map(|(leaf, subleaf)| full(leaf, subleaf));
-        let [basic, more, state, tiles, amd] = filter_for_guest(all.into(), true).try_into().unwrap();
-        assert_eq!([basic.ecx & VMX, more.edx & AMX, more.ecx & SHADOW_STACK, amd.ecx & SVM], [0; 4]);
-        assert_eq!([state.eax & AMX_STATE, tiles.eax], [0; 2]);
-        assert_eq!(more.ebx, !0, "the rest is");
+        let all = [(1, 0), (7, 0), (0xd, 0), (0xd, 18), (0x8000_0001, 0)]
+            .map(|(leaf, subleaf)| entry_with_all_bits(leaf, subleaf));
+        let [basic, extended, xsave, amx_tiles, amd] = filter_for_guest(all.into(), true).try_into().unwrap();
+        assert_eq!([basic.ecx & VMX, extended.edx & AMX, extended.ecx & SHADOW_STACK, amd.ecx & SVM], [0; 4]);
+        assert_eq!([xsave.eax & AMX_STATE, amx_tiles.eax], [0; 2]);
+        // All other features are still offered.
+        assert_eq!(extended.ebx, !0, "the rest is");
     }
 
     #[test]
-    fn a_guest_does_not_go_where_it_would_need_defences_that_it_has_left_out() {
+    fn a_guest_cannot_move_to_a_host_that_needs_mitigations_which_the_guest_omits() {
         let missing = |guest, host| describe(&[], guest).describe_missing_features(&describe(&[], host));
         let no_meltdown = 1;
         let rsba = 1 << 2;
@@ -159,9 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn nor_where_addresses_are_shorter() {
-        let with = |bits| describe(&[kvm_cpuid_entry2 { eax: bits, ..full(0x8000_0008, 0) }], 0);
-        assert_eq!(with(39).describe_missing_features(&with(46)), None);
-        assert!(with(46).describe_missing_features(&with(39)).unwrap().contains("address bits"));
+    fn a_guest_cannot_move_to_a_host_with_fewer_address_bits() {
+        let with_width = |bits| describe(&[kvm_cpuid_entry2 { eax: bits, ..entry_with_all_bits(0x8000_0008, 0) }], 0);
+        assert_eq!(with_width(39).describe_missing_features(&with_width(46)), None);
+        assert!(with_width(46).describe_missing_features(&with_width(39)).unwrap().contains("address bits"));
     }
 }

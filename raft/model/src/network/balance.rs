@@ -1,5 +1,5 @@
 //! Network forwards and load balancers, which pass traffic for an uplink's address to targets inside a network. Both
-//! are stored in the record of their network.
+//! are stored in the record of their network. The uplink is the external network through which that network is reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -57,7 +57,7 @@ pub struct Forward {
     #[serde(rename = "listen")]
     pub listen_address: IpAddr,
     pub description: String,
-    /// `target_address` for traffic that no port entry matches; `user.*`.
+    /// May contain `user.*` keys, and `target_address`, the address for traffic that no port entry matches.
     pub config: BTreeMap<String, String>,
     pub ports: Vec<ForwardPort>,
     pub generation: Generation,
@@ -87,7 +87,7 @@ pub struct Balancer {
     #[serde(rename = "listen")]
     pub listen_address: IpAddr,
     pub description: String,
-    /// `healthcheck` and its timings; `user.*`.
+    /// May contain `user.*` keys, `healthcheck`, and the keys for the settings in [`HealthCheck`].
     pub config: BTreeMap<String, String>,
     pub backends: Vec<Backend>,
     pub ports: Vec<BalancerPort>,
@@ -176,7 +176,7 @@ impl Balancer {
     }
 }
 
-/// Pairs each listen port with its target port.
+/// Pairs each listen port with its target port. If `target` is empty, each listen port is paired with itself.
 fn port_pairs(listen: &str, target: &str) -> Result<Vec<(u16, u16)>, String> {
     let expand = |ranges: Vec<(u16, u16)>| ranges.into_iter().flat_map(|(a, b)| a..=b).collect::<Vec<u16>>();
     let listen_ports = expand(parse_ports(listen)?);
@@ -210,7 +210,8 @@ fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: 
     match (listen.is_ipv4() == target.is_ipv4(), is_in_subnet) {
         (false, _) => Err(field_error(key, format!("{target} is of another family than {listen}"))),
         (true, false) => {
-            // This error also refuses a change of the subnet, so it must name the listen address.
+            // The same check runs when the network's subnet is changed. The error names the listen address, so that the
+            // user can find the forward or balancer that prevents the change.
             let why = format!("{target} is not the address of an instance on network {}", network.name);
             Err(field_error(key, format!("{why}, and {listen} leads there")))
         }

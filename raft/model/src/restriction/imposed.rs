@@ -1,7 +1,8 @@
 //! Rate limits and address filters that a restricted or throttled project imposes on the devices of its instances.
 //!
-//! The limits and filters are added when devices are expanded. Every engine and network therefore enforces them like a
-//! device's own keys, and they are not stored anywhere that a tenant can edit.
+//! The limits and filters are added when devices are expanded, that is, merged with those of the instance's profiles.
+//! Every engine and network therefore enforces them like a device's own keys, and they are not stored anywhere that a
+//! tenant can edit.
 
 use super::is_restricted;
 use crate::device::{self, Parent};
@@ -53,7 +54,7 @@ impl ClusterState {
         for (_, rule) in rules(self, project) {
             devices.values_mut().for_each(|device_config| rule(self, project, device_config));
         }
-        // There is an action only while the project is over its traffic limit.
+        // `over_limit_action` returns the value of `limits.traffic.action` only while the project is over its limit.
         if traffic::over_limit_action(project) == Some("throttle") {
             let rate = LIMITS_TRAFFIC_RATE.text(&project.config).unwrap_or(LIMITS_TRAFFIC_RATE.entry.default);
             let is_metered_nic = |device_config: &&mut Config| is_metered(device_config) == Some(true);
@@ -114,11 +115,12 @@ fn cannot_limit_io(state: &ClusterState, instance: &Instance, device: &device::D
     instance.spec.kind == Kind::Container && pool.is_some_and(|pool| !pool.kind.can_limit_container_io())
 }
 
-/// Whether the filter would drop all IPv4 traffic of an interface, although its network may have IPv4.
+/// Whether an interface has IPv4 filtering but no address for the filter to allow: `ipv4.address` is not set, and its
+/// network may have IPv4 addresses that Basalt does not assign. The filter would drop all of its IPv4 traffic.
 fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> bool {
     let has_unknown_addresses = |network: &Network| network.subnet4().is_some() && !network.assigns_ipv4();
-    let has_ipv4 = || state.network_of_nic(&project.name, nic).is_none_or(has_unknown_addresses);
-    nic.filter.filters_ipv4 && !nic.has_ipv4_setting() && has_ipv4()
+    let may_have_unknown_addresses = || state.network_of_nic(&project.name, nic).is_none_or(has_unknown_addresses);
+    nic.filter.filters_ipv4 && !nic.has_ipv4_setting() && may_have_unknown_addresses()
 }
 
 fn limit_disk(_: &ClusterState, project: &Project, device_config: &mut Config) {
@@ -131,7 +133,7 @@ fn limit_disk(_: &ClusterState, project: &Project, device_config: &mut Config) {
         match (parse_disk_rate(device_limit), parse_disk_rate(ceiling)) {
             (Ok(DiskRate::Bytes(device_limit)), Ok(DiskRate::Bytes(max_limit)))
             | (Ok(DiskRate::Requests(device_limit)), Ok(DiskRate::Requests(max_limit))) => device_limit <= max_limit,
-            // A limit in one unit does not bound the other.
+            // A limit in bytes per second cannot be compared with a limit in requests per second.
             _ => false,
         }
     });
@@ -179,7 +181,8 @@ fn filter_nic(state: &ClusterState, project: &Project, device_config: &mut Confi
     let filtering = filtering_mode(state, project);
     let network = nic::NETWORK.of(device_config).and_then(|name| state.find_network(&project.name, &name));
     let is_required = filtering == "required";
-    // `mac` is the default, so it skips interfaces that cannot be filtered instead of refusing them.
+    // The mode `required` refuses interfaces that cannot be filtered. The mode `mac` skips them, because it is the
+    // default.
     let can_filter = network.is_some() || nic::NICTYPE.of(device_config) == Some("bridged");
     let applies = is_required || (filtering == "mac" && can_filter);
     if !applies || nic::TYPE.of(device_config).is_none() {

@@ -2,7 +2,11 @@
 //!
 //! Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
 //! change affects a running guest at once. `since` and `checked_since` are the feature levels from which the key is
-//! known, and from which its values are checked. A `Family` is a set of keys with a wildcard.
+//! known, and from which its values are checked. `only` restricts a key to one instance type. A `Family` is a set of
+//! keys with a wildcard.
+//!
+//! Among the accepted values, `TEXT` and `text()` are not checked, `LINE` is text without line breaks, `SPAN` is a
+//! period such as `3d`, and `TIMES` is a `SCHEDULE` that has at least one time and no `@startup`.
 
 use uuid::Uuid;
 
@@ -338,7 +342,8 @@ pub fn guest_name_key(device: &str) -> String {
     VOLATILE.key_for(format_args!("{device}.name"))
 }
 
-/// Returns the key that stores the former IPv4 address of an interface, which a restore did not keep.
+/// Returns the key that stores the former IPv4 address of an interface that was disconnected when its instance was
+/// restored from a backup or snapshot. The interface gets that address back when it is reconnected.
 pub fn last_ipv4_key(device: &str) -> String {
     VOLATILE.key_for(format_args!("{device}.last_state.ipv4"))
 }

@@ -1,4 +1,8 @@
 //! Keys of devices of type `tpm`.
+//!
+//! Each entry has the constant, its type, the key, the accepted values, the default and the help. `LINE` accepts text
+//! without line breaks. `live` means that a change affects a running guest at once. `since` is the feature level from
+//! which the key is known. A `Family` is a set of keys with a wildcard.
 
 use super::check::{LINE, TEXT, one_of};
 use super::{Family, OptionalKey, table};

@@ -1,8 +1,11 @@
 //! The checksum cache: a file in a volume's directory that avoids reading unchanged files again.
 //!
-//! The cache is the volume's last description, which lists its files with their checksums. A file's checksums are valid
-//! if its inode and ctime are unchanged, since no user can set the ctime. Snapshots, clones and restored volumes
-//! contain a cache from their own history, so the same rule applies to them.
+//! A description lists the files of a volume with their checksums, and the cache is the last description that was made.
+//! A file's checksums are valid if its inode and ctime (its `FileVersion`) are unchanged, since no user can set the
+//! ctime. Snapshots, clones and restored volumes contain a cache that was written for an earlier state of their own
+//! files, so the same rule applies to them.
+//!
+//! A `Description` is read sequentially. The `find` methods return it positioned at the requested file's checksums.
 
 use std::io;
 use std::path::Path;
@@ -16,14 +19,14 @@ use crate::transfer::record::Record;
 /// The checksum cache of a volume, if there is a complete one.
 pub(super) struct ChecksumCache {
     description: Option<Description>,
-    /// Whether the description is of exactly the state that is being read, so that all its checksums are valid.
+    /// Whether the description was made from exactly the content that is being read, so all its checksums are valid.
     is_current: bool,
 }
 
 impl ChecksumCache {
     pub(super) const NOTHING: ChecksumCache = ChecksumCache { description: None, is_current: false };
 
-    /// Uses a description of exactly the state that is being read.
+    /// Uses a description that was made from exactly the content that is being read.
     pub(super) fn from_current_description(description: Reader) -> Self {
         ChecksumCache { description: Some(Description::new(description)), is_current: true }
     }

@@ -73,8 +73,8 @@ impl Input<'_> {
         Ok(bytes_read)
     }
 
-    /// Writes `head` and the rest of the current part to the standard input of a program. Returns whether the program
-    /// has read everything.
+    /// Writes `head`, the bytes that the caller has already read, and then the rest of the current part to the standard
+    /// input of a program. Returns whether the program has read everything.
     pub(super) async fn pipe_part_to(
         &mut self,
         head: &[u8],

@@ -138,6 +138,7 @@ fn is_self_contained(head: &[u8]) -> bool {
     const PARENT_HINT_KEY: &[u8] = b"parentFileNameHint";
     let descriptor = head.get(DESCRIPTOR_OFFSET..).unwrap_or_default();
     let descriptor = &descriptor[..descriptor.len().min(DESCRIPTOR_SIZE)];
+    // The capacity is in bytes 12 to 19 of the header.
     let is_empty = head.starts_with(b"KDMV") && head.get(12..20).is_none_or(|size| size == [0; 8]);
     !is_empty && !descriptor.windows(PARENT_HINT_KEY.len()).any(|text| text == PARENT_HINT_KEY)
 }
@@ -147,10 +148,12 @@ fn check_extents(file: &SourceFile, text: &str) -> Result<()> {
     ensure!(file.archive_range.is_none(), "spans several files: unpack the archive and import the .ovf");
     let directory = file.path.parent().context("is in no directory")?;
     for line in text.lines().map(str::trim) {
+        // The content ID `ffffffff` means that the disk has no parent.
         if let Some(parent) = line.strip_prefix("parentCID=") {
             ensure!(parent.trim().eq_ignore_ascii_case("ffffffff"), DIFFERENCING_DISK_ERROR);
         }
         ensure!(!line.contains("parentFileNameHint"), DIFFERENCING_DISK_ERROR);
+        // An extent line has the form `RW SECTORS TYPE "FILE"`.
         if line.split_whitespace().next() != Some("RW") || !line.contains('"') {
             continue;
         }

@@ -1,10 +1,7 @@
 //! Receives an instance from another server, or refreshes an earlier copy of it.
 //!
-//! ```text
-//!  request: configuration -------.              .--> Import  --> a new instance
-//!                                 >-- records --+
-//!  other server: its snapshots --'              '--> Receive --> the new content of an old one
-//! ```
+//! The request provides the instance's configuration, and the other server provides its list of snapshots. Both go into
+//! one command: `Import` for a new instance, or `RefreshFromExternal` for an existing copy.
 
 mod request;
 
@@ -27,12 +24,15 @@ pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
         Some(refreshed_copy) => refreshed_copy.placement.owner().map(|(owner, _)| owner),
         None => {
             let project = call.project()?;
-            Some(owner::choose(&call, &project, &new_instance::allowed_target(&call, &project)?)?)
+            // The member or group in the request's `?target=`, if the project allows it.
+            let requested_placement = new_instance::allowed_target(&call, &project)?;
+            Some(owner::choose(&call, &project, &requested_placement)?)
         }
     };
     let owner = owner.ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
     call.forward_unless_local(owner)?;
     let source = &mut body.source;
+    // `Target` is the API's type for the other end of a migration, which here is the sending server.
     let source_server = Target {
         operation: std::mem::take(&mut source.operation),
         certificate: std::mem::take(&mut source.certificate),

@@ -42,6 +42,7 @@ async fn is_iso_backup(call: &HttpCall) -> Result<bool, Error> {
 /// Creates a volume from an ISO image. The whole body is read even after an error, because an early response would
 /// abort the upload.
 async fn upload_iso(call: HttpCall, pool: &Pool) -> Outcome {
+    // 0 means that the size is unknown.
     let announced_size =
         call.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
     let mut body = call.request.take()?.into_body().into_data_stream();

@@ -11,6 +11,7 @@ const MENU_ACTIONS = identityActions.map((action) =>
 );
 
 export default function IdentityPage() {
+  // The authentication method, such as `tls` or `oidc`.
   const method = useParam("method");
   const id = useParam("id");
   const query = useRequest<Identity>({ method: "get", url: identityUrl(method, id) });

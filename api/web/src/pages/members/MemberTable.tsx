@@ -15,6 +15,10 @@ function renderMemory(label: string, { state }: MemberRow, value: number | undef
 const usedMemoryOf = ({ state }: MemberRow) => state && usedMemory(state);
 const loadAverageOf = ({ state }: MemberRow) => state?.sysinfo.load_averages[0];
 
+/**
+ * With `fill`, the table takes the remaining height of the page. If the table is too narrow, columns with an `optional`
+ * rank are hidden, the highest rank first. "Promised" is the sum of the memory limits of a member's running guests.
+ */
 export function MemberTable({ members, fill = false }: { members: Loadable<MemberRow[]>; fill?: boolean }) {
   return (
     <Table

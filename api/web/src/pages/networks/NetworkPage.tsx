@@ -1,4 +1,5 @@
-// The page of one network, with the tabs that apply to its type.
+// The page of one network, with the tabs that apply to its type. If a table is too narrow, its columns with an
+// `optional` rank are hidden, the highest rank first.
 import { ArrowRightLeft, Forward, List, Split } from "lucide-react";
 import { balancers, forwards, networks, peers } from "../../actions/catalog/network";
 import { type Schema, useAccess, useGet } from "../../api";
@@ -32,6 +33,7 @@ function Leases({ name, project }: { name: string; project: string }) {
 const formatPorts = ({ ports }: { ports: { protocol: string; listen_port: string }[] }) =>
   ports.map(({ protocol, listen_port }) => `${listen_port}/${protocol}`).join(", ");
 
+/** `canInspect` is the right to read objects outside of projects. The Doctor tab, a consistency check, requires it. */
 function tabsOf({ name, type }: Schema<"Network">, project: string, canInspect: boolean): Maybe<TabSpec>[] {
   const scope = { project, parent: name };
   const forwardsTable = (
@@ -80,6 +82,7 @@ function tabsOf({ name, type }: Schema<"Network">, project: string, canInspect: 
   ];
 }
 
+/** `entity` is the name under which the server documents the configuration keys of the network's type. */
 export default function NetworkPage() {
   const name = useParam("name");
   const { project } = useProject();

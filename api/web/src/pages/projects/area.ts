@@ -1,4 +1,7 @@
 // Registers the routes, navigation entry and command palette entries of the project pages.
+// `need` lists the rights of which a user must have at least one: `view` allows reading, and `tenancy` managing
+// restricted projects. `manual` is the page of the manual that the help button opens, unless `manualByTab` has one for
+// the open tab.
 import { FolderKanban } from "lucide-react";
 import type { Area } from "../../shell";
 

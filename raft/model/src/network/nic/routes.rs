@@ -1,7 +1,7 @@
 //! Subnets that a member routes to an interface on a managed bridge. The interface's filters accept source addresses in
 //! these subnets, so the subnets must not belong to anything else.
 //!
-//! Only what a command changes is checked, as for fixed addresses in [`super::fixed`].
+//! Only the routes that a command adds are checked. [`super::fixed`] treats fixed addresses in the same way.
 
 use std::cell::LazyCell;
 
@@ -35,7 +35,8 @@ impl ClusterState {
             .collect()
     }
 
-    /// Whether a new interface with this configuration could keep the routes in `key`.
+    /// Whether a new interface with `device_config` could be created without dropping the routes in its key `key`
+    /// (`ipv4.routes` or `ipv6.routes`): they must suit the bridge, and overlap nothing else.
     pub fn can_keep_routes(&self, project: &ProjectName, device_config: &Properties, key: &str) -> bool {
         let device = device::parse(device_config).ok();
         let routes = device
@@ -114,7 +115,7 @@ fn routes_of_nic<'a>(state: &'a ClusterState, project: &ProjectName, device: &st
     nic.managed_settings.routes.iter().filter_map(to_route).collect()
 }
 
-/// Returns the subnets that members and uplinks route to instances.
+/// Returns the subnets that are routed to instances: by members on bridges, and by uplinks (`external_routes`).
 fn routed_subnets(state: &ClusterState, excluded_instance: Option<InstanceId>) -> Vec<IpNet> {
     let mut subnets = Vec::new();
     for instance in state.instances.values().filter(|instance| Some(instance.id) != excluded_instance) {
@@ -126,8 +127,8 @@ fn routed_subnets(state: &ClusterState, excluded_instance: Option<InstanceId>) -
     subnets
 }
 
-/// Returns the interfaces of an instance, or none if it has no routes. That avoids parsing the devices of most
-/// instances.
+/// Returns the interfaces of an instance, or none if it has no routes. Most instances have no routes, so their devices
+/// need not be parsed.
 fn interfaces_if_routed(state: &ClusterState, instance: &Instance) -> Vec<(String, Nic)> {
     if !state.has_device_key(instance, ROUTE_KEYS) {
         return Vec::new();

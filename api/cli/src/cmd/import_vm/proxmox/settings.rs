@@ -4,7 +4,8 @@
 use super::super::vm::{DELETE_PROTECTION_KEY, Vm};
 use super::options::{Options, parse_flag, parse_scaled};
 
-/// Lines that are Proxmox's own bookkeeping. A copy of a VM should get a new `vmgenid`.
+/// Keys that are skipped without a warning: Proxmox's own bookkeeping, and `vmgenid`, the VM generation ID, which must
+/// change when a VM is copied.
 const INTERNAL_KEYS: [&str; 4] = ["digest", "meta", "parent", "vmgenid"];
 /// Lines that match the behavior of Basalt, and so need no translation.
 const DEFAULT_SETTINGS: &[(&str, &str)] = &[
@@ -55,7 +56,8 @@ const OMITTED_KEYS: &[(&[&str], &str)] = &[
     (&["vga"], "its graphics card model"),
     (&["virtiofs"], "a shared directory"),
 ];
-/// The highest `boot.autostart.priority`. Proxmox starts low numbers first, and VMs without one last.
+/// The highest `boot.autostart.priority`. Basalt starts high priorities first, whereas Proxmox starts VMs with a low
+/// `order` first and VMs without an `order` last. The priority is therefore this value minus the `order`.
 const MAX_PRIORITY: u32 = 1_000_000;
 
 /// Converts one line, or lists it as omitted.
@@ -73,7 +75,8 @@ pub(super) fn convert_line(vm: &mut Vm, key: &str, value: &str) {
     }
 }
 
-/// Applies one line to the VM. Returns `None` if the line is not understood.
+/// Applies one line to the VM. Returns `None` if the line is not understood. The second argument of `Options::parse` is
+/// the option to which a value without a name belongs.
 fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
     match key {
         "onboot" | "protection" => {
@@ -105,6 +108,8 @@ fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
     Some(())
 }
 
+/// Translates the `startup` line. The limits of `up` and `down` are the highest values, in seconds, that Basalt's keys
+/// accept.
 fn read_startup(vm: &mut Vm, mut options: Options<'_>) {
     let mut take_number =
         |name, max| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= max));
@@ -129,6 +134,7 @@ fn read_smbios(vm: &mut Vm, mut options: Options<'_>) {
     if let Some(uuid) = options.take_as("uuid", |text| Some(text).filter(is_uuid)) {
         vm.set_config("volatile.uuid", uuid.to_lowercase());
     }
+    // Discard `base64`, which only says how the other options are encoded.
     options.take("base64");
     if !options.is_empty() {
         vm.record_omitted("its SMBIOS strings (smbios1)");

@@ -1,3 +1,5 @@
+// The frame around an instance's terminal, text console or screen: the connection status, buttons, and the equivalent
+// `basalt` command, which `shell` formats as a command line.
 import { ExternalLink, RefreshCw } from "lucide-react";
 import { type KeyboardEvent, type ReactNode, type Ref, useRef } from "react";
 import { shell } from "../../../actions";
@@ -14,30 +16,32 @@ interface ViewerProps {
   session: ReturnType<typeof useSession>;
   /** The element that the terminal or the screen is drawn into. */
   ref: Ref<HTMLDivElement>;
-  /** The arguments of `basalt` for the same session. */
+  /** The arguments of `basalt` that open the same session. The first two are the subcommand and the instance. */
   command: string[];
   /** More buttons. */
   children?: ReactNode;
 }
 
+/** The colour of the status indicator in each phase of the session. */
 const TONES = { connecting: "busy", connected: "good", ended: "neutral" } as const;
 
-/** The frame of a terminal or a screen. */
+/** The attribute `data-keeps-keys` disables the page's keyboard shortcuts, so that all keys reach the guest. */
 export function Viewer({ instance: { name, project }, view, session, ref, command, children }: ViewerProps) {
   const { state, reconnect } = session;
-  const bar = useRef<HTMLDivElement>(null);
+  const toolbar = useRef<HTMLDivElement>(null);
   const error = state.phase === "ended" ? state.error : undefined;
-  const taken = hasCause(error, "console-in-use");
-  const own = href(["instances", name, view], { project });
-  const leave = (event: KeyboardEvent) => {
+  const isInUseByOtherClient = hasCause(error, "console-in-use");
+  const standalonePageHref = href(["instances", name, view], { project });
+  const releaseKeyboardOnShortcut = (event: KeyboardEvent) => {
     if (!(event.ctrlKey && event.shiftKey && event.code === "Space")) return;
     event.stopPropagation();
-    bar.current?.focus();
+    toolbar.current?.focus();
   };
-  const detach = () => window.open(resolveHref(own), "_blank", "noopener,width=1100,height=760");
+  const openInNewWindow = () =>
+    window.open(resolveHref(standalonePageHref), "_blank", "noopener,width=1100,height=760");
   return (
     <div className="viewer fill stack">
-      <div ref={bar} tabIndex={-1} className="row wrap">
+      <div ref={toolbar} tabIndex={-1} className="row wrap">
         <span role="status">
           <Status tone={TONES[state.phase]}>
             {state.phase === "ended" ? "Disconnected" : capitalize(state.phase)}
@@ -50,16 +54,22 @@ export function Viewer({ instance: { name, project }, view, session, ref, comman
         </span>
         {children}
         {state.phase === "ended" && (
-          <Button variant="primary" icon={RefreshCw} onPress={() => reconnect(taken)}>
-            {taken ? "Take over" : "Reconnect"}
+          <Button variant="primary" icon={RefreshCw} onPress={() => reconnect(isInUseByOtherClient)}>
+            {isInUseByOtherClient ? "Take over" : "Reconnect"}
           </Button>
         )}
-        {!own.startsWith(`${currentPath()}?`) && (
-          <Button icon={ExternalLink} label="Open in a new window" onPress={detach} />
+        {!standalonePageHref.startsWith(`${currentPath()}?`) && (
+          <Button icon={ExternalLink} label="Open in a new window" onPress={openInNewWindow} />
         )}
       </div>
       <ErrorNotice error={error} />
-      <div ref={ref} className="viewport fill" data-view={view} data-keeps-keys onKeyDownCapture={leave} />
+      <div
+        ref={ref}
+        className="viewport fill"
+        data-view={view}
+        data-keeps-keys
+        onKeyDownCapture={releaseKeyboardOnShortcut}
+      />
       <div className="desktop">
         <Command text={shell([...command.slice(0, 2), "--project", project, ...command.slice(2)])} />
       </div>

@@ -12,6 +12,7 @@ export interface Streams {
 /** Starts an operation with streams, and opens its control stream, which must stay open during the session. */
 export async function openStreams(startRequest: ApiRequest): Promise<Streams> {
   const { operation } = await send(startRequest);
+  // `fds` maps the name of each stream to the secret of its websocket. The data stream is named "0".
   const secrets = operation?.metadata?.fds;
   if (!operation || !secrets) throw new ApiError("The server started no session");
   const streamPath = (stream: string) => `/1.0/operations/${operation.id}/websocket?secret=${secrets[stream]}`;
@@ -41,6 +42,7 @@ export function useSession(connect: (session: Session) => Promise<void>) {
     const fail = (error: unknown) => reportState({ phase: "ended", error });
     const onEnd = (operation: Operation) => {
       reportState({ phase: "ended" });
+      // `finished` waits for the operation, and rejects with its error if it has failed.
       if (!signal.aborted) finished(operation).catch(fail);
     };
     reportState({ phase: "connecting" });

@@ -13,8 +13,9 @@ function stripTerminalCodes(text: string): string {
 
 export function Logs({ instance: { name, project } }: { instance: InstanceRow }) {
   const [file, setFile] = useSearchParam("log", CONSOLE_LOG);
-  const { data = [] } = useGet("/1.0/instances/{name}/logs", { name, project }, { every: false });
-  const files = data.map((url) => decodeURIComponent(url.replace(/\?.*/, "").replace(/.*\//, "")));
+  // `every: false` turns off the periodic reload of the list.
+  const { data: fileUrls = [] } = useGet("/1.0/instances/{name}/logs", { name, project }, { every: false });
+  const files = fileUrls.map((url) => decodeURIComponent(url.replace(/\?.*/, "").replace(/.*\//, "")));
   const source =
     file === CONSOLE_LOG
       ? request("get", "/1.0/instances/{name}/console", { name, project })
