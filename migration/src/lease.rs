@@ -1,11 +1,9 @@
 //! This member's lease on the guests that other members may take over, and the leases that it grants while it is the
-//! leader. The protocol is in [`crate::lease::rules`]. In the diagram, "take" and "allow" are
-//! `Grants::block_renewal_if_ended` and `Grants::allow_renewal`.
+//! leader. The protocol is in [`crate::lease::rules`]. Three modules use [`Leases`]:
 //!
-//! ```text
-//!  peer::heartbeat --grant, renew--> Leases <--permission-- failover::fencing --orders--> guard, a process of its own
-//!  controller::failover ---take, allow--^
-//! ```
+//! - `peer::heartbeat` grants leases on the leader, and renews the local lease on each member.
+//! - `failover::fencing` asks whether guests may run, and tells the lease guard which guests to kill, and when.
+//! - `controller::failover` blocks the renewal of an ended lease before a failover, and allows it again afterwards.
 
 pub mod guard;
 pub mod rules;
@@ -47,6 +45,7 @@ impl Leases {
         if raft_status.leader != Some(raft_status.local_id) {
             return None;
         }
+        // On the leader, this is the time since a quorum last acknowledged it.
         let quorum_age = raft_status.since_leader_contact?;
         self.grants().grant(node, raft_status.term, quorum_age, Instant::now())
     }
@@ -56,8 +55,8 @@ impl Leases {
         self.local_lease.lock().renew(grant, requested_at);
     }
 
-    /// Assumes a short lease, for a new agent that does not know when its last lease ends. No guest can start under
-    /// this lease.
+    /// Assumes a short lease, for a restarted agent that does not know when its last lease ends. No guest can start
+    /// under this lease, because it requires a state version that the member never reaches.
     pub(crate) fn assume_short_lease(&self, length: Duration) {
         let lease_ms = u64::try_from(length.as_millis()).unwrap_or(0);
         self.local_lease.lock().renew(
@@ -71,7 +70,7 @@ impl Leases {
         self.local_lease.lock().permission(host_info::uptime())
     }
 
-    /// Returns the host uptime at which the guarded guests must be dead.
+    /// Returns the host uptime by which the guests that other members may take over must have been killed.
     pub(crate) fn kill_deadline(&self) -> Option<Duration> {
         self.local_lease.lock().kill_deadline()
     }

@@ -2,6 +2,8 @@
 //! the owner. The volume of a running guest is copied in rounds, until the remaining changes are small enough to stop
 //! or pause the guest for them: see `vm`. Its storage volumes are transferred in the same steps: see `volumes`.
 //!
+//! The target epoch of a move is the epoch under which this member will own the instance. It also identifies the move.
+//!
 //! Volumes that stay in a shared pool are not fetched. Their storage driver takes them over after the commit.
 //!
 //! **Failure.** If the agent is killed at any point, the next agent starts over. It reuses a complete volume that has
@@ -42,8 +44,8 @@ const ROUND_COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, current_move: &Move) -> Pass {
     let ctx = agent.migration_context();
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
-    // Do not receive an instance again once it has arrived, because another instance of its group may commit the move
-    // at any time.
+    // An instance has arrived once its volumes are complete here. It must not be received again, because the whole
+    // instance group is committed together, and the pass of another instance in the group may do that at any time.
     let has_arrived = ctx.arrived_instances.contains(instance.id, current_move.target_epoch);
     let receive_result = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, current_move).await };
     let command = match receive_result {
@@ -66,7 +68,7 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             ctx.downtimes.forget(instance.id);
             return Pass::Again;
         }
-        // It is unknown whether the guest was asked to stop.
+        // Without a quorum, it is unknown whether the command that stops the guest on the source was committed.
         Err(error @ StepError::NoQuorum(_)) => return Pass::RetryLater(error),
         Err(error) => {
             ctx.downtimes.forget(instance.id);
@@ -80,12 +82,13 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
     };
     let outcome = ctx.cluster.propose(command).await;
     if matches!(outcome, Err(ProposeError::Rejected(_))) {
-        // Otherwise the next start of this guest here would be counted as the end of this downtime.
+        // Discard the downtime measurement. Otherwise, the next start of this guest here would be counted as its end.
         ctx.downtimes.forget(instance.id);
     }
     match outcome {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Pass::Again,
-        // The instance is not allowed in its new form, for example because of a limit of its new project.
+        // The configuration that the instance would have after the move is refused, for example because it exceeds a
+        // limit of the instance's new project.
         Err(ProposeError::Rejected(rejection)) => {
             let id = instance.id;
             let target_epoch = current_move.target_epoch;
@@ -116,19 +119,20 @@ async fn receive_instance(
     let store = ctx.pools.get(&root.pool)?;
     if instance.spec.kind == Kind::VirtualMachine && current_move.from != ctx.local_member {
         vm::discard_leftover_vm(ctx, instance, current_move).await?;
-        // A lost owner does not answer. In that case, the check happens when the VM starts.
+        // The hardware check queries the source, which cannot answer in a failover. The virtual hardware is then
+        // checked when the VM starts.
         if current_move.stage() != Some(LiveStage::Lost) {
             vm::check_hardware(ctx, instance, current_move).await?;
         }
     }
     let old_pool = view.root_pool(&instance.project, &instance.spec).ok_or("the instance has no root disk")?;
     if current_move.from == ctx.local_member && old_pool == root.pool {
-        // The steps below would remove the volume as a leftover.
+        // Refuse the move, because the steps below would take the only root volume for an old copy and remove it.
         return Err("its root volume is already in this storage pool".into());
     }
     let is_shared = view.keeps_shared_root(instance, current_move);
     if is_shared {
-        // A member that cannot reach the pool must not become the owner.
+        // Query the pool only to test access to it: a member that cannot reach the pool must not become the owner.
         store.volumes.space().await?;
     }
     let has_copy = is_shared || keep_or_remove_root(ctx, view, instance, current_move, &store).await?;
@@ -136,7 +140,8 @@ async fn receive_instance(
     if !(has_copy && moving_volumes.have_copies())
         && matches!(current_move.stage(), Some(LiveStage::Stopping | LiveStage::Stopped))
     {
-        // The guest would be down for the whole transfer.
+        // The guest is already being stopped, but the precopied volumes are missing here. Abort the move, because the
+        // guest would otherwise be down while they are transferred in full.
         return Err(Problem::new(Cause::TargetRestarted, TARGET_RESTARTED).into());
     }
     // Creates missing storage volumes from this member's standby copies.
@@ -154,8 +159,8 @@ async fn receive_instance(
         is_guest_running: false,
     };
     let new_volume = layout::new_root_volume(view, instance, current_move.target_epoch, &root);
-    // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
-    // snapshots.
+    // If an in-place update of the copy is interrupted, the copy is lost and its snapshots are orphaned. So such an
+    // update is allowed only for a volume without snapshots.
     let new_volume = NewVolume { may_refresh_in_place: source.selection.snapshots.is_empty(), ..new_volume };
     let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &new_volume).await?;
     if current_move.stage() == Some(LiveStage::Lost) {
@@ -169,9 +174,10 @@ async fn receive_instance(
         IncomingVolume { ctx, current_move, store: &store, pool: &root.pool, new_volume: &new_volume, is_shared };
     let has_copy = match current_move.live {
         Some(live) if live.stage == LiveStage::Copying => {
-            // Check this first, so that nothing is copied in vain.
+            // Check first whether the guest can be moved with its memory: an error here saves a useless copy.
             let keeps_memory = keeps_memory(ctx, instance, current_move, live).await?;
-            // QEMU on the source tracks the changes to a VM's disk, so one round here is enough.
+            // A source that answers the query for its rounds tracks the changes to the VM's disk in QEMU, and sends
+            // them in rounds of its own. One precopy round by this member is then enough.
             let engine_tracks_changes =
                 keeps_memory && ctx.vm_transport.rounds(current_move.from, instance.id).await.is_some();
             let budget = if keeps_memory { None } else { live.cutover_budget_ms.map(Duration::from_millis) };
@@ -216,12 +222,13 @@ async fn keep_or_remove_root(
 ) -> Result<bool, StepError> {
     match store.volumes.find(instance.id.into()).await? {
         Some(volume) if volume.is_complete && volume.epoch == current_move.target_epoch => Ok(true),
-        // Either this view is older than the state that the member saw before a restart, or a recovery has missed this
-        // copy.
+        // This copy belongs to a later move. Either `view` is older than the state that this member saw before a
+        // restart, or the cluster state was recovered from the pools after a loss, and the recovery missed this copy.
         Some(volume) if volume.epoch > current_move.target_epoch => {
             Err("this member has a newer copy of its root volume and keeps it".into())
         }
-        // Left by an earlier attempt or placement: the valid volume is on the current owner.
+        // This copy is left from an earlier attempt to move, or from a time when this member owned the instance. The
+        // valid volume is on the current owner.
         Some(_) => {
             // If the instance failed over from this member, its old volume is kept under a new name.
             preserve::preserve_root(ctx, view, instance).await?;
@@ -374,8 +381,9 @@ impl IncomingVolume<'_> {
         self.ctx.cluster.view().instances.get(&self.id())?.placement.current_move()?.stage()
     }
 
-    /// Publishes the source's disk rounds after the `rounds` made here, records when the VM is paused on the source,
-    /// and buffers its packets from then on. Returns when the move leaves the cluster state.
+    /// Follows the live migration of a VM until the move is removed from the cluster state. While the VM runs on the
+    /// source, this publishes the total number of rounds, of which this member has made `rounds`. Once the VM is paused
+    /// there, it starts to measure the downtime and to buffer the VM's network packets.
     async fn watch_cutover(&self, rounds: u64) {
         let ctx = self.ctx;
         let id = self.id();
@@ -384,7 +392,7 @@ impl IncomingVolume<'_> {
             while self.stage() == Some(LiveStage::Copying) {
                 view = ctx.cluster.changed_since(view.version).await;
             }
-            // A VM that stays paused has no downtime.
+            // No downtime is measured for a VM that the user has paused, because it stays paused after the move.
             if view.instances.get(&id).is_some_and(|instance| instance.desired_run.intent != Intent::Frozen) {
                 self.ctx.downtimes.begin(id);
             }
@@ -417,6 +425,7 @@ impl IncomingVolume<'_> {
                 .map(Move::stage)
             {
                 None => return Err(StepError::Superseded),
+                // A move without a stage is not live, so the guest is not running.
                 Some(None) => return Ok(()),
                 Some(Some(stage)) if stage.can_commit() => return Ok(()),
                 Some(Some(_)) => {}

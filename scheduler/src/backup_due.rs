@@ -13,11 +13,11 @@ const GRACE_MINUTES: u64 = 60;
 /// The minutes of 32 days. A monthly schedule is due at least once in this period.
 pub const MONTH_MINUTES: u64 = 32 * 24 * 60;
 
-/// The times at which backups were last due. Many volumes share few schedules, so each is evaluated once.
+/// The times at which backups were last due. Many volumes have the same schedule, so the result is cached.
 #[derive(Debug)]
 pub struct DueTimes {
     now: Timestamp,
-    /// The last due time, by backup target and by the volume's own schedule.
+    /// The last due time, by backup target and by the volume's own schedule, which overrides that of the backup target.
     cache: BTreeMap<(BackupTargetName, Option<String>), Option<Timestamp>>,
 }
 

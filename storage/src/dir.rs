@@ -1,11 +1,11 @@
 //! The `dir` storage driver, which keeps a pool in a plain directory.
 //!
 //! ```text
-//! <pool>/pool.json              owner of the pool
+//! <pool>/pool.json              the pool's stamp: the names of the pool and of the member that it belongs to
 //!        instances/<id>/        volume.json (the stamp), rootfs/ or a disk, other files from the image
-//!        snapshots/<id>/<snapshot>/   a copy of such a directory, with snapshot.json in place of volume.json;
-//!                               <id>.<epoch>/ for a volume that has replaced another one, and <id>.<refresh>/ for
-//!                               snapshots that a refresh has brought, until they are moved to the others
+//!        snapshots/<id>/<snapshot>/   a copy of the volume's directory, with snapshot.json in place of volume.json
+//!        snapshots/<id>.<epoch>/      used in place of snapshots/<id>/ by a volume that has replaced another one
+//!        snapshots/<id>.<refresh>/    snapshots received in a refresh, until they join the volume's other snapshots
 //!        images/<fingerprint>/  an unpacked image
 //!        tmp/                   objects that are being created or removed
 //! ```
@@ -19,8 +19,9 @@
 //!
 //! Other drivers can reuse this layout on file systems that create, copy and remove whole [trees] atomically.
 //!
-//! Snapshots and copies share blocks with the volume where the file system supports it (reflink), or its [layers]. To
-//! restore or replace a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
+//! Snapshots and copies share blocks with the volume if the file system supports reflinks, or if the volume's disk
+//! consists of qcow2 [layers]. To restore or replace a volume, a new directory is built in `tmp`, and is then exchanged
+//! atomically with the volume's directory.
 
 mod build;
 // Copies of a volume that are made while its guests run.
@@ -63,7 +64,8 @@ pub use store::make_empty;
 use trees::PlainDirectories;
 pub(crate) use trees::{Capabilities, Trees};
 
-/// Subdirectories of a pool and their modes. Only `instances` is searchable by others, for the mapped ids of guests.
+/// Subdirectories of a pool and their modes. Only `instances` is searchable by other users, because guests run under
+/// unprivileged host ids and must reach their volumes.
 const DIRECTORIES: [(&str, u32); 4] = [("instances", 0o711), ("snapshots", 0o700), ("images", 0o700), ("tmp", 0o700)];
 
 /// The directory that holds a pool.
@@ -84,8 +86,8 @@ impl PoolBase {
         self.disk.as_deref().unwrap_or(&self.path)
     }
 
-    /// The file that agents lock while they use the pool. An open file on a mounted disk would keep it from being
-    /// unmounted.
+    /// Returns the file that agents lock while they use the pool. This is the stamp, unless the pool has its own disk.
+    /// The disk itself is then locked, because an open stamp would keep its file system from being unmounted.
     fn lock_file(&self) -> PathBuf {
         self.disk.clone().unwrap_or_else(|| PoolStamp::path(&self.path))
     }
@@ -204,8 +206,9 @@ fn take_over_directory(base: &PoolBase, stamp: &PoolStamp) -> Result<(), Error> 
     }
 }
 
-/// Creates the pool's stamp and directories where they are missing. Refuses a directory that holds other data, or one
-/// that has lost the pool: `location` records in the state directory where the pool was created.
+/// Creates the pool's stamp and directories where they are missing. Refuses a directory that holds other data. Also
+/// refuses to create the pool again if `location`, a record in the state directory, shows that the pool has existed
+/// here: its disk is then missing or not mounted.
 fn prepare(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Result<(), Error> {
     let io_error = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
     let is_in_state_dir = base.is_in_state_dir;
@@ -225,7 +228,8 @@ fn prepare(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Res
             let reason = format!("belongs to pool {} of member {}", existing_stamp.pool, existing_stamp.member);
             return Err(Error::invalid(format!("pool {}", stamp.pool), format!("{} {reason}", base.display())));
         }
-        // The stamp is written before the directories are created: a crash can only leave half a stamp.
+        // The stamp is written before the directories are created, so a crash can leave only the stamp's temporary
+        // file. Any other entry is foreign data.
         None if unexpected_entry(base, PoolStamp::is_stamp_file).map_err(io_error)?.is_some() => {
             let reason = format!("{} is not empty and not a Basalt pool", base.display());
             return Err(Error::invalid(format!("pool {}", stamp.pool), reason));
@@ -294,7 +298,7 @@ fn remove_directories(base: &PoolBase, stamp: &PoolStamp, location: &LocationRec
     Ok(true)
 }
 
-/// Creates a directory with its parents; an existing one keeps its owner and gets the mode.
+/// Creates a directory with its parents. If the directory exists, only its mode is set.
 pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     block_in_place(|| {
         use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -307,7 +311,8 @@ pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 #[derive(Debug, Clone)]
 pub(crate) struct DirStore {
     inner: Arc<Inner>,
-    /// Keeps other state directories from taking over the pool. Some network file systems have no locks.
+    /// The lock that keeps agents with other state directories from taking over the pool. It is `None` if locking has
+    /// failed, as it does on some network file systems.
     _lock: Option<Arc<File>>,
 }
 
@@ -318,6 +323,7 @@ struct Inner {
     pool_directory: PathBuf,
     /// Whether the pool's file system supports idmapped mounts.
     supports_idmap_mounts: bool,
+    /// Whether the pool is on the same disk as the state directory.
     is_on_state_disk: bool,
     /// Device number of the pool's file system.
     device_number: Option<u64>,

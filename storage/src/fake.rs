@@ -1,7 +1,8 @@
 //! A fake storage pool for tests. Each volume is a record in memory and a directory below a base directory.
 //!
-//! It passes the conformance suite, except that volumes do not contain the content of their images: files that a test
-//! writes into a root appear in its snapshots, copies and streams. Faults can be injected.
+//! It passes the conformance suite of the storage drivers, except that a volume does not contain the files of its
+//! image. Files that a test writes into a volume do appear in its snapshots, copies and streams. Tests can also
+//! inject faults.
 
 mod build;
 mod snapshots;
@@ -25,6 +26,8 @@ use crate::{
 
 /// Size of the pool in bytes.
 const POOL_BYTES: u64 = 10 << 30;
+/// The usage that is reported for every volume.
+const VOLUME_USAGE_BYTES: u64 = 4096;
 
 /// The fake pool. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -44,10 +47,10 @@ struct State {
 
 #[derive(Debug)]
 struct Volume {
-    /// Whether the volume is the root of an instance, or a storage volume. Here, the owner is not a member.
+    /// Whether the volume is the root of an instance, or a storage volume. The type `Owner` does not name a member.
     belongs_to: Owner,
     epoch: Epoch,
-    /// Oldest first.
+    /// Oldest first, each with the `Guid` that identifies its content in all copies.
     snapshots: Vec<(SnapshotId, Guid)>,
 }
 
@@ -84,9 +87,10 @@ impl FakeStore {
         self.base.join("instances").join(id.to_string())
     }
 
+    /// Returns the directory or disk through which a guest uses the volume.
     fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
-        // The fake pool claims to support id-mapped mounts.
-        disk::describe_attached(&self.path(id), true).map_err(host_error)
+        let supports_idmap_mounts = true;
+        disk::describe_attached(&self.path(id), supports_idmap_mounts).map_err(host_error)
     }
 
     /// Attaches the volume if it exists. A volume with another epoch is an error, unless it will be replaced.
@@ -202,12 +206,12 @@ impl Volumes for FakeStore {
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
         let state = self.lock_or_inject_fault("usage")?;
-        require_volume(&state, id).map(|_| 4096)
+        require_volume(&state, id).map(|_| VOLUME_USAGE_BYTES)
     }
 
     async fn space(&self) -> Result<Space, Error> {
         let state = self.lock_or_inject_fault("space")?;
-        Ok(Space { total: POOL_BYTES, used: (4096 * state.volumes.len() as u64).min(POOL_BYTES) })
+        Ok(Space { total: POOL_BYTES, used: (VOLUME_USAGE_BYTES * state.volumes.len() as u64).min(POOL_BYTES) })
     }
 }
 

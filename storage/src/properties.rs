@@ -2,6 +2,8 @@
 //!
 //! Streams and archives carry these properties as extended attributes with reserved names, which earlier releases skip.
 //! The attributes are never written to a file system. All functions except [`has_protected_files`] do blocking I/O.
+//!
+//! A `Tree` is a directory to which file access is confined, and a `Node` is one entry in it, such as a file.
 
 use std::ffi::OsStr;
 use std::io;
@@ -27,7 +29,7 @@ const FLAG_LETTERS: [(u8, Flags); 6] = [
     (b'd', Flags::NODUMP),
     (b'i', Flags::IMMUTABLE),
 ];
-/// Maximum number of a guest's subvolumes that are copied with its volume. Each takes some milliseconds.
+/// Maximum number of a guest's subvolumes that are copied with its volume. Copying each takes some milliseconds.
 pub(crate) const MAX_SUBVOLUMES: usize = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +84,8 @@ impl Properties {
         self.flags
     }
 
-    /// Applies the properties to an entry that has none. The entry must be complete, as they may forbid further
-    /// changes. Returns `false` if the immutable or append-only flag could not be set.
+    /// Sets the properties on an entry that has none yet. The entry must be completely written, because the properties
+    /// may forbid further changes. Returns `false` if the immutable or append-only flag could not be set.
     pub(crate) fn apply(self, node: &Node) -> io::Result<bool> {
         let has_applied_flags = self.flags.is_empty() || node.set_flags(self.flags)?;
         if self.subvolume == Some(Subvolume::ReadOnly)
@@ -180,8 +182,8 @@ pub(crate) fn make_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
     recreate(tree, path, |parent, name| call::create(parent.reopen()?, name))
 }
 
-/// Replaces a subvolume by a plain directory with the same content, so that hard links can lead into it. Its own
-/// attributes are lost, and the subvolumes in it become directories too.
+/// Replaces a subvolume by a plain directory with the same content, because hard links cannot cross the boundary of a
+/// subvolume. The subvolume's own attributes are lost, and the subvolumes in it become directories too.
 pub(crate) fn flatten_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
     if open_subvolume(&tree.node(path)?)?.is_none() {
         return Ok(());
@@ -196,7 +198,9 @@ fn recreate(tree: &Tree, path: &Path, create: impl FnOnce(&Tree, &OsStr) -> io::
     let temporary_name = format!(".basalt-{}", uuid::Uuid::new_v4().simple());
     parent.rename(name, &temporary_name)?;
     create(&parent, name)?;
+    // No entry is excluded, and no progress is reported.
     copy::copy_tree(&parent.subtree(&temporary_name)?, &parent.subtree(name)?, &[], &mut |_| {})?;
+    // The removal has to clear any immutable and append-only flags in the old directory.
     remove_all(&parent.clearing_protection(), temporary_name)
 }
 

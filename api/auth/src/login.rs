@@ -1,6 +1,9 @@
 //! Authenticates, lists and ends logins (browser sessions). Each login has two secrets: a cookie, which scripts cannot
 //! read, and a proof, a token that the page sends in a header. Browsers never send the proof by themselves, which
 //! prevents cross-site request forgery.
+//!
+//! Logins are stored in the replicated state (`LoginStore::Cluster`). The exception is a login from a link that was
+//! requested on the unix socket while there was no quorum: it is kept in this member's memory (`LoginStore::Memory`).
 
 pub mod start;
 pub mod ticket;
@@ -33,7 +36,7 @@ pub struct LoginCredentials<'a> {
 #[derive(Debug)]
 pub enum SecondSecret<'a> {
     Proof(&'a str),
-    /// A ticket, which is a signature that replaces the proof in a download URL, and the path and query that it signs.
+    /// A signature that replaces the proof in a download URL. `url` is the path and query that `ticket` signs.
     Ticket {
         ticket: &'a str,
         url: &'a str,

@@ -1,7 +1,8 @@
 //! Configuration of the client: its certificate, and the remotes (clusters and image servers) by name.
 //!
 //! The directory is `$BASALT_CONF`, else `~/.config/basalt`, with the files `client.crt`, `client.key`, `remotes.toml` and
-//! `credentials.toml`. A remote is pinned to the certificate from its token, or to the one that the user confirmed.
+//! `credentials.toml`. The server certificate of a remote is pinned. Its fingerprint comes from the trust token with
+//! which the remote was added, or was confirmed by the user.
 
 mod credentials;
 
@@ -68,7 +69,8 @@ impl Environment {
 pub(crate) struct Remote {
     /// API of any member, `https://HOST:PORT`, or the URL of an image server.
     pub(crate) address: String,
-    /// SHA-256 of the expected certificate; empty for an image server, because only members connect to it.
+    /// SHA-256 of the expected server certificate. It is empty for an image server, because this client never connects
+    /// to one: the cluster's members do.
     #[serde(default)]
     pub(crate) fingerprint: String,
     /// `simplestreams` for an image server, absent for a cluster.
@@ -150,7 +152,7 @@ impl Conf {
         Self { observer: Some(observer), ..self }
     }
 
-    /// A client of the cluster at an address, which is not necessarily a remote.
+    /// Returns a client for the cluster at `address`, which need not be a configured remote.
     pub(crate) fn client_at(&self, address: &str, fingerprint: &str) -> Result<Client> {
         Ok(self.attach_observer(Client::https(address, fingerprint, Some(&self.load_or_create_identity()?))?))
     }

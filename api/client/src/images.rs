@@ -109,9 +109,9 @@ impl Client {
             ImageSource::Unified(file) => {
                 (BodyBuilder::new().file(file)?, "application/octet-stream".to_owned(), file_name(file))
             }
-            ImageSource::Split { metadata, rootfs, is_vm_disk: disk } => {
+            ImageSource::Split { metadata, rootfs, is_vm_disk } => {
                 let boundary = format!("basalt-{}", uuid::Uuid::new_v4().simple());
-                let root_part_name = if *disk { "rootfs.img" } else { "rootfs" };
+                let root_part_name = if *is_vm_disk { "rootfs.img" } else { "rootfs" };
                 let parts = [("metadata", metadata.clone()), (root_part_name, rootfs.clone())];
                 let body = upload::multipart(&boundary, &parts)?;
                 (body, format!("multipart/form-data; boundary={boundary}"), file_name(metadata))
@@ -136,8 +136,8 @@ impl Client {
     }
 
     /// Downloads the files of an image and returns their paths, the metadata or the unified archive first.
-    /// `choose_file` maps the proposed file name, and its index if there are several files, to a path. The files appear
-    /// only when all are complete.
+    /// `choose_file` maps the file name that the server proposes, and its index if there are several files, to a path.
+    /// The files get their final names only when all are complete.
     pub async fn download_image(
         &self,
         fingerprint: &str,
@@ -223,7 +223,8 @@ fn urlencoded(map: &Map) -> String {
     pairs.join("&")
 }
 
-/// Returns the chunks of a response's body, and its connection. Reading them reports progress towards `length` bytes.
+/// Returns the chunks of a response's body, and its connection. Reading the chunks reports progress towards `length`
+/// bytes. `action` describes the request in errors.
 pub(crate) fn body_chunks(
     response: StreamedResponse,
     length: u64,
@@ -300,11 +301,11 @@ impl PartialFile {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(write_error(&temporary_path, error)),
             Ok(()) | Err(_) => {}
         }
-        // Exports and images may contain guest data, so only the owner may read the file.
+        // Exports and images may contain guest data, so only the current user may read the file.
         let open_result = File::options().write(true).create_new(true).mode(0o600).open(&temporary_path);
         let mut file = open_result.map_err(|source| write_error(&temporary_path, source))?;
-        // Freeing a large block raises glibc's trim threshold (see mallopt(3)). Otherwise, the memory of each chunk is
-        // returned to the kernel and faulted in again.
+        // Allocate and free one large block, which makes glibc raise its trim threshold (see mallopt(3)). With the
+        // default threshold, the memory of each chunk would be returned to the kernel and then faulted in again.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(QUEUE_DEPTH << 20)));
         let (chunks, mut chunk_receiver) = mpsc::channel::<Bytes>(QUEUE_DEPTH);
         let writer = tokio::task::spawn_blocking(move || {

@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Certificate {
     pub fingerprint: String,
-    /// PEM.
+    /// The certificate in PEM format.
     pub certificate: String,
     pub name: String,
     /// `client` or `metrics`.
     #[serde(rename = "type")]
     pub kind: String,
+    /// Whether access is limited to `projects`.
     pub restricted: bool,
     pub projects: Vec<String>,
     pub description: String,
@@ -27,7 +28,7 @@ pub struct Post {
     pub name: String,
     #[serde(rename = "type")]
     pub kind: String,
-    /// Base64 of the DER form; absent for the client certificate of the connection.
+    /// The certificate to trust, as base64 of its DER form. If absent, the connection's client certificate is added.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub certificate: String,
     /// A trust token, under the name that older clients use.
@@ -62,7 +63,9 @@ pub struct Put {
 #[serde(default)]
 pub struct AddToken {
     pub client_name: String,
+    /// The fingerprint of the cluster's server certificate.
     pub fingerprint: String,
+    /// The addresses of the cluster's members.
     pub addresses: Vec<String>,
     pub secret: String,
     pub expires_at: String,

@@ -1,7 +1,7 @@
 //! Compresses the chunks of a transfer session's stream.
 //!
-//! Each chunk is compressed independently, at the time it is sent. So a new connection can begin with any chunk, and
-//! the flow-control windows of both ends count the uncompressed bytes that they hold.
+//! Each chunk is compressed independently, so that the stream can resume with any chunk after a reconnection. A chunk
+//! is compressed only when it is sent, so both ends buffer uncompressed chunks, and flow control counts their bytes.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::frame::{MAX_PAYLOAD, invalid_frame_error};
 
-/// The default of zstd. Higher levels take much longer and save little.
+/// The compression level, which is the default of zstd. Higher levels take much longer and save little.
 const LEVEL: i32 = 3;
 /// Smaller chunks are not compressed, because they are control messages for which the other end is waiting.
 const MIN_COMPRESSED_SIZE: usize = 512;

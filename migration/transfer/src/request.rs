@@ -1,4 +1,6 @@
-//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume.
+//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume. A `Guid`
+//! identifies a state, and is the same in all copies of that state. The base is the state against which the first
+//! changes are computed. A native stream is one in the file system's own format, as `zfs send` writes it.
 //!
 //! ```text
 //!  receiver  Request          the requested states, and those it already has
@@ -17,7 +19,8 @@ pub struct FetchOptions {
     pub source_volume: VolumeId,
     /// Epoch under which the source member owns the volume.
     pub epoch: Epoch,
-    /// The target's epoch, for a move: the source then checks that the move is still in progress.
+    /// For a move, the epoch under which the target will own the volume. The source uses it to check that the move is
+    /// still in progress.
     pub target_epoch: Option<Epoch>,
     /// The states to fetch.
     pub selection: Selection,
@@ -33,7 +36,7 @@ pub struct Request {
     pub source_volume: VolumeId,
     /// Epoch under which the source member owns the volume.
     pub epoch: Epoch,
-    /// The target's epoch, for a move.
+    /// For a move, the epoch under which the target will own the volume.
     pub target_epoch: Option<Epoch>,
     /// The volume that the receiver creates or updates.
     #[serde(rename = "to")]
@@ -41,13 +44,13 @@ pub struct Request {
     /// The snapshot that is sent as the volume's content. `None` for the current content.
     #[serde(rename = "point")]
     pub content_snapshot: Option<SnapshotId>,
-    /// Snapshots to send before that, oldest first: the id at the source, and the id at the receiver.
+    /// The snapshots to send before the content, oldest first. Each has its id at the sender and at the receiver.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
     /// The states that the receiver already has, which can be the base of the transfer.
     #[serde(rename = "have")]
     pub receiver_states: Vec<Guid>,
-    /// States of the existing copy that the volume replaces. If the transfer fails, later transfers continue from one
-    /// of these states.
+    /// If the received volume is to replace an existing copy, the states of that copy. If this transfer fails, later
+    /// transfers continue from one of these states.
     #[serde(rename = "replaces")]
     pub replaced_states: Vec<Guid>,
     /// Whether the receiver has existing content that it can describe by checksums.
@@ -90,7 +93,7 @@ pub(crate) struct Offer {
     #[serde(rename = "format")]
     pub(crate) native_format: Option<String>,
     pub(crate) base: Base,
-    /// Number of states.
+    /// The number of states that will be sent.
     #[serde(rename = "states")]
     pub(crate) state_count: u64,
     /// Approximate number of bytes to process.

@@ -1,7 +1,7 @@
-//! Calls from guests to their host, such as those to `/dev/lxd/sock` in a guest.
+//! Calls from guests to their host. A call is a connection to the guest API, which a guest sees as `/dev/lxd/sock`.
 //!
-//! A driver only accepts connections, and identifies the guest by its socket. The responses do not depend on the
-//! engine.
+//! The driver of an engine only accepts the connections, and identifies the guest by the socket on which a connection
+//! arrives. It does not answer the requests, because the responses are the same for all engines.
 
 use std::io;
 
@@ -22,11 +22,11 @@ pub struct Call {
     pub connection_permit: OwnedSemaphorePermit,
 }
 
-/// Guests that can call their host.
+/// The part of a driver that accepts its guests' calls.
 #[async_trait]
 pub trait GuestCalls: Send + Sync {
-    /// The stream of calls, which can be taken once. Taking it also routes the calls of guests that already run to this
-    /// process.
+    /// Returns the stream of calls the first time, and `None` afterwards. The first time, it also makes this process
+    /// listen on the sockets of the guests that are already running.
     fn take_calls(&self) -> Option<mpsc::Receiver<Call>>;
 
     /// Performs the connection's handshake, such as TLS. The guest can delay this indefinitely.
@@ -34,7 +34,7 @@ pub trait GuestCalls: Send + Sync {
         Ok(Box::new(stream))
     }
 
-    /// Notifies a VM of an event. Containers instead receive events over their own connection.
+    /// Sends an event of the guest API to a VM. Containers instead receive events over a connection that they open.
     async fn notify(&self, _id: InstanceId, _event: Value) -> Result<(), Error> {
         Ok(())
     }

@@ -19,13 +19,14 @@ pub(crate) enum Accelerator {
     Tcg,
 }
 
-/// The result of the last test. It holds for the whole host, so all nodes on it share the file.
+/// The file with the result of the last test. The result is valid for the whole host, so if several agents run on one
+/// host, they share the file.
 const RESULT_FILE: &str = "/run/basalt/kvm.json";
 /// Time limit, enough for QEMU to start on a busy host.
 const TEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Seconds after which a starting agent repeats a failed test: the host may have been too busy.
 const RETEST_AFTER_SECS: u64 = 3600;
-/// QEMU's exit code after the guest wrote 42 to its exit port.
+/// QEMU's exit code after the guest has written 42 to the I/O port of the device `isa-debug-exit`.
 const SUCCESS_EXIT_CODE: i32 = (42 << 1) | 1;
 
 /// The result of a test, with the boot of the host that it belongs to.
@@ -111,10 +112,10 @@ const TEST_FIRMWARE_CODE: [u8; 0x7E] = [
     0xFF, 0xC9, 0x75, 0xFC,                               // count down
     0x66, 0xBA, 0x01, 0x05, 0xB0, 0x2A, 0xEE,             // out 0x501, 42
     0xF4, 0xEB, 0xFD,                                     // halt for ever
-    0x0F, 0x1F, 0x00,                                     // (to a multiple of 8)
-    0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,       // segments: none,
-    0x00, 0x00, 0x00, 0x00, 0x00, 0x9A, 0x20, 0x00,       // 64-bit code
-    0x0F, 0x00, 0x68, 0x00, 0x0F, 0x00,                   // their table: 16 bytes at 0xF0068
+    0x0F, 0x1F, 0x00,                                     // padding to a multiple of 8 bytes
+    0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,       // GDT: the null descriptor
+    0x00, 0x00, 0x00, 0x00, 0x00, 0x9A, 0x20, 0x00,       // GDT: a 64-bit code segment
+    0x0F, 0x00, 0x68, 0x00, 0x0F, 0x00,                   // operand of lgdt: the GDT has 16 bytes at 0xF0068
 ];
 
 #[cfg(test)]

@@ -77,8 +77,8 @@ pub(super) async fn obtain_certificate(
     Ok(())
 }
 
-/// Stores the answer to the challenge in the replicated state, and asks the authority to connect. The member that the
-/// authority reaches brings its state up to date before it answers.
+/// Stores the answer to the challenge in the replicated state, and asks the authority to connect. The authority may
+/// reach any member, and that member brings its copy of the state up to date before it answers.
 async fn answer_challenge(cluster: &dyn Cluster, order: &mut Order, settings: &Settings) -> Result<()> {
     let mut authorizations = order.authorizations();
     let mut authorization =
@@ -117,8 +117,8 @@ fn without_sources(error: Error) -> anyhow::Error {
     anyhow!("{error}")
 }
 
-/// Sends the requests of `instant_acme` through the `Https` port, which knows the cluster's proxy and the trusted
-/// authorities.
+/// Sends the requests of `instant_acme` through the trait `Https`, whose implementation uses the cluster's proxy and
+/// the trusted certificate authorities.
 struct Client(Arc<dyn Https>);
 
 impl HttpClient for Client {

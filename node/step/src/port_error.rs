@@ -1,4 +1,5 @@
-//! Converts errors of storage and of the agent to the error type of the API's ports.
+//! Converts errors of storage and of the agent's steps to `PortError`, the error type of the traits through which the
+//! API reaches its member. `redact_for_response` removes command lines and host paths, which tenants must not see.
 
 use basalt_port::PortError;
 use basalt_storage::ErrorKind;

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line of `basalt-vmm`, and the startup of the monitor.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -54,8 +54,8 @@ fn probe() -> Result<String> {
 fn run(config: &Path, pid_file: &Path) -> Result<()> {
     // Do this first, before any opened file can get descriptor 3.
     let listener = sys::inherited_listener().context("descriptor 3 must be a listening Unix socket")?;
-    // Clients read the log as soon as the socket closes, so a copy stays open until the process has logged why it
-    // exits.
+    // Leak a duplicate of the listener, so that the socket closes only when the process exits. Clients read the log as
+    // soon as the socket closes, and by then the log must contain the reason for the exit.
     std::mem::forget(listener.try_clone()?);
     sys::tune_allocator();
     // A panic ends the process: otherwise, other threads would wait forever for the one that panicked.

@@ -3,7 +3,7 @@
 //! actual rows.
 //!
 //! A unit is a group of rows that is written in one transaction, such as the rows of one network. A key begins with the
-//! name of the row's unit and a slash: `net7/lr`.
+//! name of the row's unit and a slash. For example, `net7/lr` is the logical router of network number 7.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,13 +28,13 @@ pub struct RowId {
 }
 
 impl RowId {
-    /// The unit, whose rows are written in one transaction.
+    /// Returns the name of the unit that the row belongs to.
     pub fn unit(&self) -> &str {
         unit(&self.key)
     }
 }
 
-/// The part of a key before its first slash.
+/// Returns the name of the unit in a key, which is the part before the first slash.
 pub fn unit(key: &str) -> &str {
     key.split_once('/').map_or(key, |(unit, _)| unit)
 }
@@ -62,9 +62,9 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// An empty set of rows for the cluster with the id `owner`.
-    pub fn new(owner: Uuid) -> Self {
-        Rows { cluster_id: owner, rows: BTreeMap::new() }
+    /// Returns an empty set of rows for a cluster.
+    pub fn new(cluster_id: Uuid) -> Self {
+        Rows { cluster_id, rows: BTreeMap::new() }
     }
 
     /// The cluster that owns the rows.
@@ -72,13 +72,13 @@ impl Rows {
         self.cluster_id
     }
 
-    /// Adds a row, or returns the one with this key to set more columns.
+    /// Adds a row unless the table already has a row with this key. Returns the row, so that its columns can be set.
     pub fn add(&mut self, table: Table, key: impl Into<String>) -> &mut Row {
         let id = RowId { table, key: key.into() };
-        let owner = self.cluster_id;
+        let cluster_id = self.cluster_id;
         self.rows.entry(id).or_insert_with_key(|id| {
             let mut row = Row { table, columns: BTreeMap::new() };
-            row.put_map_entry("external_ids", OWNER_TAG, owner.to_string());
+            row.put_map_entry("external_ids", OWNER_TAG, cluster_id.to_string());
             row.put_map_entry("external_ids", KEY_TAG, id.key.clone());
             row
         })

@@ -15,15 +15,16 @@
 //! stateless rules and the other stateful rules.
 //!
 //! For each list and network there is a port group of the interfaces that use the list, and this group holds the list's
-//! rules. So `@internal`, `@external` and peers refer to that network, and a change of a network is one transaction.
-//! Rules with a list as subject use the addresses that OVN derives from these groups (`$basalt_acl4_net7_ip4`).
+//! rules. Because each network has its own copy of the rules, `@internal`, `@external` and network peers in a rule are
+//! resolved for that network, and a change of a network is one transaction. A rule whose source or destination is
+//! another list uses the address sets that OVN derives from that list's port groups (`$basalt_acl4_net7_ip4`).
 //!
 //! Two ports that reject each other's rejections would loop forever, so ICMP errors and TCP resets on their first hop
 //! are always allowed.
 //!
-//! During a live migration, both members get the packets for the interface, and the target does not know yet which
-//! packets are replies. Rejecting them would reset the guest's connections, so packets to such an interface are dropped
-//! instead of rejected.
+//! During a live migration, both members get the packets for the interface, and the migration target does not know yet
+//! which packets are replies. Rejecting them would reset the guest's connections, so packets to such an interface are
+//! dropped instead of rejected.
 
 // Translates the conditions of rules to OVN's match language.
 mod terms;
@@ -38,10 +39,10 @@ use super::facts::{AccessList, Facts, Network, Port, PortAcls};
 use super::sets;
 use crate::nb::{Rows, Table};
 
-/// Adds the rows of one network.
+/// Adds the rows of the network `net`. `facts` describes all logical networks, lists and address sets.
 pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
     let used_lists: BTreeSet<&AclKey> =
-        net.ports.iter().filter_map(|p| p.acls.as_ref()).flat_map(|g| &g.lists).collect();
+        net.ports.iter().filter_map(|p| p.acls.as_ref()).flat_map(|acls| &acls.lists).collect();
     if used_lists.is_empty() && !net.ports.iter().any(|port| port.acls.is_some()) {
         return;
     }
@@ -63,6 +64,7 @@ fn group_name(list_number: u32, network_number: u32) -> String {
     format!("basalt_acl{list_number}_net{network_number}")
 }
 
+/// The name of the port that connects the network's internal logical switch (`ls-int`) to its router.
 fn router_port(net: &Network) -> String {
     format!("{}-ls-int-lsp-router", net.row_name_prefix())
 }
@@ -71,7 +73,7 @@ fn add_port_group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessLi
     let key = net.row_key(&format!("acl/{}", list.number));
     let name = group_name(list.number, net.number);
     rows.add(Table::PortGroup, key.as_str()).set_text("name", name.as_str());
-    let member_ports = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|g| g.lists.contains(&list.name)));
+    let member_ports = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|acls| acls.lists.contains(&list.name)));
     let mut has_migrating_port = false;
     for port in member_ports {
         rows.add(Table::PortGroup, key.as_str()).add_reference("ports", net.row_key(&format!("port/{}", port.key)));
@@ -105,13 +107,14 @@ fn is_migrating(port: &Port) -> bool {
     port.chassis.len() > 1
 }
 
-/// Returns the action to use for a rule: ingress rejections become drops while one of its interfaces is migrating.
+/// Returns the action to use for a rule. An ingress rejection becomes a drop while any interface that the rule applies
+/// to is migrating.
 fn action_during_migration(has_migrating_port: bool, direction: Direction, action: Action) -> Action {
     let would_reset_connections = has_migrating_port && direction == Direction::Ingress && action == Action::Reject;
     if would_reset_connections { Action::Drop } else { action }
 }
 
-/// The field that matches the interface itself.
+/// The OVN match field that holds the port of the interface whose traffic is filtered.
 fn port_field(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "outport",
@@ -175,7 +178,7 @@ fn add_default_rules(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcl
         [(Direction::Ingress, acls.default_ingress), (Direction::Egress, acls.default_egress)]
     {
         let direction_label = direction_name(direction);
-        // The name of a log entry is limited to 63 characters. The port is in the entry itself.
+        // The log name omits the port, because OVN limits it to 63 characters and the log entry identifies the port.
         let log_name = is_logged.then(|| format!("basalt_net{}-default-{direction_label}", net.number));
         let condition = format!("{} == \"{}\"", port_field(direction), port.name);
         let action = action_during_migration(is_migrating(port), direction, action);
@@ -194,6 +197,8 @@ fn add_baseline_rules(rows: &mut Rows, net: &Network) {
     use Direction::{Egress, Ingress};
     let router = router_port(net);
     let mut rules = Vec::new();
+    // These are allowed in both directions: neighbour discovery, multicast membership reports, ICMP errors on their
+    // first hop (TTL 255), and TCP resets (flags RST and ACK).
     for (label, condition) in [
         ("neighbours", "arp || nd"),
         ("mld", "icmp6 && icmp6.type == 143 && ip.ttl == 1 && ip6.dst == ff02::16"),

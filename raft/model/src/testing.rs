@@ -143,7 +143,7 @@ pub fn pool(name: &str) -> Pool {
     }
 }
 
-/// Returns an empty file system on member 1 that is ready. Its id is derived from the name.
+/// Returns an empty file system volume that is ready for use and is owned by member 1. Its id is derived from the name.
 pub fn volume(pool: &str, name: &str) -> CustomVolume {
     CustomVolume {
         id: VolumeId(id_of(name)),

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   keys::cluster::OFFLINE_THRESHOLD.of(&config)   the typed value in effect: the configured one, or the default
-//!   keys::validate(keys::cluster::TABLE, ..)       the check by the API and apply
+//!   keys::validate(keys::cluster::TABLE, ..)       validates a configuration, in the API and in the state machine
 //!   keys::cluster::TABLE                           source of node/docs/config-keys.md and `/1.0/metadata/configuration`
 //! ```
 //!
@@ -124,6 +124,7 @@ impl<T> Key<T> {
         text(config, self.entry.name)
     }
 
+    /// Asserts that the key's default is a valid value.
     #[cfg(test)]
     fn read_default(&self) {
         assert!(self.value_format.read(self.entry.default).is_some(), "{self}: its default is no value");
@@ -222,14 +223,14 @@ pub struct Object {
 ///
 /// The flags after the help are optional. `live`: a change affects a running guest at once. `local`: the value may
 /// differ between members. `since` and `checked_since`: the feature levels from which the key is known, and from which
-/// its values are checked.
+/// its values are checked. `only`: the key applies to only this type of instance.
 macro_rules! table {
     ($object:literal, $title:literal, $how:literal;
      $($name:ident: $kind:ident $(<$of:ty>)? = $key:literal, $value_format:expr, $default:literal, $help:literal
-        $(, $trait:ident $(($level:expr))?)*;)*) => {
+        $(, $flag:ident $(($argument:expr))?)*;)*) => {
         $(pub const $name: $kind$(<$of>)? = {
             let value_format = $value_format;
-            let entry = super::Entry::new($key, value_format.check, $default, $help)$(.$trait($($level)?))*;
+            let entry = super::Entry::new($key, value_format.check, $default, $help)$(.$flag($($argument)?))*;
             $kind::new(entry, value_format)
         };)*
 
@@ -247,7 +248,7 @@ macro_rules! table {
 }
 use table;
 
-/// Lists the tables, in the order of the reference.
+/// Lists the tables, in the order in which `node/docs/config-keys.md` shows them.
 macro_rules! objects {
     ($($module:ident),* $(,)?) => {
         /// All objects with configuration keys.

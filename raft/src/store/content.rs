@@ -12,7 +12,7 @@ pub(super) struct Content {
     pub(super) hard_state: HardState,
     /// Consecutive entries, starting after `hard_state.purged`.
     entries: VecDeque<Entry>,
-    /// Memory that the entries use.
+    /// The total size of the entries in memory, in bytes.
     bytes: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Tracks the recovery point of each standby copy on this host. The records are also written to files, to survive
-//! restarts.
+//! Tracks the recovery point of each standby copy on this host: the time up to which the copy has all of the guest's
+//! writes. The records are also written to files, to survive restarts.
 //!
 //! A copy is valid only while its instance still has the [`DiskGeneration`] that was copied. This can be checked
 //! against the cluster state at any time, so a member need not have been online when the disk was replaced.
@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-/// Minimum number of seconds between two full resends of a copy, because a resend may not fix the mismatch.
+/// Minimum number of seconds between two full resends of a copy. A copy is resent when an incremental stream cannot be
+/// applied to it, but the next incremental stream may fail again.
 const FULL_RESEND_INTERVAL_SECS: u64 = 24 * 3600;
 
 /// A point in time by both wall clock and uptime. The wall clock may be wrong by minutes and can be set at any time.
@@ -59,7 +60,8 @@ impl Moment {
 pub struct DiskGeneration(Uuid);
 
 impl DiskGeneration {
-    /// Returns the current generation of an instance's root disk. It changes only after a restore has succeeded.
+    /// Returns the current generation of an instance's root disk. During a restore, this is still the old generation:
+    /// the new one counts only after the restore has succeeded.
     pub fn of_root_disk(instance: &Instance) -> Self {
         let spec = instance.pending.spec_before_restore.as_deref().unwrap_or(&instance.spec);
         DiskGeneration(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
@@ -74,8 +76,9 @@ impl DiskGeneration {
     pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
         let current_generation = DiskGeneration::of_root_disk(instance);
         let config = &instance.spec.config;
-        // Both keys are equal until the disk is first replaced. Snapshots that were copied with the instance carry the
-        // generation of the source instance.
+        // The instance's UUID and its generation are equal until its disk is first replaced, and until then all
+        // snapshots belong to the current generation. Their own configuration cannot be used for this, because
+        // snapshots that were copied with the instance record the generation of the original instance.
         let is_first_generation = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
         if is_first_generation {
             current_generation
@@ -100,7 +103,7 @@ pub struct NativeStreamFailure {
 }
 
 impl NativeStreamFailure {
-    /// Whether a native stream would probably fail again.
+    /// Whether a native stream would probably fail again, given the volume's current `snapshots`.
     pub fn is_likely_to_recur(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
         now < self.failed_at.plus_secs(FULL_RESEND_INTERVAL_SECS) || !self.suspect_snapshots.is_disjoint(snapshots)
     }
@@ -111,8 +114,8 @@ impl NativeStreamFailure {
 pub struct CopiedVolume {
     #[serde(rename = "disk")]
     pub disk_generation: DiskGeneration,
-    /// The snapshot of the copy that is consistent with the other volumes of the round. `None` if any state is
-    /// consistent.
+    /// The snapshot of the copy that is consistent with the other volumes of the round. `None` if the copy is
+    /// consistent with them regardless of its snapshot.
     #[serde(rename = "state")]
     pub consistent_snapshot: Option<SnapshotId>,
     /// The last failure to apply a native stream to this copy, if any.
@@ -260,14 +263,15 @@ impl StandbyCopies {
             self.write(*id, &record).await?;
             self.records.lock().insert(*id, record);
         }
-        // These volumes may have belonged to other groups before. The snapshots of those rounds are removed next.
+        // The volumes of this round may have belonged to other instance groups before. Remove them from the rounds of
+        // those groups, because the snapshots that those rounds refer to are about to be deleted.
         self.remove_from_rounds(|id, volume| round.contains_key(&volume) && !round.contains_key(&VolumeId::from(id)))
             .await;
         tokio::fs::File::open(&self.directory).await?.sync_all().await
     }
 
-    /// Records that the copy of a root volume is rolled back to `moment` of `disk`. The copy is then inconsistent with
-    /// the other volumes of its round.
+    /// Records that the copy of a root volume is rolled back to the recovery point `moment` in the generation `disk`.
+    /// The copy is then inconsistent with the other volumes of its round.
     pub async fn record_rollback(&self, id: InstanceId, disk: DiskGeneration, moment: Moment) {
         let _write_permit = self.write_lock.acquire().await;
         self.remove_from_rounds(|_, volume| volume == VolumeId::from(id)).await;
@@ -279,14 +283,14 @@ impl StandbyCopies {
         .await;
     }
 
-    /// Notes that the copy of a volume is gone, or has lost its recorded state.
+    /// Removes a volume from all records, because its copy is gone or no longer has the recorded content.
     pub async fn forget(&self, id: VolumeId) {
         let _write_permit = self.write_lock.acquire().await;
         self.retain(|instance| VolumeId::from(instance) != id);
         self.remove_from_rounds(|_, volume| volume == id).await;
     }
 
-    /// Removes volumes from the rounds of instances.
+    /// Removes a volume from the round in an instance's record wherever `is_gone` returns true for the two.
     async fn remove_from_rounds(&self, is_gone: impl Fn(InstanceId, VolumeId) -> bool) {
         let mut changed_records = Vec::new();
         for (id, record) in self.records.lock().iter() {
@@ -337,8 +341,8 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    fn moment(at: u64, uptime: i64) -> Moment {
-        Moment { wall_time: Timestamp::default().plus_secs(at), uptime_micros: uptime * SECOND }
+    fn moment(wall_secs: u64, uptime_secs: i64) -> Moment {
+        Moment { wall_time: Timestamp::default().plus_secs(wall_secs), uptime_micros: uptime_secs * SECOND }
     }
 
     #[tokio::test]
@@ -353,7 +357,7 @@ mod tests {
         let rebooted = StandbyCopies { boot_id: Some("another one".into()), ..StandbyCopies::read(directory()) };
         for (copies, now, age) in [
             (&restarted, moment(1005, 55), 5),
-            // Its clock was set back, or forth.
+            // The wall clock was set back, or forward.
             (&restarted, moment(700, 55), 5),
             (&restarted, moment(1600, 55), 5),
             (&rebooted, moment(1070, 10), 70),
@@ -405,17 +409,17 @@ mod tests {
             let round = volumes.iter().copied().chain([id.into()]).map(copied).collect();
             copies().record_round(&[(id, moment(1, 1))], &round).await.unwrap();
         };
-        let counts = |volumes: &[&CustomVolume]| {
+        let is_valid = |volumes: &[&CustomVolume]| {
             copies().valid_round(&InstanceGroup { instances: vec![&web], volumes: volumes.to_vec() }).is_some()
         };
         record(web.id, &[data.id, logs.id]).await;
-        assert!(counts(&[&data, &logs]) && counts(&[&data]) && !counts(&[&data, &new]));
+        assert!(is_valid(&[&data, &logs]) && is_valid(&[&data]) && !is_valid(&[&data, &new]));
         let with_job = |work| CustomVolume { job: JobRecord { number: 1, work, failure: None }, ..data.clone() };
-        assert!(counts(&[&with_job(Some(Work::Receive))]) && !counts(&[&with_job(None)]));
+        assert!(is_valid(&[&with_job(Some(Work::Receive))]) && !is_valid(&[&with_job(None)]));
         record(db.id, &[logs.id]).await;
-        assert!(counts(&[&data]) && !counts(&[&logs]));
+        assert!(is_valid(&[&data]) && !is_valid(&[&logs]));
         copies().forget(data.id).await;
-        assert!(!counts(&[&data]));
+        assert!(!is_valid(&[&data]));
     }
 
     #[test]
@@ -426,18 +430,19 @@ mod tests {
     #[test]
     fn streams_are_tried_again_once_the_snapshots_have_gone_that_may_prevent_them() {
         let [a, b] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
-        let unfit = NativeStreamFailure {
+        let failure = NativeStreamFailure {
             failed_at: Timestamp::default(),
             fell_back_to_comparing: true,
             suspect_snapshots: [a].into(),
         };
-        let lasts = |at, snapshots: &[SnapshotId]| {
-            unfit.is_likely_to_recur(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())
+        let recurs = |elapsed_secs, snapshots: &[SnapshotId]| {
+            failure
+                .is_likely_to_recur(Timestamp::default().plus_secs(elapsed_secs), &snapshots.iter().copied().collect())
         };
         assert!(
-            lasts(FULL_RESEND_INTERVAL_SECS - 1, &[])
-                && lasts(FULL_RESEND_INTERVAL_SECS, &[a, b])
-                && !lasts(FULL_RESEND_INTERVAL_SECS, &[b])
+            recurs(FULL_RESEND_INTERVAL_SECS - 1, &[])
+                && recurs(FULL_RESEND_INTERVAL_SECS, &[a, b])
+                && !recurs(FULL_RESEND_INTERVAL_SECS, &[b])
         );
     }
 }

@@ -1,8 +1,9 @@
 //! Sends snapshots as Btrfs send streams.
 //!
 //! A stream identifies its state (the snapshot that it contains) and its parent state by UUID. The kernel takes both
-//! from the subvolumes, and they differ between copies. So each state is sent from a temporary snapshot whose received
-//! UUID is set to the state's [`Guid`]. Any copy of the parent state then works on the receiver, wherever it came from.
+//! UUIDs from the subvolumes, so they differ between copies of the same snapshot. Therefore each state is sent from a
+//! temporary snapshot whose received UUID is set to the state's [`Guid`], Basalt's id that all copies share. The
+//! receiver can then use any copy of the parent state, wherever that copy came from.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -39,7 +40,7 @@ pub(super) struct BtrfsStreams {
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
     error_context: String,
-    /// Whether the receiver reads version 2, in which a hole takes one command.
+    /// Whether the receiver reads version 2 of the stream format, which encodes a hole in a file as a single command.
     wants_v2: bool,
     /// Whether this host's kernel and `btrfs` can write version 2.
     has_v2: Arc<OnceCell<bool>>,
@@ -124,8 +125,8 @@ impl BtrfsStreams {
             let process = self.runner.stream(command.arg(part.snapshot_path.display().to_string())).await;
             let mut process = process.map_err(|error| Error::exec(&self.error_context, "send", error))?;
             if let Some(mut stream) = process.stdout.take() {
-                // Enlarge the pipe, which by default holds only half a command, so that both ends can run in parallel.
-                // A failure only costs speed.
+                // By default, the pipe holds only half of one write command of the stream. Enlarge it, so that
+                // `btrfs send` and this reader can run in parallel. A failure only costs speed.
                 let _ = fcntl(&stream, FcntlArg::F_SETPIPE_SZ(1 << 20));
                 let mut buffer = Vec::with_capacity(BUFFER_BYTES);
                 while stream.read_buf(&mut buffer).await.map_err(to_error)? > 0 {
@@ -154,7 +155,7 @@ impl Native for BtrfsStreams {
         &self,
         id: VolumeId,
         base: Option<SnapshotId>,
-        point: SnapshotId,
+        snapshot: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -163,7 +164,7 @@ impl Native for BtrfsStreams {
             Some(base) => self.prepare_parts(id, base, directory.path.join("earlier")).await?,
             None => Vec::new(),
         };
-        let parts = self.prepare_parts(id, point, directory.path.join("state")).await?;
+        let parts = self.prepare_parts(id, snapshot, directory.path.join("state")).await?;
         let result = self.send_parts(&parts, &base_parts, out, progress).await;
         drop(directory);
         // Removes the temporary directory that was just dropped.
@@ -171,6 +172,7 @@ impl Native for BtrfsStreams {
         result
     }
 
+    /// Starts to receive streams into a new volume, on top of the snapshot `base` if one is given.
     async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         let state_uuids = match base {
             Some(base) => vec![self.guid(new_volume.id, base).await?.0],

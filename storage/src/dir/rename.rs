@@ -27,8 +27,9 @@ struct Journal {
 }
 
 impl Inner {
-    /// See [`Streams::rename`](crate::Streams::rename). `snapshots` holds the old and the new id of each snapshot to
-    /// keep. Returns `false` for a disk with qcow2 layers, which has to be copied.
+    /// Turns the volume `from` into the volume `to`, for [`Streams::rename`](crate::Streams::rename). `snapshots` holds
+    /// the old and the new id of each snapshot to keep; the other snapshots are removed. Returns `false` for a disk
+    /// with qcow2 layers, which has to be copied instead.
     pub(super) fn rename_volume(
         &self,
         from: VolumeId,

@@ -29,7 +29,7 @@ use crate::confined::Tree;
 use crate::shift::Unshift;
 use crate::{Error, Progress, TreeView, disk_of};
 
-/// A larger metadata file cannot come from an imported image, and is ignored.
+/// The maximum size of the volume's `metadata.yaml`. A larger file cannot come from an imported image, and is ignored.
 const MAX_METADATA_BYTES: u64 = 1 << 20;
 
 /// Description of an image to be made.
@@ -41,7 +41,7 @@ pub struct Publication {
     pub created_at: Timestamp,
     /// When the image expires; never if zero.
     pub expires_at: Timestamp,
-    /// Replaces the properties of the image that the volume was created from; `None` keeps those.
+    /// Replaces the properties of the image that the volume was created from; `None` keeps its properties.
     pub properties: Option<BTreeMap<String, String>>,
     /// Compression of the tarball.
     pub compression: Compression,
@@ -82,10 +82,11 @@ impl ImageStore {
             Ok::<_, Error>(())
         };
         let (pack_result, store_result) = tokio::join!(pack_task, store_chunks);
-        // If the store is full, packing fails as well: report the cause.
+        // If writing to the image store fails, packing fails as a consequence, so the store's error is reported first.
         store_result?;
         pack_result?.map_err(|error| Error::io("volume", "pack image", error))?;
-        import.finish(None).await
+        let expected_fingerprint = None;
+        import.finish(expected_fingerprint).await
     }
 }
 
@@ -103,8 +104,9 @@ fn pack(
     archive.append_file(&generated_entry(METADATA, publication), &dense_layout(metadata.len() as u64), &mut |out| {
         out.write_all(&metadata)
     })?;
-    // Translates the owners of files to the ids that the guest sees.
+    // Translates the host's user and group ids of files to the ids that the guest sees.
     let id_translation = Unshift::of(view.id_map());
+    // `Fidelity::IMAGE` omits what is not valid in every guest, such as device nodes and `chattr` flags.
     let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, id_translation);
     match disk {
         None => packer.pack_tree(&volume, ROOTFS, ROOTFS)?,
@@ -122,8 +124,9 @@ fn pack(
     archive.finish()?.finish()?.finish()
 }
 
-/// An entry that does not come from the guest.
+/// Returns the tar entry for a file that is generated for the image, instead of being copied from the volume.
 fn generated_entry(path: &str, publication: &Publication) -> Entry {
+    // Seconds and nanoseconds.
     let modified = (i64::try_from(publication.created_at.secs()).unwrap_or(0), 0);
     Entry { modified, ..Entry::new(path.into(), Kind::File) }
 }

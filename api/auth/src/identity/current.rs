@@ -14,7 +14,8 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
     let view = &call.view;
     let rights = &call.caller.rights;
     let need_names = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
-    // The right to manage restricted projects is listed for the server if the caller has it anywhere.
+    // `Need::Tenancy` is the right to manage restricted projects. If the caller has it on the server or in any project,
+    // it is listed among the server's needs.
     let tenancy_need = Needs::from_iter(rights.has_anywhere(Need::Tenancy).then_some(Need::Tenancy));
     let visible_projects = view.projects.keys().filter(|project| rights.has_in_project(Need::View, project));
     let identity = super::to_wire(view, &id);
@@ -33,8 +34,8 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
     })
 }
 
-/// Returns the effective permissions of an identity. For a token, these are the permissions that it shares with every
-/// identity in its chain of creators.
+/// Returns the effective permissions of an identity. An API token never has more rights than the identity that created
+/// it, which may itself be a token. So a token has only the permissions that it shares with this whole chain.
 fn effective_permissions_of(call: &Call, id: &IdentityId) -> BTreeSet<Permission> {
     let access = &call.view.access;
     let creator_chain = std::iter::successors(Some(id), |id| access.identities.get(*id).and_then(Identity::creator));

@@ -2,8 +2,8 @@
 //! same for storage volumes.
 //!
 //! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing directory.
-//! Data from a guest is not trusted: no file name leads out of the target, and a symlink from the guest is never
-//! followed on this host.
+//! Data from a guest is not trusted: no file name can escape from the target directory, and a symlink from the guest is
+//! never followed on this host.
 
 mod local;
 pub(super) mod pull;
@@ -75,7 +75,7 @@ pub(crate) enum Command {
     },
 }
 
-// Options of `push` and `pull`. A doc comment here would replace the description of the command.
+// Options of `push` and `pull`. This is not a doc comment, because clap would show one as the command's help.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct DirectoryArgs {
     /// Copy directories recursively
@@ -173,8 +173,8 @@ impl RemotePath {
         Self { tree, path: format!("/{path}") }
     }
 
-    /// Opens a file that the user has named, and returns it with its resolved path. If it does not exist, the path is
-    /// tried as `SNAPSHOT/PATH`.
+    /// Opens a file that the user has named, and returns it with its resolved path. If the file does not exist, the
+    /// first component of the path is tried as the name of a snapshot, as in `INSTANCE/SNAPSHOT/PATH`.
     async fn open(self, client: &Client, links: Links) -> Result<(Self, RemoteFile)> {
         let spinner = matches!(self.tree, Tree::Backup { .. }).then(|| progress::spinner("Indexing the backup"));
         let remote_file = client.read_file(&self.tree, &self.path, links).await;

@@ -38,11 +38,15 @@ pub(crate) struct History {
 struct Point {
     time: String,
     cpu: Option<f32>,
+    /// The CPU usage in the busiest 10 seconds of the step.
     cpu_peak: Option<f32>,
     memory: Option<f32>,
+    /// The disk space in use.
     disk: Option<f32>,
+    /// `read` and `written` are the disk throughput.
     read: Option<f32>,
     written: Option<f32>,
+    /// `received` and `sent` are the network throughput.
     received: Option<f32>,
     sent: Option<f32>,
 }

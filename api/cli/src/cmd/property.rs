@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn properties_keep_their_type() {
-        let now = json!({"name": "c1", "description": "", "ephemeral": false});
-        let changed = |name: &str, text: &str| to_patch(&now, Map::from([(name.into(), text.into())])).ok();
+        let object = json!({"name": "c1", "description": "", "ephemeral": false});
+        let changed = |name: &str, text: &str| to_patch(&object, Map::from([(name.into(), text.into())])).ok();
         let map = |value: Value| value.as_object().cloned();
         assert_eq!(changed("description", "true"), map(json!({"description": "true"})));
         assert_eq!(changed("ephemeral", "true"), map(json!({"ephemeral": true})));

@@ -6,8 +6,9 @@ use crate::call::Call;
 use crate::error::Error;
 
 impl Call {
-    /// Returns the instance if this member owns it. An instance that is unknown here, or has no owner yet, may just have
-    /// been created or placed through another member, so the quorum is consulted before either is reported.
+    /// Returns the instance if this member owns it. An instance that is unknown here, or has no owner yet, may just
+    /// have been created or placed through another member. So in both cases, the view is first brought up to date
+    /// through the quorum, and only then is an error returned.
     ///
     /// # Errors
     /// The instance does not exist, has no owner, or is on another member ([`Error::ForwardTo`], which forwards the
@@ -33,8 +34,8 @@ impl Call {
     }
 }
 
-/// Refuses a request that needs a running guest if the guest is not running. Asks the quorum before refusing: another
-/// member may have reported the start a moment before this member learns of it.
+/// Returns an error if the instance's guest is not running. The view is first brought up to date through the quorum,
+/// because another member may already have told the client of a start that this member has not applied yet.
 pub async fn require_running(call: &mut Call, name: &str, instance: &Instance) -> Result<(), Error> {
     if check_running(instance).is_ok() {
         return Ok(());

@@ -1,5 +1,6 @@
 //! Reconnects the network interfaces that a restore has set aside (disabled because their network or ACL was missing),
-//! once that network or ACL exists.
+//! once that network or ACL exists. Such an interface is stored as a device of type `none` that keeps its settings and
+//! is marked with `SET_ASIDE_KEY`.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
@@ -18,7 +19,7 @@ use crate::spec;
 /// Reconnects the interfaces that are valid again. Returns a warning for each of the others.
 pub(super) async fn reconnect_interfaces(call: &Call, instance: &Instance) -> Vec<String> {
     let mut warnings = Vec::new();
-    // Saved memory depends on the devices that the guest had.
+    // A VM can resume from saved memory only with the devices that it had, so no interface may be added.
     if instance.spec.saved_memory_id().is_some() {
         return warnings;
     }
@@ -43,7 +44,7 @@ async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
         return Vec::new();
     }
     let warnings = addresses::reassign_saved_addresses(call, id, &former_addresses).await;
-    // The former addresses are removed last, so that the next start repeats the work after a crash.
+    // The keys with the former addresses are removed last, so that the next start repeats the work after a crash.
     if let Some((_, epoch)) = instance.placement.owner() {
         let removed_keys = former_addresses.keys().map(|name| (last_ipv4_key(name), None)).collect();
         if let Err(error) =
@@ -67,7 +68,8 @@ async fn connect_interface(call: &Call, id: InstanceId, name: &str) -> Result<()
     let Some(instance) = view.instances.get(&id) else { return Ok(()) };
     let Some(properties) = set_aside_settings(&instance.spec, name) else { return Ok(()) };
     let interface = spec::validate_devices(&view, [(name.to_owned(), properties)].into(), &Devices::new())?;
-    // Anybody who may edit the instance can set `SET_ASIDE_KEY`, and an administrator may then start the instance.
+    // Refuse settings that give access to the host. Anybody who may edit the instance can forge a device with
+    // `SET_ASIDE_KEY`, and it would be connected with the rights of an administrator who later starts the instance.
     if let Some(setting) = view.find_host_access(&instance.project, &Map::new(), &interface) {
         return Err(Error::Refused(format!("{setting} gives access to the host: set its type to nic by hand")));
     }

@@ -1,4 +1,4 @@
-//! Snapshots of an instance.
+//! Handles the requests for the snapshots of an instance. In each handler, `name` is the name of the instance.
 
 use basalt_model::Command;
 use basalt_model::command::SnapshotCommand;

@@ -1,4 +1,4 @@
-//! Live state of guests; starts, stops and freezes them.
+//! Handles the requests that start, stop, restart, freeze and unfreeze instances.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, Memory, Phase, Report, StopMode};
@@ -18,12 +18,14 @@ use crate::{instance_resource, wait};
 /// A parsed request for a state change.
 #[derive(Debug, Clone, Copy)]
 struct StateChange {
+    /// The desired run state: running, frozen or stopped.
     intent: Intent,
     restart: bool,
     stop_mode: StopMode,
-    /// Whether a VM's memory is saved, or its saved memory is deleted.
+    /// What happens to a VM's memory: it is saved at the stop (`Save`), the saved memory is deleted (`DiscardSaved`),
+    /// or neither (`Usual`).
     memory_handling: Memory,
-    /// Phase of the guest once the request has been executed.
+    /// The run state that the owner must report for the request to succeed.
     final_phase: Phase,
     description: &'static str,
     event_action: &'static str,
@@ -36,7 +38,7 @@ fn parse_state_change(state: &ClusterState, instance: &Instance, body: &StatePut
     let is_running = instance.is_running_or_frozen();
     let is_frozen = instance.phase() == Some(Phase::Frozen);
     let starts_by_itself = instance.current_report().is_some_and(Report::starts_by_itself);
-    // An instance that failed to start must accept a stop, because it cannot be renamed until then.
+    // An instance that failed to start must accept a stop request, because it can be renamed only after that request.
     let has_failed = instance.phase() == Some(Phase::Failed) && instance.desired_run.intent != Intent::Stopped;
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     let stop = stop_mode(body)?;
@@ -99,7 +101,8 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
             (change, _) => change?,
         };
     let is_boot = matches!(body.action, Some(Action::Start | Action::Restart));
-    // A restore disables interfaces whose network or ACL is missing. They are reconnected once that object exists.
+    // Restoring an instance disables the interfaces whose network or ACL is missing. Each start reconnects the
+    // interfaces whose network and ACLs exist again.
     let warnings = if is_boot { reconnect::reconnect_interfaces(&call, &instance).await } else { Vec::new() };
     let request_number = propose_change(&call, &instance, change).await?;
     let operation =
@@ -111,8 +114,8 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     outcome::with_warnings(operation, warnings)
 }
 
-/// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
-/// before deleting it.
+/// Marks an instance as stopped while its host is off, so that the instance does not start when the host boots. This
+/// request must succeed, because LXD and Incus clients stop an instance before deleting it.
 async fn stop_on_fenced_member(call: &Call, instance: &Instance) -> Outcome {
     call.set_run_intent_forcibly(instance.id, Intent::Stopped).await?;
     call.publish_instance_event("instance-stopped", instance);
@@ -133,7 +136,8 @@ async fn propose_change(call: &Call, instance: &Instance, change: StateChange) -
         }
     };
     call.propose(Command::Instance(command)).await?;
-    // The proposal is already applied here; a later request of another user would only have a higher number.
+    // This member has applied the command by now, so its view contains the request. If another user has made a request
+    // since, the higher number of that later request is returned.
     Ok(call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number))
 }
 

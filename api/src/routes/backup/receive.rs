@@ -1,4 +1,5 @@
-//! Receives a backup file in the body of a request, and streams it to the restore as it arrives.
+//! Receives a backup file in the body of a request, and streams it to the restore as it arrives. The file begins with
+//! an index, which describes the instance or volume that it contains.
 //!
 //! ```text
 //!  body --> channel --> the index is read --> service: checks it, creates the record --> agent: fills the volume
@@ -51,7 +52,7 @@ where
 /// Sends the chunks of the body to the reader, until the reader is dropped. An empty chunk marks the end.
 async fn forward_body(body: &mut BodyDataStream, chunk_sender: mpsc::Sender<Bytes>, received_bytes: &ReceivedBytes) {
     while let Some(chunk) = body.next().await {
-        // The reader detects the error by the missing end marker.
+        // After a read error, no empty chunk is sent, so the reader can tell that the body is incomplete.
         let Ok(chunk) = chunk else { return };
         received_bytes.0.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         if !chunk.is_empty() && chunk_sender.send(chunk).await.is_err() {
@@ -87,12 +88,13 @@ mod tests {
             let mut all = vec![Ok(Bytes::from_static(b"ab")), Ok(Bytes::new()), Ok(Bytes::from_static(b"c"))];
             all.extend((!is_whole).then(|| Err(io::Error::from(io::ErrorKind::ConnectionReset))));
             let mut body = Body::from_stream(stream::iter(all)).into_data_stream();
-            let (pieces, file) = mpsc::channel(1);
+            let (sender, receiver) = mpsc::channel(1);
             let mut text = String::new();
-            let arrived = ReceivedBytes::default();
-            let mut file = StreamReader::new(chunk_stream(file));
-            let (read, ()) = tokio::join!(file.read_to_string(&mut text), forward_body(&mut body, pieces, &arrived));
-            assert_eq!((read.is_ok(), arrived.0.load(Ordering::Relaxed)), (is_whole, 3));
+            let received_bytes = ReceivedBytes::default();
+            let mut file = StreamReader::new(chunk_stream(receiver));
+            let (read, ()) =
+                tokio::join!(file.read_to_string(&mut text), forward_body(&mut body, sender, &received_bytes));
+            assert_eq!((read.is_ok(), received_bytes.0.load(Ordering::Relaxed)), (is_whole, 3));
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Autostart after the host has booted: guests start in order of `boot.autostart.priority`, each followed by its
-//! `boot.autostart.delay`. An instance is on hold until it is due: its task does nothing.
+//! `boot.autostart.delay`. The agent has one task for each instance, which starts and stops its guest. Until it is an
+//! instance's turn to start, the instance is on hold, which means that its task does nothing.
 //!
-//! The planner decides which instances must start; this module only decides when. For instances that have never run, or
-//! whose last start failed, it proposes a start request as a user would: see [`boot`](super::boot). It also does so for
-//! instances that were paused, as no guest can start paused. If the agent is killed halfway, the next agent queues the
-//! instances that are still stopped.
+//! The function `plan` decides which instances must start; this module only decides when. For instances that have never
+//! run, or whose last start failed, this module proposes a start request as a user would: see [`boot`](super::boot). It
+//! also does so for instances that were paused, because no guest can start paused. If the agent is killed halfway, the
+//! next agent queues the instances that are still stopped.
 //!
 //! A guest with a missing dependency, such as a disk that is mounted late, does not delay the next one: its task
-//! retries until it runs. But all guests wait while the cluster is unresponsive: no later start could be reported
-//! either.
+//! retries until it runs. But the whole queue waits while the cluster is unresponsive, because the starts of the
+//! later guests could not be reported either.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,13 +36,15 @@ use crate::{Agent, Context};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the queue waits for shared pools to open. After that, their instances start last.
 const SHARED_POOL_GRACE: Duration = Duration::from_secs(3);
+/// The argument of `desired::for_instance` that allows `boot.autorestart` to restart a guest.
+const HAS_RESTART_BUDGET: bool = true;
 
 /// Starts that are pending because the host has booted.
 #[derive(Debug, Default)]
 pub(crate) struct PendingStarts {
     /// Instances queued to start.
     on_hold: Mutex<BTreeSet<InstanceId>>,
-    /// Instances with `boot.autostart=true` when the agent began, each with its latest request at that time.
+    /// Instances with `boot.autostart=true` when the agent began, each with its latest request number at that time.
     request_numbers_at_startup: Mutex<BTreeMap<InstanceId, u64>>,
 }
 
@@ -78,7 +81,10 @@ pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
     let mut requests_at_startup = BTreeMap::new();
     let mut stopped_instances = Vec::new();
     for instance in view.instances_owned_by(agent.ctx.local_member) {
-        let Some(desired_state) = desired::for_instance(view, instance, agent.ctx.local_member, true) else { continue };
+        let Some(desired_state) = desired::for_instance(view, instance, agent.ctx.local_member, HAS_RESTART_BUDGET)
+        else {
+            continue;
+        };
         if desired_state.autostart == Some(true) {
             requests_at_startup.insert(desired_state.id, desired_state.run_request.request_number);
         }
@@ -109,8 +115,8 @@ pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
     }
     *agent.pending_starts.request_numbers_at_startup.lock() = requests_at_startup;
     *agent.pending_starts.on_hold.lock() = queue.iter().map(|queued_start| queued_start.id).collect();
-    // The first agent after a boot records these instances. A later agent queues only those that are on that list with
-    // the same request.
+    // The first agent after a host boot records the stopped instances in a file. An agent that is restarted later
+    // queues an instance only if it is in that file and has had no new request since.
     let currently_stopped: StoppedAtBoot = stopped_instances
         .iter()
         .filter_map(|queued_start| Some((queued_start.id, queued_start.latest_request_number?)))
@@ -142,7 +148,7 @@ async fn observe_at_boot(
     Ok(Actual { guest, volume: Some(FoundVolume { epoch: desired.epoch, is_complete: true }), ..Actual::default() })
 }
 
-/// Whether the guest was paused when it ended with the host.
+/// Whether the guest was paused at the time when the host went down.
 fn was_paused(desired: &Desired, actual: &Actual) -> bool {
     let ended_with_host = |guest: &GuestStatus| guest.state == State::Stopped && !guest.started_in_this_boot;
     was_reported_running(desired)
@@ -150,7 +156,8 @@ fn was_paused(desired: &Desired, actual: &Actual) -> bool {
         && actual.guest.as_ref().is_none_or(ended_with_host)
 }
 
-/// Whether a created instance is stopped and has not run since the host booted. If it ran, it was stopped afterwards.
+/// Whether an instance has its root volume, is stopped, and has not run since the host booted. A guest that has run in
+/// this boot was stopped after the boot, so autostart must leave it alone.
 fn is_stopped_since_boot(desired: &Desired, actual: &Actual) -> bool {
     let last_report = desired.last_report.as_ref().filter(|last_report| last_report.is_root_created);
     let has_run = |guest: &GuestStatus| guest.started_in_this_boot && guest.start_number > 0;
@@ -183,17 +190,21 @@ async fn request_start_with_retries(
 }
 
 /// Requests a start, unless a newer request than `latest_request` exists, the instance was moved, its member was
-/// evacuated, or `boot.autostart` is neither true nor equal to `autostart`. Returns whether the instance will start.
+/// evacuated, or `boot.autostart` has changed from `autostart`, its earlier value, to anything but true. Returns
+/// whether the instance will start.
 pub(crate) async fn try_request_start(
     ctx: &Context,
     id: InstanceId,
     latest_request: u64,
     autostart: Option<bool>,
 ) -> Result<bool, StepError> {
-    // The local state may not show the latest request yet, which may come from an earlier attempt.
+    // Read the state through the quorum: an earlier attempt may have committed a start request that this member has not
+    // applied yet.
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let desired_state =
-        view.instances.get(&id).and_then(|instance| desired::for_instance(&view, instance, ctx.local_member, true));
+    let desired_state = view
+        .instances
+        .get(&id)
+        .and_then(|instance| desired::for_instance(&view, instance, ctx.local_member, HAS_RESTART_BUDGET));
     let Some(desired_state) = desired_state else { return Ok(false) };
     if desired_state.run_request.request_number != latest_request {
         return Ok(desired_state.run_request.intent == Intent::Running && !is_request_settled(&desired_state));

@@ -42,7 +42,8 @@ pub(super) struct InstanceAttempts {
 }
 
 impl Attempts {
-    /// Ends the backoff when a member is fenced: older copies may be used then, and an operator waits for the outcome.
+    /// Ends the backoff between evaluations when the set of fenced members changes. Fencing a member allows a failover
+    /// from older standby copies, and the operator who has fenced it is waiting for the result.
     pub(super) fn update_fenced_members(&mut self, fenced_members: BTreeSet<NodeId>) {
         if fenced_members != self.fenced {
             self.fenced = fenced_members;
@@ -51,7 +52,8 @@ impl Attempts {
     }
 
     /// Whether to skip the evaluation of these instances, because a recent one found no member that could take them
-    /// over. An evaluation queries every member with standby copies, so the interval grows each time.
+    /// over. An evaluation is expensive because it queries every member with standby copies, so the interval between
+    /// evaluations grows, up to `RETRY_INTERVAL`.
     pub(super) fn is_backing_off(&self, lost_instances: &BTreeSet<InstanceId>, now: Instant) -> bool {
         self.stranded.as_ref().filter(|stranded| stranded.ids == *lost_instances).is_some_and(|stranded| {
             let backoff = stranded.last_evaluated_at.duration_since(stranded.first_evaluated_at).min(RETRY_INTERVAL);
@@ -60,16 +62,22 @@ impl Attempts {
     }
 
     /// Records an evaluation of these instances, and whether it decided any failover.
-    pub(super) fn record_evaluation(&mut self, lost_instances: BTreeSet<InstanceId>, is_decided: bool, now: Instant) {
+    pub(super) fn record_evaluation(
+        &mut self,
+        lost_instances: BTreeSet<InstanceId>,
+        has_decided_failover: bool,
+        now: Instant,
+    ) {
         let previous_record = self.stranded.take().filter(|stranded| stranded.ids == lost_instances);
         let first_evaluated_at = previous_record.map_or(now, |stranded| stranded.first_evaluated_at);
-        if !is_decided && !lost_instances.is_empty() {
+        if !has_decided_failover && !lost_instances.is_empty() {
             self.stranded = Some(StrandedInstances { ids: lost_instances, first_evaluated_at, last_evaluated_at: now });
         }
     }
 
-    /// Keeps only the copies on the members with the fewest failed attempts, counted in units of `ATTEMPTS_PER_MEMBER`.
-    /// `copies` lists, for each instance, the members with a copy and its age in seconds.
+    /// Keeps only the copies on the members with the fewest failed attempts. The attempts are counted in whole
+    /// multiples of `ATTEMPTS_PER_MEMBER`, so that a member is tried that often before another one is preferred.
+    /// `copies` lists, for each instance, the members that have a standby copy, each with the copy's age in seconds.
     pub(super) fn drop_failing_copies(&mut self, copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>, now: Instant) {
         self.by_instance.retain(|_, attempts| now.duration_since(attempts.last_attempt_at) < RETENTION);
         for (id, attempts) in &self.by_instance {
@@ -109,25 +117,26 @@ mod tests {
     #[test]
     fn stranded_instances_are_looked_at_less_and_less_often() {
         let mut attempts = Attempts::default();
-        let begun = Instant::now();
-        let pass = Duration::from_millis(500);
-        let mut looks = 0;
-        for at in (0..1200).map(|n| begun + pass * n) {
-            if !attempts.is_backing_off(&[WEB].into(), at) {
-                attempts.record_evaluation([WEB].into(), false, at);
-                looks += 1;
+        let start = Instant::now();
+        let tick = Duration::from_millis(500);
+        let mut evaluation_count = 0;
+        for now in (0..1200).map(|n| start + tick * n) {
+            if !attempts.is_backing_off(&[WEB].into(), now) {
+                attempts.record_evaluation([WEB].into(), false, now);
+                evaluation_count += 1;
             }
         }
-        assert!((60..80).contains(&looks), "{looks} times in ten minutes");
-        assert!(!attempts.is_backing_off(&[WEB, DB].into(), begun + pass * 1200), "another one is lost");
-        attempts.record_evaluation([WEB].into(), true, begun + pass * 1200);
-        assert!(!attempts.is_backing_off(&[WEB].into(), begun + pass * 1201), "it was taken over, and is lost again");
+        assert!((60..80).contains(&evaluation_count), "{evaluation_count} times in ten minutes");
+        assert!(!attempts.is_backing_off(&[WEB, DB].into(), start + tick * 1200), "another one is lost");
+        attempts.record_evaluation([WEB].into(), true, start + tick * 1200);
+        assert!(!attempts.is_backing_off(&[WEB].into(), start + tick * 1201), "it was taken over, and is lost again");
     }
 
     #[test]
     fn an_older_copy_is_used_if_the_newest_one_cannot_be() {
         let mut attempts = Attempts::default();
         let now = Instant::now();
+        // The members with the newer and the older standby copy.
         let [new, old] = [1, 2].map(NodeId);
         let chosen = |attempts: &mut Attempts| {
             let mut copies = BTreeMap::from([(WEB, vec![(new, 5), (old, 60)])]);

@@ -20,7 +20,7 @@ use crate::host::process::Process;
 #[derive(Debug, Clone, Copy)]
 pub struct WatchTarget {
     pub id: InstanceId,
-    /// The monitor, or the init if there is none.
+    /// The guest's monitor, or its init process if it has no monitor.
     pub process: Process,
     pub init: Option<Process>,
 }
@@ -64,7 +64,7 @@ impl Watcher {
                 tracing::error!(instance = %id, %error, "cannot wait for the guest to exit");
             }
             forget(&watched_processes, id, process);
-            // Without a receiver, no one needs the event.
+            // Sending fails only if the receiver is gone, and then nobody needs the event.
             let _ = events.send(Event { id }).await;
         });
     }

@@ -1,5 +1,5 @@
-//! The guest API socket of a container. `/dev/lxd` and `/dev/incus` in the container are the same directory of the
-//! host, which holds the socket while the container may call its host.
+//! The socket of the guest API, through which programs in a container send requests to the host. One host directory is
+//! mounted at both `/dev/lxd` and `/dev/incus`. It holds the socket as long as the container may use the guest API.
 
 use std::fs::{DirBuilder, Permissions, set_permissions};
 use std::io;
@@ -22,7 +22,8 @@ impl LxcDriver {
     /// Creates the directory, with or without the socket. A running container sees the change at once.
     pub(super) fn update_api_socket(&self, guest: &GuestSpec) -> Result<(), Error> {
         block_in_place(|| {
-            // Without an ID for its root, nobody in the container can connect.
+            // The socket belongs to the container's root user. If that user has no id on the host, the socket belongs
+            // to the host's root instead, and nobody in the container can connect.
             let root_ids = host_ids_of_root(guest.container()?).map(Option::unwrap_or_default);
             let runtime_directory = self.directory(guest.id);
             let directory = runtime_directory.file(API_DIRECTORY);
@@ -48,8 +49,8 @@ impl LxcDriver {
             let runtime_directory = self.directory(id);
             let socket = runtime_directory.file(API_DIRECTORY).join(SOCKET_NAME);
             let Ok(metadata) = fs::symlink_metadata(&socket) else { continue };
-            let owner = [metadata.uid(), metadata.gid()];
-            if let Err(error) = self.guest_api_sockets.open(id, runtime_directory.path(), &socket, owner) {
+            let uid_and_gid = [metadata.uid(), metadata.gid()];
+            if let Err(error) = self.guest_api_sockets.open(id, runtime_directory.path(), &socket, uid_and_gid) {
                 tracing::error!(instance = %id, %error, "the guest cannot use its API until it starts again");
             }
         }

@@ -27,7 +27,7 @@ impl LxcDriver {
     pub(super) async fn shut_down_cleanly(&self, id: InstanceId, init: Process) -> Result<(), Error> {
         let kind = wait_for_handlers(init).await;
         match kind {
-            // systemd needs a real-time signal; `lxc-stop` sends the one that the config names.
+            // systemd needs a real-time signal; `lxc-stop` sends the signal that the container's LXC config names.
             Some(Init::Systemd) => {
                 let invocation = Invocation::new(self.programs.lxc_stop.to_string_lossy())
                     .args([
@@ -59,8 +59,8 @@ fn signal_mask_bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-/// The stop signal for an unknown init: SIGTERM if the init handles it but not SIGPWR, as programs that are not system
-/// managers do; otherwise SIGPWR.
+/// Returns the stop signal for an unknown init. That is SIGPWR, unless the init handles SIGTERM but not SIGPWR, which
+/// is typical of an application that runs as PID 1. Such an init gets SIGTERM.
 fn generic_stop_signal(init: Process) -> Signal {
     let handled_signals = init.handled_signals();
     if handled_signals & signal_mask_bit(nix::libc::SIGPWR) == 0
@@ -82,7 +82,7 @@ async fn wait_for_handlers(init: Process) -> Option<Init> {
         }
         let program = init.program_name().unwrap_or_default();
         let kind = Init::from_program_name(&program);
-        // LXC's child becomes the init only at its exec.
+        // Until the process has executed the init program, it is a fork of `lxc-start`, whose handlers do not count.
         let is_ready = !program.starts_with("lxc-start") && init.handled_signals() & stop_signal_mask(kind) != 0;
         if is_ready || Instant::now() > deadline {
             return Some(kind);
@@ -91,12 +91,13 @@ async fn wait_for_handlers(init: Process) -> Option<Init> {
     }
 }
 
+/// Returns the signals that show that an init is ready for its stop signal: it is ready once it handles any of them.
 fn stop_signal_mask(kind: Init) -> u64 {
     match kind {
         // SIGRTMIN+3, which systemd blocks in order to read it from a signalfd.
         Init::Systemd => signal_mask_bit(37),
-        // Busybox waits for its signals in a way that the kernel does not show, but it sets a handler for SIGTSTP at
-        // the same time.
+        // The kernel does not show that Busybox waits for its stop signal, SIGUSR2. But Busybox installs a handler for
+        // SIGTSTP at the time when it begins to wait, and that handler is visible.
         Init::Busybox => signal_mask_bit(nix::libc::SIGTSTP) | signal_mask_bit(nix::libc::SIGUSR2),
         Init::Other => signal_mask_bit(nix::libc::SIGPWR) | signal_mask_bit(nix::libc::SIGTERM),
     }

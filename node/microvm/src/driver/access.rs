@@ -52,10 +52,11 @@ impl MicroDriver {
         Ok(Links::Reported { links, process_count: 0, guest_metrics: None })
     }
 
-    /// Listens on the socket to which the monitor forwards the guest's calls.
+    /// Listens on the socket to which the monitor forwards the guest's calls, which are its connections to the guest
+    /// API on the host (`/dev/lxd/sock` in the guest).
     pub(super) fn open_guest_api_socket(&self, id: InstanceId) -> Result<(), Error> {
         let path = self.host.vsock_path(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
-        // Only the engine's user may connect: its id is both the uid and the gid of the socket's owner.
+        // Only the user that runs this VM's monitor may connect, so that user's id is the socket's uid and gid.
         self.guest_api_sockets
             .open(id, self.host.directory(id).path(), &path, [engine_uid(id); 2])
             .map_err(step_error(id, "create the socket of the guest API"))

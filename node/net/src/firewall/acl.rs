@@ -2,17 +2,18 @@
 //! each other, the host and everything else.
 //!
 //! ```text
-//! guest -> host                 inet input      accept the host's own services, then egress
-//! host -> guest                 inet output     the same, then ingress
-//! routed by the host            inet forward    sent, then received
-//! between ports of the bridge   bridge forward  mark the frame with what only this family knows: its ports
-//!                               inet forward    sent, then received (through br_netfilter)
+//! traffic                       family, hook    filtering
+//! guest -> host                 inet input      accept DNS, DHCP and neighbour discovery, then the egress rules
+//! host -> guest                 inet output     accept DNS, DHCP and neighbour discovery, then the ingress rules
+//! routed by the host            inet forward    the chain `sent` (egress rules), then `received` (ingress rules)
+//! between ports of the bridge   bridge forward  mark the frame by its bridge ports, which `inet` cannot see
+//!                               inet forward    the chains `sent` and `received`, reached through br_netfilter
 //! multicast to a guest          bridge forward  the ingress rules, without connection tracking
 //! ```
 //!
 //! A policy is a list of rules with the default verdicts. Each policy has one set of chains, however many interfaces
-//! share it. Interfaces with a policy of their own are matched by their addresses, which [`crate::PortRules`] enforce.
-//! A host filters only for its own guests.
+//! share it. Interfaces with a policy of their own are matched by their addresses; the filters in [`crate::PortRules`]
+//! keep these interfaces from using other addresses. A host filters only for its own guests.
 //!
 //! Each chain accepts replies to allowed traffic, then applies the drop, reject and allow rules, in this order, then
 //! the default. Packets in a connection's original direction are checked against the rules one by one, so that a change
@@ -35,7 +36,8 @@ const ALLOWED_MARK: &str = "0x04000000";
 const BRIDGED: u32 = 0x0100_0000;
 const FROM_GUEST: u32 = 0x0200_0000;
 const TO_GUEST: u32 = 0x0400_0000;
-/// The frame may be a flooded copy of a frame for another guest, whose connection a rejection would end.
+/// The packet mark of a frame whose destination is no known interface of this host, so that the bridge may have flooded
+/// it. Such a frame is dropped instead of rejected, because a rejection would end the real receiver's connection.
 const MAYBE_FLOODED: u32 = 0x0800_0000;
 /// Rate limit of each logging rule, so that a packet flood does not flood the log.
 const LOG_RATE_LIMIT: &str = "limit rate 10/second burst 50 packets";
@@ -109,7 +111,7 @@ fn verdict_map(field: &str, entries: impl Iterator<Item = (String, String)>) -> 
 /// The chains of the `inet` table, which filter IP packets.
 fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let bridge = &acls.bridge;
-    // A rejection sends the same reply as a closed port of the target.
+    // A rejection sends the same reply as a closed TCP or UDP port at the packet's destination.
     let reject_rules =
         [format!("{} drop", has_mark(MAYBE_FLOODED)), "meta l4proto tcp reject with tcp reset".into(), "reject".into()];
     let mut chains = vec![chain("refuse", &reject_rules)];
@@ -138,7 +140,8 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     ];
     chains.extend(base_chain("input", "filter hook input priority filter", &input_rules));
     chains.extend(base_chain("output", "filter hook output priority filter", &output_rules));
-    // A packet must pass the lists of its sender and those of its receiver, and `accept` ends a base chain.
+    // A packet must pass the ACLs of both its sender and its receiver. That takes two base chains, because `accept`
+    // ends the evaluation of a base chain.
     chains.extend(base_chain("sent", "filter hook forward priority filter", &sent_chain_rules(acls)));
     chains.extend(base_chain(
         "received",
@@ -219,7 +222,8 @@ fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     if !acls.interfaces.is_empty() {
         let ports = set(acls.interfaces.iter().map(quoted_port));
         for side in ["iifname", "oifname"] {
-            // br_netfilter ignores frames with a VLAN tag, and guests accept the tag 0 without being set up for it.
+            // Drop frames with a VLAN tag, which could bypass the ACLs: br_netfilter ignores them, and guests accept
+            // the tag 0 without any VLAN configuration.
             mark_rules.push(format!("{side} {ports} ether type {{ 8021q, 8021ad }} drop"));
         }
         mark_rules.push(format!("iifname {ports} {}", set_mark(FROM_GUEST)));
@@ -237,7 +241,8 @@ fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let (nics_with_own_policy, nics_with_network_policy): (Vec<&NicAcl>, Vec<&NicAcl>) =
         acls.interfaces.iter().partition(|nic| has_own_policy(acls, nic));
     if !nics_with_own_policy.is_empty() && !nics_with_network_policy.is_empty() {
-        // Interfaces without ACLs of their own have no address filter, and could impersonate one with other rules.
+        // Interfaces without ACLs of their own have no address filter. Keep them from sending with the MAC address of
+        // an interface that has its own policy, because that policy would then apply to their packets.
         let macs = set(nics_with_own_policy.iter().map(|nic| nic.mac));
         let drop_forged_rule =
             format!("iifname {} ether saddr {macs} drop", set(nics_with_network_policy.into_iter().map(quoted_port)));

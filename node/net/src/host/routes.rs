@@ -1,6 +1,7 @@
 //! Routes to additional subnets behind a bridge.
 //!
-//! Routes are recorded before they are added, so that routes that other programs add to the bridge are left alone.
+//! Each route is recorded in a file before it is added, and only recorded routes are ever removed. So the routes that
+//! other programs add to the bridge are left alone.
 
 use ipnet::IpNet;
 

@@ -1,5 +1,5 @@
-//! Builds a CD image of the share that holds the guest agent and its keys, for guests whose kernels cannot mount the
-//! share, such as Red Hat and its derivatives.
+//! Builds a CD image of the `config` share, the host directory from which a VM normally mounts the guest agent and its
+//! keys. The CD is for guests whose kernels cannot mount the share, such as those of Red Hat and its derivatives.
 
 use std::fs::File;
 use std::io;
@@ -10,8 +10,8 @@ use basalt_driver::host::find_program;
 use basalt_runtime::{BoxError, CommandRunner, Invocation, block_in_place};
 
 const PROGRAM: &str = "genisoimage";
-/// Size of the image in bytes, enough for the largest agent. It is constant: a VM that reboots, or migrates from
-/// another host, finds new content in the same drive.
+/// Size of the image in bytes, enough for the largest guest agent. The size must be constant, because a VM keeps the
+/// same drive when it reboots or migrates from another host, although the image is then built again.
 pub const SIZE: u64 = 64 << 20;
 
 /// Checks that the host can make the CD; the error says what to install.

@@ -28,7 +28,7 @@ const RECEIVE_QUEUE: usize = 0;
 const TRANSMIT_QUEUE: usize = 1;
 /// Size of the virtio-net header.
 const HEADER_BYTES: usize = 12;
-/// The largest packet with its header and two VLAN tags.
+/// The virtio-net header, an Ethernet header with two VLAN tags (22 bytes), and the largest IP packet.
 const MAX_FRAME_BYTES: usize = HEADER_BYTES + 22 + 65_535;
 
 /// The host's side of a card.
@@ -50,6 +50,8 @@ impl Tap {
         // The EtherType of RARP, then Ethernet and IPv4 with their address lengths, and the operation "request
         // reverse".
         let request = [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3];
+        // The virtio-net header, the Ethernet destination and source, the request, the sender's MAC and IP address, the
+        // queried MAC address, and zeros for its IP address and for padding.
         let frame = [&[0; HEADER_BYTES][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
         // The write fails while the tap is down.
         let _ = (&self.file).write(&frame);
@@ -61,8 +63,9 @@ pub(crate) struct Net {
     buffer: Vec<u8>,
     /// The flags last set on the tap (`TUN_F_*`).
     offload_flags: u32,
-    /// The MAC address that the driver has read, if it differs from the card's. The guest is then a resumed copy that
-    /// still uses the address of its original, so its link stays down until the driver restarts.
+    /// The MAC address that the guest's driver has read, if it differs from the card's. This happens when a copy of a
+    /// VM resumes from saved memory, and still uses the address of the original VM. Its link then stays down until the
+    /// guest's driver resets the card.
     stale_mac: Option<[u8; 6]>,
 }
 
@@ -90,7 +93,7 @@ impl Net {
                 && let Some(frame) = self.buffer.get_mut(..length)
             {
                 chain.readable.read_exact(frame)?;
-                // The host drops what is invalid, and everything while the tap is down.
+                // A failed write only drops the packet. It fails if the packet is invalid or the tap is down.
                 let _ = (&self.tap.file).write(frame);
             }
             queues.finish(TRANSMIT_QUEUE, &chain)?;
@@ -98,8 +101,8 @@ impl Net {
         Ok(())
     }
 
-    /// Moves packets from the tap to the guest. Returns whether to poll the tap, which is so while the guest has buffer
-    /// space. Otherwise, packets wait in the tap.
+    /// Moves packets from the tap to the guest. Returns whether the tap should be polled for more. It is not polled
+    /// while the guest has no free receive buffers; packets then wait in the tap.
     fn receive(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
         while self.stale_mac.is_none()
             && let Some(mut chain) = queues.pop(RECEIVE_QUEUE)?
@@ -117,7 +120,7 @@ impl Net {
                 queues.put_back(RECEIVE_QUEUE);
                 return Ok(true);
             }
-            // Set `num_buffers`: the packet is in one chain.
+            // Set the header's field `num_buffers` to 1, because the packet is in a single descriptor chain.
             self.buffer[HEADER_BYTES - 2..HEADER_BYTES].copy_from_slice(&1u16.to_le_bytes());
             chain.writable.write_all(&self.buffer[..length])?;
             queues.finish(RECEIVE_QUEUE, &chain)?;
@@ -131,6 +134,7 @@ impl Device for Net {
         // The queue is small because Linux allocates 68 KiB for each descriptor of the receive queue.
         DeviceKind {
             name: "network card",
+            // The VIRTIO device id of a network card, and the PCI class of an Ethernet controller.
             id: 1,
             class: 0x0200,
             queue_count: 2,

@@ -82,11 +82,12 @@ impl PacketSide<'_> {
         }
     }
 
-    /// Matches the network's internal addresses, by address and not by port group. For egress the destination port is
-    /// not known yet, and for ingress the source port may be on another host: a host only has the group members that
-    /// are bound on it.
+    /// Matches the network's internal addresses, including link-local, multicast and broadcast addresses. A match on a
+    /// port group would not work. For egress, the destination's logical port is not known yet. For ingress, the
+    /// source's logical port may be on another host, and a host knows only those ports of a group that are bound on it.
     fn internal_match(&self, family: &str) -> String {
         let is_ipv4 = family == "ip4";
+        // The OVN address set with the network's subnets and the subnets that are routed to its interfaces.
         let set_name = format!("$basalt_net{}_routes_{family}", self.net.number);
         let internal_set =
             self.net.internal_subnets().any(|net| net.addr().is_ipv4() == is_ipv4).then_some(set_name.as_str());
@@ -122,10 +123,10 @@ impl PacketSide<'_> {
         };
         let families: BTreeSet<&str> =
             peering.subnets.iter().map(|net| if net.addr().is_ipv4() { "ip4" } else { "ip6" }).collect();
-        let number = peering.number;
+        let peer_network_number = peering.number;
         families
             .into_iter()
-            .map(|family| format!("{family}.{} == $basalt_net{number}_routes_{family}", self.field))
+            .map(|family| format!("{family}.{} == $basalt_net{peer_network_number}_routes_{family}", self.field))
             .collect()
     }
 }

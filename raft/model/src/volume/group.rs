@@ -1,7 +1,7 @@
 //! Instance groups: an instance, its storage volumes, and the other instances that share one of them.
 //!
-//! A volume is local to its member, so a group can change its member only as a whole. Groups follow from the devices, and are
-//! not stored.
+//! A volume is local to the member that owns it, so a group can move to another member only as a whole. Groups are not
+//! stored: they are computed from the instances' disk devices.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ impl<'a> InstanceGroup<'a> {
         self.instances.len() > 1
     }
 
-    /// Whether the copies of the group's volumes must be taken at the same point in time. ISO images never change.
+    /// Whether the group's volumes must all be copied at the same point in time. This is so if the group has a storage
+    /// volume other than an ISO image, which never changes.
     pub fn needs_atomic_copy(&self) -> bool {
         self.volumes.iter().any(|volume| volume.content != Content::Iso)
     }
@@ -72,7 +73,7 @@ impl ClusterState {
             if volumes.insert(volume.id, volume).is_some() {
                 continue;
             }
-            // An instance that is not placed yet has no data, and will be placed where the volume is.
+            // An instance that is not placed yet is left out: it has no data, and will be placed where the volume is.
             let is_on_volume_owner =
                 |user: &&Instance| user.placement.owner().is_some_and(|(node, _)| node == volume.owner);
             for user in self.instances_using(volume).filter(is_on_volume_owner) {
@@ -85,7 +86,7 @@ impl ClusterState {
         InstanceGroup { instances: instances.into_values().collect(), volumes: volumes.into_values().collect() }
     }
 
-    /// Returns the instances and volumes that the move of an instance commits together, including that instance.
+    /// Returns an instance that is being moved, with the instances and volumes that move together with it.
     pub fn moving_group<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
         let other_instances = instance.pending.instances_moving_along.iter().filter_map(|id| self.instances.get(id));
         let mut instances: Vec<&Instance> = other_instances.chain([instance]).collect();

@@ -2,12 +2,13 @@
 //! calendar periods in UTC.
 //!
 //! ```text
-//!  month   1st ------------------------------------- full
-//!  week     |<--- Mon --------- Mon
-//!  day      |      |<-- Tue      |<-- Tue   Wed -->| (that of its Monday)
-//!  other           |<- 10:00, 11:00
+//!  backup                 its base
+//!  first of a month       none: it is a full backup
+//!  first of a week        the first backup of its month
+//!  first of a day         the first backup of its week, within the same month
+//!  any other              the first backup of its day
 //! ```
-//! Retention keeps the first backup of each period, which is the one that others are based on.
+//! Retention keeps the first backup of each period, because the later backups of that period are based on it.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +20,7 @@ use time::OffsetDateTime;
 use super::manifest::BackupEntry;
 use crate::store::ERROR_SUBJECT;
 
+const MINUTE_MICROS: u64 = 60_000_000;
 const HOUR_SECS: u64 = 3600;
 const DAY_SECS: u64 = 24 * HOUR_SECS;
 
@@ -51,7 +53,7 @@ pub(super) fn candidate_bases<'a>(
 ) -> Vec<&'a BackupEntry> {
     let newest_full = backups.iter().rposition(|backup| backup.base.is_none() && backup.taken_at < backup_time);
     let backups = &backups[newest_full.unwrap_or(backups.len())..];
-    // A store that has damaged one backup may have damaged its bases, too.
+    // If a backup since the newest full backup is damaged, its bases may be damaged too, so a new chain is started.
     if backups.iter().any(|backup| backup.taken_at < backup_time && damaged.contains(&backup.guid)) {
         return Vec::new();
     }
@@ -89,10 +91,10 @@ pub(super) fn chain(backups: &[BackupEntry], guid: Guid) -> Result<Vec<BackupEnt
     Ok(chain)
 }
 
-/// Whether a user has requested a backup. In all releases, the time of a scheduled backup is exactly the start of a
-/// minute.
+/// Whether a backup was requested by a user, and not by a schedule. The time tells them apart: every release of Basalt
+/// gives a scheduled backup a time that is exactly the start of a minute.
 fn is_manual(backup: &BackupEntry) -> bool {
-    !backup.taken_at.0.is_multiple_of(60_000_000)
+    !backup.taken_at.0.is_multiple_of(MINUTE_MICROS)
 }
 
 /// The newest backup, and the first one of each period that is kept.
@@ -116,8 +118,9 @@ pub(super) fn expired_backups<'a>(
     retention: Retention,
     now: Timestamp,
 ) -> Vec<&'a BackupEntry> {
-    // A damaged backup never displaces a good one. Nor does it expire early, because most of its files can still be
-    // read.
+    // Retention is applied twice. Applying it to the intact backups alone ensures that a damaged backup never displaces
+    // an intact one. Applying it to all backups keeps a damaged backup for its normal time, because most of its files
+    // can still be read.
     let intact_backups: Vec<BackupEntry> =
         backups.iter().filter(|backup| !damaged_guids.contains(&backup.guid)).copied().collect();
     let mut retained_guids = &retained_backups(backups, retention) | &retained_backups(&intact_backups, retention);
@@ -150,7 +153,7 @@ mod tests {
         Guid(Uuid::from_u128(number as u128))
     }
 
-    /// Backups made at these times, each with what it builds on.
+    /// Returns backups made at these times, each with its best base.
     fn made(times: impl IntoIterator<Item = Timestamp>) -> Vec<BackupEntry> {
         let mut all: Vec<BackupEntry> = Vec::new();
         for (number, at) in times.into_iter().enumerate() {
@@ -160,7 +163,7 @@ mod tests {
         all
     }
 
-    /// Removes what retention does not keep, and says what is left: the days since that Monday.
+    /// Removes the expired backups, and returns the day of each remaining backup, counted from `MONDAY`.
     fn left(all: &[BackupEntry], keep: Retention) -> Vec<u64> {
         let gone: Vec<BackupEntry> =
             expired_backups(all, &BTreeSet::new(), keep, at(0, 0)).into_iter().copied().collect();
@@ -201,7 +204,7 @@ mod tests {
         let daily = || (0..70).map(|day| at(day, 2));
         let weekly = |weekly| Retention { weekly, ..none };
         for (times, keep, expected) in [
-            // The newest one is always kept, with what it builds on: that of the Monday, and that of the month.
+            // The newest backup is always kept, with its bases: the first backups of its week and of its month.
             (made(daily()), none, vec![60, 63, 69]),
             (made(daily()), Retention { daily: 3, ..none }, vec![60, 63, 67, 68, 69]),
             (made(daily()), weekly(2), vec![31, 56, 60, 63, 69]),
@@ -220,13 +223,14 @@ mod tests {
     #[test]
     fn a_manual_backup_is_kept_for_as_many_days_as_daily_ones() {
         let mut all = made([at(0, 1), at(0, 2), at(0, 3), at(0, 4)]);
+        // A time that is not the start of a minute marks a manual backup.
         all[1].taken_at.0 += 1;
         let gone = |now| expired_backups(&all, &BTreeSet::new(), Retention { daily: 3, ..Retention::default() }, now);
         assert_eq!(gone(at(3, 1)), [&all[2]]);
         assert_eq!(gone(at(3, 2)), [&all[2], &all[1]]);
     }
 
-    /// As it is used: after each backup.
+    /// Applies retention after each backup, as in production, and checks that the number of backups stays bounded.
     #[test]
     fn retention_settles() {
         let keep = Retention { hourly: 0, daily: 7, weekly: 4, monthly: 6 };

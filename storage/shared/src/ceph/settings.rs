@@ -52,7 +52,7 @@ impl Settings {
         })
     }
 
-    /// Returns QEMU's block node for an image, without its name.
+    /// Returns the options of QEMU's block node for the RBD image `image`. They do not include the `node-name`.
     pub(crate) fn block_node(&self, image: &str) -> Value {
         json!({
             "driver": "rbd", "pool": self.osd_pool, "image": image, "user": self.user, "conf": self.config_file,

@@ -12,8 +12,8 @@ use super::{AttributeArgs, DirectoryArgs, RemotePath, write};
 use crate::context::Context;
 use crate::progress;
 
-/// Copies local files. `target.tree` is the instance or volume, and `overrides` has the owner and mode that the user
-/// has set.
+/// Copies local files. `target.tree` is the instance or volume, and `overrides` has the file owner and mode that the
+/// user has set.
 pub(crate) async fn push(
     context: &Context,
     client: &Client,
@@ -56,6 +56,7 @@ async fn is_directory(client: &Client, remote_path: &RemotePath) -> bool {
     read_result.is_ok_and(|file| matches!(file.content, Content::Directory(_)))
 }
 
+/// Returns the directory part of a path in a guest or volume.
 pub(super) fn parent(path: &str) -> &str {
     path.trim_end_matches('/').rsplit_once('/').map_or("/", |(directory, _)| directory)
 }
@@ -83,7 +84,7 @@ async fn push_tree(
     to: &RemotePath,
     overrides: Attributes,
 ) -> Result<()> {
-    // Follow a symlink on the command line, but copy symlinks inside of directories as such.
+    // A symlink that is named on the command line is followed. Symlinks inside directories are copied as symlinks.
     let canonical_path = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
     let mut pending_copies = vec![(canonical_path, to.clone())];
     while let Some((from, to)) = pending_copies.pop() {

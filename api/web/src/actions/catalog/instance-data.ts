@@ -1,4 +1,9 @@
 // Actions that copy or replace an instance's data.
+//
+// In each action, `need` is the required permission ("protect" covers snapshots and backups, "recover" covers
+// rebuilding), `command` returns the equivalent `basalt` arguments (`false` entries are omitted), `done` is the
+// notification after success, `next` is the page to open afterwards, and `example` is the input of a test. In a
+// confirmation, `lost` lists the data that is destroyed, and `typed` makes the user type the instance's name.
 import { Copy, Disc, Download, RotateCcw, Trash2, Upload } from "lucide-react";
 import { actionsOn, flag, href, list, optionsFrom, request, withoutEmptyValues } from "../define.ts";
 import { imageField, imageSource } from "./image-source.ts";

@@ -1,8 +1,13 @@
 // Actions that change the power state of an instance, take a snapshot, or delete the instance.
+//
+// In each action, `need` is the required permission, `applies` says whether the action is shown, `command` returns the
+// equivalent `basalt` arguments (`false` entries are omitted), `done` is the notification after success, and `example`
+// is the input of a test. In a confirmation, `lost` lists the data that is destroyed, and `typed` makes the user type
+// the instance's name.
 import { Camera, OctagonX, Pause, Play, Power, RotateCw, Trash2 } from "lucide-react";
 import { actionsOn, flag, request, type Schema } from "../define.ts";
 
-/** The fields that these actions need. Both an `InstanceRow` and the API's instance object have them. */
+/** The fields that these actions need. The API's instance object and the list's `InstanceRow` both have them. */
 export interface InstanceTarget {
   name: string;
   project: string;
@@ -31,6 +36,7 @@ function stateRequest(
   action: Schema<"InstanceAction">,
   { force = false, stateful = false } = {},
 ) {
+  // A negative timeout waits for the guest's shutdown without a limit.
   return request("put", "/1.0/instances/{name}/state", { name, project }, { action, timeout: -1, force, stateful });
 }
 

@@ -1,4 +1,9 @@
 // Actions for data protection: standby copies, failover, scheduled backups and backup targets.
+//
+// In each action, `need` is the required permission: "inspect" reads and "cluster" changes objects outside projects.
+// `command` returns the equivalent `basalt` arguments, `done` is the notification after success, and `next` is the page
+// to open afterwards. `example` is the input of a test; its `target` is the object that the action is applied to. In a
+// confirmation, `lost` lists the data that is destroyed, and `typed` makes the user type the object's name.
 import { CloudUpload, FlaskConical, History, Plus, ShieldCheck, Trash2 } from "lucide-react";
 import {
   type ApiRequest,
@@ -16,6 +21,7 @@ import {
 export interface ProtectedInstance {
   name: string;
   project: string;
+  /** The configured number of standby copies. */
   wanted_standbys: number;
   failover: boolean;
   backup: { target: string } | null;
@@ -38,8 +44,8 @@ const initialProtection = ({ wanted_standbys, failover, backup }: ProtectedInsta
 type ProtectionInput = ReturnType<typeof initialProtection>;
 
 /**
- * An instance in a shared pool can fail over without standby copies. For other instances, removing the last copy also
- * disables failover.
+ * Whether the form shows the failover option. It does so if standby copies are selected, or if the instance already has
+ * failover without copies, which is possible in a shared pool. Removing the last copy also disables failover.
  */
 const offersFailover = (instance: ProtectedInstance, { copies }: ProtectionInput) =>
   copies !== "0" || (instance.wanted_standbys === 0 && instance.failover);
@@ -63,6 +69,7 @@ function changedKeys(instance: ProtectedInstance, input: ProtectionInput): Recor
 function protectRequest(instance: ProtectedInstance, input: ProtectionInput): ApiRequest {
   const config = changedKeys(instance, input);
   const originalKeys = keysOf(instance, initialProtection(instance));
+  // `revise` is called with the instance as it is just before the request is sent, and returns the body to send.
   const revise: ApiRequest["revise"] = ({ expanded_config: currentConfig = {} }) => {
     const currentKeys: Record<string, string> = {
       "replication.targets": currentConfig["replication.targets"] ?? "0",
@@ -105,6 +112,7 @@ export const protectInstance = actionsOn<ProtectedInstance>()({
       label: "Backup target",
       placeholder: "None, or that of the profiles",
       options: optionsFrom(list("/1.0/backup-targets", {}), ({ name }) => name),
+      // Users without this permission cannot list the backup targets, and get a plain text field.
       optionsNeed: "inspect",
       help: "The target decides when backups are made and how long they are kept; the key backups.schedule overrides the times.",
     },
@@ -148,6 +156,7 @@ const exampleBackup: StoredBackup = {
 };
 const example = {
   target: exampleBackup,
+  // The responses to the `GET` requests that the `basalt` command sends first.
   reads: { "/1.0/backup-targets/nas/backups": [{ ...exampleBackup, type: "container" }] },
 };
 const BACKUP_ROUTE = "/1.0/backup-targets/{name}/backups/{backup}";
@@ -210,7 +219,7 @@ export const deleteBackup = actionsOn<StoredBackup>()({
 
 const USUAL_S3_KEYS: Record<string, string> = { "s3.endpoint": "", "s3.bucket": "", "s3.region": "" };
 
-const targetKeys = ({ driver, path, s3 }: { driver: string; path: string; s3: Record<string, string> }) =>
+const backupTargetConfig = ({ driver, path, s3 }: { driver: string; path: string; s3: Record<string, string> }) =>
   withoutEmptyValues(driver === "dir" ? { path } : s3);
 
 export const createBackupTarget = actionsOn<object>()({
@@ -241,6 +250,7 @@ export const createBackupTarget = actionsOn<object>()({
     driver === "s3" && {
       name: "s3",
       label: "Keys (the credentials go into /etc/basalt/backup/NAME.s3 on all members)",
+      // The kind of object whose configuration keys are valid in this field.
       entity: "backup_target",
     },
   ],
@@ -248,8 +258,9 @@ export const createBackupTarget = actionsOn<object>()({
     request(
       "post",
       "/1.0/backup-targets",
+      // The query parameter `target` names the member that has the directory.
       { target: input.driver === "dir" ? input.member : "" },
-      { name: input.name, driver: input.driver, config: targetKeys(input) },
+      { name: input.name, driver: input.driver, config: backupTargetConfig(input) },
     ),
   command: (_, input) => [
     "backup",
@@ -257,7 +268,7 @@ export const createBackupTarget = actionsOn<object>()({
     "create",
     input.name,
     input.driver,
-    ...keyValueArgs(targetKeys(input)),
+    ...keyValueArgs(backupTargetConfig(input)),
     flag("target", input.driver === "dir" && input.member),
   ],
   done: (_, { name }) => `Created the backup target ${name}`,

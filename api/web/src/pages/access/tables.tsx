@@ -1,4 +1,7 @@
 // The tables of identities, API tokens and logins, for the Access pages and the account page.
+//
+// A table with `fill` takes the remaining height of the page. A column's `grow` is its share of the spare width.
+// Columns with `optional` are hidden if the table is too narrow, the highest number first.
 import { KeyRound, LogIn } from "lucide-react";
 import type { ReactNode } from "react";
 import { ActionButton, ActionMenu, BulkActions } from "../../actions";
@@ -49,9 +52,13 @@ export function Identities(props: Pick<TableProps<Identity>, "rows" | "toolbar" 
   );
 }
 
-/** The API tokens that the current identity manages. With `maker`, only the tokens that this identity has created. */
+/**
+ * The API tokens that the current identity manages. If `maker` names an identity (`METHOD/ID`), only the tokens that it
+ * has created are listed.
+ */
 export function Tokens({ maker }: { maker?: string }) {
   const query = useList("/1.0/auth/identities/bearer", {});
+  // A token that was created through the unix socket records no maker, so a `unix/` identity matches the empty string.
   const data = query.data?.filter((token) => !maker || (token.maker ?? "") === maker.replace(/^unix\/.*/, ""));
   const createButton: ReactNode = <ActionButton action={createToken} target={{}} withCommand={!data?.length} />;
   return (

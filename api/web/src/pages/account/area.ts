@@ -1,4 +1,5 @@
-// Registers the account page and its entry in the account menu.
+// Registers the account page and its entry in the account menu. An `Area` is what one section adds to the console.
+// `extension` is the API extension that the server must have, and `manual` is the page that the help button opens.
 import { UserCog } from "lucide-react";
 import type { Area } from "../../shell";
 

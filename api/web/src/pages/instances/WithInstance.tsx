@@ -9,7 +9,8 @@ export function WithInstance({ children }: { children: (instance: InstanceRow) =
   const name = useParam("name");
   const { project } = useProject();
   const instance = useInstance(project, name);
-  // A new instance may not be in the watch stream yet, so only a direct request can establish that it does not exist.
+  // `useInstance` reads the live table of instances that the server streams. A new instance may not be in that table
+  // yet, so only a direct request can establish that an instance does not exist.
   const { error } = useGet("/1.0/instances/{name}", { name, project }, { enabled: !instance });
   if (instance) return <Fragment key={instance.id}>{children(instance)}</Fragment>;
   return (

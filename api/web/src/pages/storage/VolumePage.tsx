@@ -17,6 +17,10 @@ import { contentsOf, volumeActions } from "./volume";
 
 const VOLUME_ROUTE = "/1.0/storage-pools/{name}/volumes/{kind}/{volume}";
 
+/**
+ * The table of a volume's snapshots, newest first. `fill` gives it the remaining height of the page. A column's `grow`
+ * is its share of the spare width, and a column with `optional` is hidden if the table is too narrow.
+ */
 function Snapshots({ volume }: { volume: VolumeTarget }) {
   const query = useList(`${VOLUME_ROUTE}/snapshots`, volumeParams(volume));
   const data = query.data?.map((row) => ({
@@ -61,6 +65,7 @@ export default function VolumePage() {
   const usage = useGet(`${VOLUME_ROUTE}/state`, params).data?.usage;
   const volume = query.data && { pool, name, project, location, content_type: query.data.content_type };
   const commandArgs = [pool, name, ...(location ? [`--target=${location}`] : [])];
+  // The editor shows the equivalent command, `basalt NOUN set WORDS`. `entity` selects the valid configuration keys.
   const editor = (
     <ObjectEditor
       {...{ source, name, project, words: commandArgs }}
@@ -91,6 +96,7 @@ export default function VolumePage() {
       <Loaded query={query}>
         {({ used_by }) => (
           <Tabs
+            // The URL keeps this search parameter when the user switches tabs.
             keep={{ member: location }}
             tabs={[
               { id: "users", label: "Attached to", count: used_by.length, content: <UsedBy urls={used_by} /> },

@@ -25,6 +25,7 @@ export function TextFile({ source, label, clean = String, children }: TextFilePr
     refetchInterval: false,
     refetchOnWindowFocus: false,
     gcTime: 0,
+    // Excludes this query when the console invalidates its cached queries.
     meta: { once: true },
   });
   const renderContent = (text: string) => {
