@@ -6,15 +6,18 @@
 //!   /instances/<id>            a clone of that snapshot (or empty), with rootfs/ or an ISO image;
 //!                              stamped: basalt:{instance,epoch,owner,ready}
 //!   /instances/<id>/disk       the disk of a virtual machine, or a block volume; without zvols a sparse file in <id>
-//!   /instances/<id>@snap-<snapshot>      a snapshot; basalt:guid names its state if it holds a copy
-//!   /instances/<id>@kept-<...>           with basalt:base: the state of the last backup of a disk, see [`bases`]
+//!   /instances/<id>@snap-<snapshot>      a snapshot; if it was copied from another, basalt:guid identifies its content
+//!   /instances/<id>@kept-<...>           with basalt:base: the content of a disk at its last backup, see [`bases`]
 //!   /branches/<id>.<n>         former content of the volume, from before a restore to a snapshot that was not its
-//!                              newest, with the snapshots taken until then; `.next` is about to become the volume,
-//!                              after a restore or in place of an older volume
-//!   /deleted/<...>             an image or volume that was removed while it had clones; destroyed with the last one
+//!                              newest, with the snapshots taken until then
+//!   /branches/<id>.next        a dataset that is about to replace the volume, for example in a restore
+//!   /deleted/<...>             an image or volume that was removed while it had clones; destroyed with its last clone
 //!   /views/<...>               a clone of a snapshot that is being read, or a volume under construction; destroyed when
 //!                              the pool is opened
 //! ```
+//!
+//! "Stamped" lists the ZFS user properties that Basalt sets on a dataset. `basalt:owner` does not name a member: it
+//! distinguishes a storage volume from the root disk of an instance.
 //!
 //! This driver never copies data. The newest snapshot is restored by `rollback`. Any other snapshot is restored by
 //! making the volume a clone of it. The old dataset is then kept for its snapshots, and is called a branch. A copy of a
@@ -29,22 +32,23 @@
 //! opened.
 //!
 //! The driver uses only commands and options that zfs-fuse 0.7 (2011) also supports. The exceptions are [`zvol`] and
-//! [`native`], which need the kernel module. [`Flavour`] covers the other differences. [`argv`] and [`parse`] do no
-//! I/O.
+//! [`native`], which need the kernel module. [`Flavour`] says which of the two implementations is in use, and covers
+//! their other differences. [`argv`] builds the command lines and [`parse`] reads their output; neither does I/O.
 
 mod argv;
+// Keeps the snapshots against which the next incremental backups are computed.
 mod bases;
 mod branches;
 // Builds a volume from one snapshot after another.
 mod build;
-// The parts of a `zfs send` stream, and where its transfer was interrupted.
+// Describes the parts of a `zfs send` stream, and the point at which its transfer was interrupted.
 mod cut;
 // Detects the host's ZFS implementation, and starts zfs-fuse.
 mod daemon;
 // Updates replicas with the snapshots of another volume.
 mod follow;
 mod images;
-// Finds the changed parts of an object in the output of `zfs send -i`.
+// Finds the changed parts of a ZFS object in the output of `zfs send -i`.
 mod increment;
 mod names;
 // Sends and receives `zfs send` streams.
@@ -89,7 +93,7 @@ pub(crate) async fn open(
     Ok(Store { native_streams: native, ..Store::new(driver) })
 }
 
-/// A pool on ZFS. The module documentation describes the layout. Clones share the same state.
+/// A pool on ZFS. The module documentation describes the layout. All clones of a `ZfsStore` value share one state.
 #[derive(Debug, Clone)]
 pub(crate) struct ZfsStore {
     zfs: Zfs,
@@ -102,7 +106,7 @@ pub(crate) struct ZfsStore {
     exchange_lock: Arc<Mutex<()>>,
     /// Temporary clones that are not read any more and can be destroyed.
     released_views: Arc<parking_lot::Mutex<Vec<Dataset>>>,
-    /// Only one image is unpacked at a time; others can be cloned meanwhile.
+    /// Held while an image is unpacked, so that only one is unpacked at a time. Other images can be cloned meanwhile.
     unpack_lock: Arc<Mutex<()>>,
     /// True while the pool is known to have no backup bases (snapshots kept for incremental backups), which saves
     /// listing its snapshots.

@@ -61,7 +61,8 @@ pub struct Log {
     pub(crate) tasks: Arc<TaskContext>,
     pub(crate) directory: PathBuf,
     pub(crate) scan_permits: Arc<Semaphore>,
-    /// Requests and ends of operations that wait for their counterpart.
+    /// The record of an operation's end is joined with the record of the request that started the operation. Either can
+    /// arrive first, and waits here for the other.
     unpaired_operations: Mutex<Operations>,
     /// Counts repeated refusals, for summary records.
     refusals: Mutex<Refusals>,
@@ -88,20 +89,21 @@ impl Log {
         });
         let (health, health_receiver) = watch::channel(LogHealth::default());
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
-        // `false` subscribes only to the events of this member.
+        // With the argument `false`, `subscribe` delivers only the events of this member.
         tasks.spawner.spawn("audit events", record_events(log.clone(), tasks.events.subscribe(false)));
         tasks.spawner.spawn("audit traces", record_traces(log.clone(), tasks.events.subscribe_to_audit_traces()));
         tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), health_receiver));
         log
     }
 
-    /// Records a request or a login. Repeated refusals are summed.
+    /// Records a request or a login. `is_trusted` says whether the caller is a trusted client. Repeated refusals are
+    /// counted in a summary record instead of being recorded individually.
     pub fn record_request(&self, record: Record, is_trusted: bool) {
         let individual_record = self.refusals.lock().add(record, is_trusted);
         individual_record.into_iter().for_each(|record| self.append(record));
     }
 
-    /// Attributes an operation to the request that started it, if it runs on this member.
+    /// Attributes an operation to the request that started it, if the operation runs on this member.
     pub fn track_operation(&self, request: &Record) {
         if request.operation.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some()) {
             let end_record = self.unpaired_operations.lock().add_request(request.clone());
@@ -109,8 +111,8 @@ impl Log {
         }
     }
 
-    /// Counts a request against the rate limit of `tenant`, which is a project or an identity, and returns when the
-    /// request may run.
+    /// Counts a request against the rate limit of `tenant`, which is a project or an identity. The result says whether
+    /// and when the request may run; this call does not wait.
     pub fn admit(&self, tenant: &str) -> Admission {
         self.rate_limiter.lock().admit(tenant, std::time::Instant::now())
     }
@@ -150,7 +152,8 @@ impl Log {
             }
             let raft_status = self.tasks.cluster.raft_status();
             if !raft_status.is_view_stale {
-                // Every member tracks the traffic limits, so that a new leader does not record them again.
+                // Only the leader records that a project has exceeded its traffic limit. But every member tracks these
+                // projects, so that a new leader does not record the same excess again.
                 let quota_records = traffic.newly_exceeded(&self.tasks.view());
                 if raft_status.leader == Some(raft_status.local_id) {
                     due_records.extend(quota_records);
@@ -167,7 +170,8 @@ impl Log {
         self.close().await;
     }
 
-    /// Writes all records that are still in memory. Call it again after requests that outlast the shutdown signal.
+    /// Writes all records that are still in memory. The log calls this at the shutdown signal. Call it again once the
+    /// requests that were still running at that signal have finished.
     pub async fn close(self: &Arc<Self>) {
         let mut due_records = self.unpaired_operations.lock().take_all();
         due_records.extend(self.refusals.lock().take_summaries());
@@ -198,7 +202,10 @@ impl Log {
         let is_state_current = view.is_initialised()
             && !raft_status.is_view_stale
             && raft_status.applied_index.0 >= raft_status.last_log_index;
+        // A size limit from an outdated state must not cause records to be deleted, so the writer is told whether the
+        // state is current.
         writer.set_size_limit(keys::cluster::AUDIT_SIZE.of(&view.config), is_state_current)?;
+        // First write the records that remain from a failed write.
         writer.write()?;
         let Queue { records, lost_count } = std::mem::take(&mut *self.queue.lock());
         writer.unwritten_records = records;
@@ -234,7 +241,7 @@ async fn record_events(log: Arc<Log>, mut receiver: Receiver<Arc<SerializedEvent
     }
 }
 
-/// Records the side effects of requests on objects other than the one in the request path.
+/// Records audit traces. A trace describes a side effect of a request on an object other than the one in its URL.
 async fn record_traces(log: Arc<Log>, mut receiver: Receiver<Arc<AuditTrace>>) {
     loop {
         match receiver.recv().await {

@@ -39,18 +39,19 @@ impl Client {
         self.submit_and_wait(Method::DELETE, migrations_path().segment(instance), None::<&()>).await
     }
 
-    /// What [`Client::move_instance`] would do.
+    /// Returns what [`Client::move_instance`] would do. The API uses the request type `Rename` for moves too.
     pub async fn plan_move(&self, name: &str, request: &Rename) -> Result<Plan> {
         let call = self.new_call(Method::POST, Path::of_collection("instances").segment(name).segment("plan"));
         self.send(call.json(encode_json(request)?)).await?.metadata()
     }
 
-    /// What an evacuation of a member would do to each of its instances.
+    /// Returns what an evacuation of a member would do to each of its instances. `mode` selects how they are evacuated,
+    /// as in the Incus API.
     pub async fn plan_evacuation(&self, member: &str, mode: &str) -> Result<Vec<Plan>> {
         self.plan_action(member, "evacuate", mode).await
     }
 
-    /// What a restore would do to each instance that an evacuation has moved away from a member, or stopped.
+    /// Returns what restoring an evacuated member would do to each instance that the evacuation has moved or stopped.
     pub async fn plan_restore(&self, member: &str) -> Result<Vec<Plan>> {
         self.plan_action(member, "restore", "").await
     }
@@ -60,6 +61,7 @@ impl Client {
         self.plan_action(member, "fence", "").await
     }
 
+    /// Returns what an action on a member would do to each instance. `mode` is empty except for an evacuation.
     async fn plan_action(&self, member: &str, action: &str, mode: &str) -> Result<Vec<Plan>> {
         let call = self.new_call(Method::POST, Path::of_collection("cluster/members").segment(member).segment("plan"));
         let request = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan: None };
@@ -71,7 +73,8 @@ impl Client {
         self.get(rebalance_path()).await
     }
 
-    /// Starts to move running instances from the most loaded members to others. With a `plan`, makes exactly its moves.
+    /// Starts to move running instances from the most loaded members to others. If a `plan` is given, exactly the moves
+    /// in that plan are made.
     pub async fn rebalance(&self, plan: Option<Vec<Plan>>) -> Result<Operation> {
         self.start_operation(Method::POST, rebalance_path(), Some(&RebalancePost { plan })).await
     }

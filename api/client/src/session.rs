@@ -6,8 +6,9 @@
 //!  pipes      local in ──> 0     1 ──> local out     2 ──> local err
 //! ```
 //!
-//! The program has ended when each output has sent an empty text frame and the operation is final. Dropping a session
-//! closes the sockets, and the member then kills the program.
+//! `0`, `1`, `2` and `control` are the names of the websockets. The program has ended when each output has sent an
+//! empty text frame and the operation has finished. Dropping a session closes the sockets, and the member then kills
+//! the program.
 
 use std::future::pending;
 
@@ -68,8 +69,8 @@ impl Session {
         &self.operation
     }
 
-    /// Copies the streams until the program exits, and returns its final operation. A terminal has no separate stderr.
-    /// `control_messages` delivers signals and terminal size changes.
+    /// Copies the streams until the program exits, and returns the finished operation. A terminal has no separate
+    /// stderr. `control_messages` delivers signals and terminal size changes.
     pub async fn run<I, O, E>(
         self,
         input: I,
@@ -128,7 +129,7 @@ async fn run_until_end(
         match outputs.await {
             Ok(()) => completion.await,
             // If the program failed, report its result, which may explain the lost connection. If it succeeded, report
-            // the lost connection, or a script would accept truncated output.
+            // the lost connection, because a script would otherwise accept truncated output.
             Err(transport_error @ Error::Transport { .. }) => {
                 let operation = completion.await?;
                 let exit_code = operation.metadata.as_ref().and_then(|metadata| metadata.get("return"));
@@ -163,6 +164,7 @@ async fn run_until_end(
 /// Returns why a socket could not be opened: the operation's own error, if the member refused the socket because the
 /// operation has failed meanwhile.
 async fn explain_attach_error(client: &Client, operation: &Operation, error: Error) -> Error {
+    // An error without an HTTP status code is not a refusal by the member.
     if error.code().is_none() {
         return error;
     }

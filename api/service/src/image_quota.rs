@@ -1,5 +1,5 @@
-//! Refuses an image that exceeds its project's quota early, before it takes the space. The state machine makes the
-//! final decision.
+//! An early check that refuses an image that exceeds its project's quota, before the image has taken up the space. The
+//! replicated state machine checks the quota again when the image is added, and makes the final decision.
 
 use basalt_model::quota::{self, Resource};
 use basalt_model::{ClusterState, ProjectName};
@@ -23,7 +23,7 @@ impl ImageQuota {
         ImageQuota { project: project.clone(), tightest_limit, counted_bytes: 0 }
     }
 
-    /// Counts more bytes of the image.
+    /// Adds `bytes` to the size of the image so far, and checks the total against the quota.
     ///
     /// # Errors
     /// The image exceeds a limit, which the error names.

@@ -56,15 +56,17 @@ pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Profile> {
 pub async fn get(call: Call, name: String) -> ObjectResult<wire::Profile> {
     let profile = find(&call, &name)?;
     let wire_profile = to_wire(&call, &profile);
-    // A hash of secrets would let a viewer test guesses.
+    // The ETag covers only the configuration that the caller sees. If it covered the blanked secrets, the caller could
+    // check guesses of their values against it.
     let tag = compute_etag(&Profile { config: wire_profile.config.clone(), ..profile });
     outcome::with_etag(wire_profile, &tag)
 }
 
-/// Checks the configuration that a profile gets. Volatile keys belong to single instances; those that an earlier release
-/// has stored may stay.
+/// Checks the new configuration of a profile. No `volatile.*` key may be set, because those keys belong to individual
+/// instances. Volatile keys that an earlier release has stored in the profile may stay.
 fn validate_config(call: &Call, current_config: &Map, requested_config: Map) -> Result<Map, Error> {
-    spec::check_volatile_unchanged(current_config, &requested_config, |_| false)?;
+    let may_set = |_key: &str| false;
+    spec::check_volatile_unchanged(current_config, &requested_config, may_set)?;
     spec::validate_config(&call.view, spec::ConfigInput::replacing(current_config, requested_config))
 }
 
@@ -109,6 +111,8 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 async fn update(call: &Call, current_profile: &Profile, requested_profile: Profile) -> Outcome {
     call.check_etag(|| compute_etag(current_profile))?;
     let devices = spec::validate_edited_devices(&call.view, requested_profile.devices, &current_profile.devices)?;
+    // Refuse devices that clash with other devices of the instances that use the profile. The closure selects the
+    // projects whose instances the error may name.
     spec::check_profile_users(&call.view, current_profile, &devices, |project| call.caller.is_allowed_in(project))?;
     let config = validate_config(call, &current_profile.config, requested_profile.config)?;
     let new_profile = Profile { config: config.clone(), devices: devices.clone(), ..current_profile.clone() };
@@ -148,6 +152,7 @@ async fn update(call: &Call, current_profile: &Profile, requested_profile: Profi
     } else {
         PendingMembers::default()
     };
+    // The response warns of the members on which the change has not taken effect yet.
     pending_members.add_warning(outcome::done())
 }
 

@@ -1,4 +1,8 @@
 //! Routes for images.
+//!
+//! `Access` says which clients reach a route. A restricted client is limited to certain projects, and
+//! `Access::Projects` admits all trusted clients, including restricted ones. `Need::Guest` is the right to read the
+//! data of guests, which includes exports.
 
 pub(crate) mod alias;
 pub(crate) mod export;
@@ -13,7 +17,8 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    /// Callers whose project has its own images, rather than sharing those of the default project.
+    /// Admits unrestricted clients, and restricted clients whose project has its own images instead of sharing those of
+    /// the default project.
     const MAY_MODIFY_IMAGES: Access = Access::ProjectWithOwn(ProjectFeature::Images);
     const OBJECT_PATH: &str = "/1.0/images/{fingerprint}";
     vec![
@@ -49,7 +54,8 @@ pub(crate) fn routes() -> Vec<Route> {
             "Updates an image from its source.",
         )
         .starts_operation(),
-        // Restricted clients may pass on the public and cached images of the default project, if their project uses them.
+        // This route does not require `MAY_MODIFY_IMAGES`: a restricted client whose project shares the images of the
+        // default project may create download secrets for the public and cached images among them.
         Route::post(
             "/1.0/images/{fingerprint}/secret",
             Access::Projects,
@@ -77,7 +83,8 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list_remote(call: HttpCall) -> Reply {
-    // A caller without the right in this project is refused before its parameters are checked.
+    // `project` refuses a caller that lacks the route's right in the requested project. This check comes before that of
+    // the parameters.
     call.project()?;
     let server = call.query("server").ok_or_else(|| Error::invalid("server", "is missing"))?;
     reply::sync(catalog::list(&call, server).await?)

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Map, instance, pool, volume};
 
-/// Maximum number of snapshots in a file. A cluster could not store the records of more.
+/// Maximum number of snapshots in a file. The records of more snapshots would be too large for the cluster's state.
 const MAX_SNAPSHOTS: usize = 4096;
-/// Maximum total size of the configurations that are duplicated for snapshots that the index names but does not
-/// describe.
+/// A snapshot that the index names but does not describe gets a copy of the instance's or volume's configuration. This
+/// is the maximum total size of those copies.
 const MAX_DUPLICATED_BYTES: usize = 16 << 20;
 /// Estimated size of a configuration entry in bytes, in addition to its text.
 const ENTRY_OVERHEAD: usize = 64;
@@ -37,14 +37,16 @@ pub struct Index {
     /// The storage volumes that were saved with the instance. Each has its own backup or file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<AttachedVolume>,
-    /// Only in the file of a storage volume that was exported with an instance: its `id` among the instance's `volumes`.
+    /// Set only in the file of a storage volume that was exported with an instance. It equals the `id` of the volume's
+    /// entry in `volumes` of the instance's index.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub backup_id: String,
-    /// Only in a backup target: when the project was created. It distinguishes projects that have had the same name.
+    /// The time at which the project was created, which distinguishes projects that have had the same name. Set only
+    /// for backups in a backup target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project_created_at: Option<String>,
-    /// The names of the snapshots whose root disk came from a profile, and `""` if the instance's own root disk did.
-    /// `config` always lists the root disk as a local device.
+    /// The names of the snapshots whose root disk came from a profile. The name `""` stands for the instance itself.
+    /// This list is needed because `config` always shows the root disk as a local device.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inherited_roots: Vec<String>,
     /// Identifies the storage volumes that the instance and its snapshots referred to. Earlier releases omit it.
@@ -122,7 +124,7 @@ fn estimated_size(config: &Map) -> usize {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// The instance, also if it is a virtual machine.
+    /// The instance. The field has this name even if the instance is a virtual machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container: Option<instance::Instance>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

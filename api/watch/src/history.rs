@@ -1,8 +1,10 @@
-//! Past resource usage of instances, members and pools. Each member keeps that of its own objects, outside the Raft log.
+//! The history of the resource usage of instances, members and pools. Each member keeps the history of itself and of
+//! its own instances and pools, outside the Raft log.
 //!
 //! ```text
 //!   recorder --every 10 s--> store: one hour in memory --every 5 min--> archive: 2 days, 35 days, 400 days
 //! ```
+//! The archive is on disk. Its three periods have one sample per 5 minutes, per hour and per day, respectively.
 
 mod archive;
 mod recorder;
@@ -21,7 +23,7 @@ pub use recorder::{PreviousOwners, Recorder};
 use store::Object;
 pub use store::Store;
 
-/// The time that a request covers. It ends now.
+/// The period that a request for history covers. The period ends at the current time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Range {
     #[default]
@@ -56,7 +58,7 @@ pub async fn of_member(call: &Call, store: &Arc<Store>, name: &str, range: Range
     read(store, Object::Member, range).await
 }
 
-/// Returns the history of a pool on the member that the request names, or else on this one.
+/// Returns the history of a pool on the member that the request's `target` parameter names, or else on this member.
 pub async fn of_pool(call: &Call, store: &Arc<Store>, name: &str, range: Range) -> Result<History, Error> {
     let pool = call.find_pool(name)?;
     call.forward_to_target()?;
@@ -69,10 +71,11 @@ async fn read(store: &Arc<Store>, object: Object, range: Range) -> Result<Histor
 }
 
 fn now_secs() -> u64 {
-    clock::now().0 / 1_000_000
+    const MICROS_PER_SECOND: u64 = 1_000_000;
+    clock::now().0 / MICROS_PER_SECOND
 }
 
-/// Uses the store on a thread that may wait for the disk.
+/// Runs `work` on a blocking thread, because the store does disk I/O.
 async fn run_blocking<T: Send + 'static>(
     store: &Arc<Store>,
     work: impl FnOnce(&Store) -> T + Send + 'static,

@@ -34,12 +34,13 @@ impl Controller for InstanceMoves {
         for command in move_commands(view, &*self.heartbeats, &mut self.wait_start_times, Instant::now()) {
             match self.cluster.propose(Command::Instance(command)).await {
                 Ok(_) => {}
-                // Lost a race: the next pass sees the current state.
+                // The state has changed since `view` was taken. The next pass decides again from the current state.
                 Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "move decision rejected"),
                 Err(error) => tracing::warn!(%error, "cannot propose a move decision; trying again"),
             }
         }
-        // A heartbeat does not change the state.
+        // Run again at the next state change, or after this timeout. A waiting move needs a short timeout, because it
+        // waits for a heartbeat of its target, and heartbeats do not change the replicated state.
         Wake::on_change(Duration::from_millis(if self.wait_start_times.is_empty() { 2000 } else { 200 }))
     }
 
@@ -60,14 +61,15 @@ fn move_commands(
         wait_start_times.insert((id, epoch), wait_started_at);
         now.duration_since(wait_started_at) < TARGET_TIMEOUT
     };
-    // Only instances that have no owner, are moving or are being evacuated.
+    // `needing_controller` yields only the instances that have no owner, are moving or are being evacuated.
     view.instances
         .needing_controller()
         .filter_map(|instance| next_move_command(view, liveness, instance, &mut may_wait))
         .collect()
 }
 
-/// Returns the decision that a move needs now.
+/// Returns the command that an instance's move needs now, if any: the choice of its target, or its abort. `may_wait`
+/// says whether the move may still wait for a target to become available.
 fn next_move_command(
     view: &StateView,
     liveness: &dyn Liveness,
@@ -83,8 +85,8 @@ fn next_move_command(
             Err(why) if why.is_transient() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
-        // The target may have received everything already. Its report then arrives after the abort, and it deletes its
-        // copy.
+        // The offline target may have received all data already. In that case its report arrives after the abort, and
+        // the target deletes its copy.
         Some(node) if !view.is_online(node) => {
             let name = view.members.get(&node).map(|m| m.name.to_string()).unwrap_or_default();
             let reason = format!("target member {name} is offline").into();
@@ -98,7 +100,8 @@ fn next_move_command(
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
         // The source is offline, and it is fenced or its lease guard terminates the guest. Abort the move so that
-        // another member can take over the instance: see `failover`.
+        // another member can take over the instance by failover. A move continues if the VM's state is already on the
+        // target (`Sent`), or if the move is itself a failover (`Lost`).
         Some(_)
             if (instance.is_lease_guarded() || view.is_fenced(current_move.from))
                 && !matches!(current_move.stage(), Some(LiveStage::Sent | LiveStage::Lost))

@@ -1,7 +1,7 @@
 //! Resolves symbolic links, such as `/var/run`, in a guest's paths.
 //!
-//! LXC refuses a mount point whose path contains a link. For a link with an absolute target, it even looks for the
-//! directory on the host.
+//! LXC refuses a mount point whose path contains a link. If the link has an absolute target, LXC even looks for that
+//! target on the host instead of in the guest. So paths are resolved before they are given to LXC.
 
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
@@ -14,8 +14,8 @@ const MAX_LINKS: usize = 40;
 /// Directories that are mounted at runtime, so their content is not on the root disk.
 const RUNTIME_MOUNT_POINTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// Follows the links in an absolute path of a guest with this root, as the guest would. Components that do not exist
-/// are kept, and a path with too many links is returned unchanged.
+/// Follows the links in `path`, an absolute path in a guest, as the guest would. `root` is the guest's root directory
+/// on the host. Components that do not exist are kept, and a path with too many links is returned unchanged.
 pub(crate) fn resolve_in_root(root: &Path, path: &Path) -> PathBuf {
     let mut resolved_path = PathBuf::from("/");
     let mut remaining_parts = reversed_components(path);

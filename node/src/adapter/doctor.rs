@@ -35,7 +35,8 @@ impl NodeDoctor {
         NodeDoctor { state_dir, networks: networks.clone(), backup_targets: backup_targets.clone() }
     }
 
-    /// Returns the problems that block guests from their networks; `None` before the networks are set up.
+    /// Returns the problems that block guests from their networks; `None` before the networks are set up. `DEADLINE` is
+    /// the time limit for each check that can hang.
     async fn check_blocked_networks(&self) -> Option<Vec<Finding>> {
         let Ok(blocked_networks) = timeout(DEADLINE, self.networks.find_blocked_networks()).await else {
             let problem = "the firewall has too many rules to check now";
@@ -58,7 +59,8 @@ impl NodeDoctor {
         Some(blocked_networks?.into_iter().map(to_finding).collect())
     }
 
-    /// Sends a packet through the tunnel to each other member.
+    /// Sends a test packet to each other member through the network tunnel between the two hosts, and reports the
+    /// members that do not answer.
     async fn check_tunnels(&self, view: &StateView) -> Option<Finding> {
         let local_member = self.backup_targets.cluster.raft_status().local_id;
         let unreachable_members = match self.networks.unreachable_members(view, local_member).await {
@@ -82,7 +84,8 @@ impl NodeDoctor {
         let mut findings = Vec::new();
         for target in view.backup_targets.values() {
             let Err(error) = self.backup_targets.check_files(target).await else { continue };
-            // Warn even if no instance here uses the target, because instances may move here.
+            // `backup_sources` lists what this member backs up to the backup target. Warn even if that list is empty,
+            // because instances may move here.
             let severity = if view.backup_sources(local_member, &target.name).is_empty() { WARNING } else { ERROR };
             let problem = format!("backups to {} cannot be made here: {}", target.name, error_chain(&error));
             let remedy = format!(
@@ -106,7 +109,7 @@ impl Doctor for NodeDoctor {
             timeout(DEADLINE, self.check_backup_keys(view))
         );
         if let Some(findings) = blocked_network_findings {
-            // Records that this check has run. Its findings are among those that are added next.
+            // Record that the firewall check has run. Its findings are part of `findings`, which the next line adds.
             checkup.add("firewall", []);
             checkup.add(NETWORKS_CHECK, findings.into_iter().chain(tunnel_finding));
         }
@@ -117,7 +120,7 @@ impl Doctor for NodeDoctor {
         checkup
     }
 
-    /// Connects to the two addresses of another member, and returns the result.
+    /// Tests whether this host can connect to the cluster address and the API address of another member.
     async fn probe_link(&self, cluster_address: &str, api_address: &str) -> Link {
         crate::host_checks::probe_link(cluster_address, api_address).await
     }
@@ -127,19 +130,19 @@ impl Doctor for NodeDoctor {
     }
 }
 
-/// Runs the checks that need no agent.
+/// Runs the checks that need no running agent. `is_member` says whether this host belongs to a cluster.
 pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: bool) -> Checkup {
     let host = Host { root: "/".into(), state_dir: state_dir.to_owned(), facts, is_member };
-    let (mut checkup, spare_result) = tokio::join!(
+    let (mut checkup, free_space_result) = tokio::join!(
         crate::host_checks::examine(host, &HostRunner),
         timeout(DEADLINE, reserve::bytes_above_reserve(state_dir))
     );
-    let (severity, condition) = match spare_result {
+    let (severity, condition) = match free_space_result {
         Ok(Ok(0)) => (ERROR, "is full, except for its reserve at most"),
         Ok(Ok(spare_bytes)) if spare_bytes < LOW_SPACE_THRESHOLD => {
             (WARNING, "has less than 1GiB free beyond its reserve")
         }
-        // The directory does not exist before the first start.
+        // There is enough space, or it cannot be measured: the directory does not exist before the agent's first start.
         Ok(_) => return checkup,
         Err(_) => (ERROR, "does not respond"),
     };

@@ -1,6 +1,7 @@
-//! Reports the progress of volume transfers to other members. It is requested for users who wait on a member other than
-//! the receiver, and by the target of a VM's migration, because the source copies the changes. A round is one precopy
-//! pass, which sends the data that has changed since the previous pass.
+//! Lets members ask each other for the progress of volume transfers. A member asks when a user waits there for a
+//! transfer that another member receives. The target of a VM's migration also asks the source, because it is the source
+//! that copies the changes. A round is one iteration of the precopy, which sends the data that has changed since the
+//! previous round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use super::client::PeerClient;
 
 /// Time limit for an answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for an answer about rounds. It is longer, so that the final count of a busy member is not missed.
+/// Time limit for an answer about rounds. It is longer, so that even a busy member can report its final number of
+/// rounds.
 const ROUNDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Volumes, each with bytes done, bytes in total, and milliseconds since the start, as sent between members.
@@ -30,7 +32,7 @@ fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Serves the transfers to this member.
+/// Returns the routes on which other members read the progress of this member's transfers.
 pub fn routes(pools: Arc<Pools>) -> Router {
     async fn serve_transfers(State(pools): State<Arc<Pools>>) -> Json<TransferReports> {
         let to_report =
@@ -55,7 +57,7 @@ pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -
     Some(Rounds { count, last_duration: Duration::from_millis(last_duration_ms) })
 }
 
-/// Looks for transfers on all members.
+/// Looks up the progress of a transfer on any member: locally in `pools`, or by a request through `peers`.
 #[derive(Debug)]
 pub struct PeerTransfers {
     pub pools: Arc<Pools>,

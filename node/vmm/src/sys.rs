@@ -24,15 +24,19 @@ fn check_errno(result: c_int) -> io::Result<c_int> {
 /// Ends the process, and with it the guest.
 pub(crate) fn exit_with_error(reason: impl Display) -> ! {
     let _ = io::stderr().write_all(format!("{reason}\n").as_bytes());
-    // SAFETY: it only ends the process. Handlers of `exit` would run under the seccomp filter of any thread.
+    // `exit` is avoided because its handlers would run on the calling thread, whose seccomp filter may forbid their
+    // system calls.
+    // SAFETY: `_exit` only ends the process.
     unsafe { libc::_exit(1) }
 }
 
-/// Takes descriptor 3. Call this once, before anything is opened.
+/// Takes ownership of descriptor 3, the listening socket that the parent process has passed. Call this once, before any
+/// file is opened.
 pub(crate) fn inherited_listener() -> io::Result<UnixListener> {
-    // SAFETY: it only asks whether the descriptor is open.
+    // SAFETY: `F_GETFD` only tests whether the descriptor is open.
     check_errno(unsafe { libc::fcntl(3, libc::F_GETFD) })?;
-    // SAFETY: it is open, and as nothing was opened yet, it was inherited and has no other owner.
+    // SAFETY: the descriptor is open. This process has opened nothing yet, so the descriptor was inherited and no other
+    // value owns it.
     let listener = unsafe { UnixListener::from_raw_fd(3) };
     listener.local_addr().map(|_| listener)
 }
@@ -50,20 +54,21 @@ pub(crate) fn tune_allocator() {
 /// Handles `SIGSYS`: names the system call that seccomp has refused, and ends the process.
 pub(crate) extern "C" fn refused(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel passes a whole siginfo_t, in which `si_syscall` follows three ints, padding and a pointer.
+    // These fields take the space of six ints.
     let number = unsafe { info.cast::<c_int>().add(6).read() };
-    // A handler must not allocate.
+    // A signal handler must not allocate memory, so the message is formatted on the stack.
     let mut line = io::Cursor::new([0; 80]);
     let _ = writeln!(line, "the monitor made system call {number}, which its thread may not make");
-    // SAFETY: the cursor has written that many bytes of its array.
-    unsafe { libc::write(2, line.get_ref().as_ptr().cast(), line.position() as usize) };
-    // SAFETY: it only ends the process.
+    // SAFETY: the cursor's array contains at least `line.position()` bytes.
+    unsafe { libc::write(libc::STDERR_FILENO, line.get_ref().as_ptr().cast(), line.position() as usize) };
+    // SAFETY: `_exit` only ends the process.
     unsafe { libc::_exit(1) }
 }
 
-/// Empties the bounding set: no program could give this process a capability again.
+/// Empties the capability bounding set, so that executing a program cannot give this process a capability again.
 pub(crate) fn drop_bounding_set() -> io::Result<()> {
     for capability in 0..64 {
-        // SAFETY: this option takes only numbers.
+        // SAFETY: `PR_CAPBSET_DROP` takes only integers, and no pointers.
         match check_errno(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong, 0, 0, 0) }) {
             // The kernel has no further capabilities.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
@@ -92,14 +97,14 @@ pub(crate) fn open_tap(name: &str, header_bytes: c_int) -> io::Result<File> {
 
 /// Sets the features that a tap's reader accepts (`TUN_F_*`).
 pub(crate) fn set_offloads(tap: &File, offloads: u32) -> io::Result<()> {
-    // SAFETY: this request takes a number.
+    // SAFETY: `TUNSETOFFLOAD` takes an integer, and no pointer.
     check_errno(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(offloads)) }).map(drop)
 }
 
 /// Discards a range of a block device.
 pub(crate) fn discard_blocks(device: BorrowedFd<'_>, offset: u64, length: u64) -> nix::Result<()> {
     let range = [offset, length];
-    // SAFETY: for BLKDISCARD, the kernel reads two 64-bit numbers.
+    // SAFETY: the request code is BLKDISCARD, for which the kernel reads two 64-bit numbers.
     let result = unsafe { libc::ioctl(device.as_raw_fd(), nix::request_code_none!(0x12, 119), range.as_ptr()) };
     nix::errno::Errno::result(result).map(drop)
 }
@@ -109,17 +114,18 @@ pub(crate) fn poll(descriptors: &[(RawFd, i16)], timeout: Option<Duration>) -> b
     let mut poll_fds: Vec<libc::pollfd> =
         descriptors.iter().map(|&(fd, events)| libc::pollfd { fd, events, revents: 0 }).collect();
     let millis = timeout.map_or(-1, |limit| c_int::try_from(limit.as_micros().div_ceil(1000)).unwrap_or(c_int::MAX));
-    // SAFETY: the kernel reads and writes that many entries.
+    // SAFETY: the kernel reads and writes `poll_fds.len()` entries.
     unsafe { libc::poll(poll_fds.as_mut_ptr(), poll_fds.len() as libc::nfds_t, millis) > 0 }
 }
 
-/// Fills the start of a buffer with random bytes. Returns how many.
+/// Fills the start of a buffer with random bytes. Returns the number of bytes filled, which is 0 after an error.
 pub(crate) fn fill_random(buffer: &mut [u8]) -> usize {
-    // SAFETY: the kernel writes at most that many bytes.
+    // SAFETY: the kernel writes at most `buffer.len()` bytes.
     usize::try_from(unsafe { libc::getrandom(buffer.as_mut_ptr().cast(), buffer.len(), 0) }).unwrap_or(0)
 }
 
-/// Gives KVM the memory of a guest, one slot for each region, or changes whether it logs the pages that are written.
+/// Registers the guest's memory with KVM, in one slot for each region. Call it again to change whether KVM logs the
+/// pages that the guest writes.
 pub(crate) fn register_guest_memory(vm: &VmFd, memory: &'static Memory, logs_dirty_pages: bool) -> io::Result<()> {
     for (slot, region) in (0..).zip(memory.iter()) {
         let region = kvm_userspace_memory_region {
@@ -141,7 +147,7 @@ fn host_address(memory: &Memory, address: u64, length: usize) -> io::Result<*mut
     Ok(slice.ptr_guard_mut().as_ptr().cast())
 }
 
-/// Replaces whole pages of the guest's memory by a private mapping of a file, which is read as they are used.
+/// Replaces whole pages of the guest's memory by a private mapping of a file. Each page is read on first access.
 pub(crate) fn map_file(
     memory: &Memory,
     address: u64,
@@ -152,7 +158,7 @@ pub(crate) fn map_file(
     let host_pointer = host_address(memory, address, length)?;
     let protection = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
-    // SAFETY: the range belongs to the guest, so nothing refers to its content, and it stays readable and writable.
+    // SAFETY: the range is guest memory, to which no Rust reference exists, and it stays readable and writable.
     let mapping =
         unsafe { libc::mmap(host_pointer, length, protection, flags, file.as_raw_fd(), offset.cast_signed()) };
     if mapping == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -161,11 +167,13 @@ pub(crate) fn map_file(
 /// Gives whole pages of the guest's memory back to the host. They lose their content.
 pub(crate) fn discard_guest_pages(memory: &Memory, address: u64, length: usize) -> io::Result<()> {
     let host_pointer = host_address(memory, address, length)?;
-    // SAFETY: the range belongs to the guest, so nothing refers to its content. Regions end with whole pages.
+    // SAFETY: the range is guest memory, to which no Rust reference exists. The kernel rounds `length` up to whole
+    // pages, which stays within the region because regions end on page boundaries.
     check_errno(unsafe { libc::madvise(host_pointer, length, libc::MADV_DONTNEED) }).map(drop)
 }
 
 pub(crate) fn set_xsave(vcpu: &VcpuFd, state: &kvm_xsave) -> io::Result<()> {
-    // SAFETY: KVM reads more than this structure only in processes that have asked for larger states with arch_prctl(2).
+    // SAFETY: KVM reads beyond the end of `kvm_xsave` only in processes that have enabled larger XSAVE states with
+    // arch_prctl(2), which this process does not do.
     Ok(unsafe { vcpu.set_xsave(state) }?)
 }

@@ -20,7 +20,7 @@ pub enum Remote {
     Unix(PathBuf),
     /// Unencrypted TCP.
     Tcp(Endpoint),
-    /// With TLS.
+    /// TCP with TLS.
     Ssl(Endpoint),
 }
 
@@ -49,7 +49,8 @@ impl Remote {
             Remote::Tcp(endpoint) => Ok(Box::new(endpoint.dial().await?)),
             Remote::Ssl(endpoint) => {
                 let tls = tls.ok_or_else(|| io::Error::other("TLS requires certificates"))?;
-                // The server is authenticated by the pinned authority; the name is only needed for the handshake.
+                // The server's certificate is checked against the configured CA, and not against this name. The
+                // handshake only needs some valid name.
                 let name = ServerName::try_from(endpoint.host.clone())
                     .or_else(|_| ServerName::try_from("ovsdb"))
                     .map_err(io::Error::other)?;

@@ -9,14 +9,15 @@ use crate::level::LEVEL_10;
 use crate::rejected::Outcome;
 use crate::{ClusterState, ProjectName, VolumeId};
 
-/// A command for one kind of object. Few methods have defaults, so that the compiler forces a new kind to define the
-/// rest.
+/// A command for one kind of object. Most methods deliberately have no default, so that the compiler forces a new kind
+/// to define them.
 pub(crate) trait Change {
     /// Applies the command. Checks everything before it changes anything, so a refused command leaves the state
     /// unchanged.
     fn apply(&self, state: &mut ClusterState) -> Outcome;
 
-    /// Returns the lowest feature level at which all members know the command, apart from its devices.
+    /// Returns the lowest feature level at which all members know the command. The result does not include the level
+    /// that the command's `devices` require.
     fn feature_level(&self) -> u32;
 
     /// Returns the projects whose limits the command could violate.
@@ -45,11 +46,12 @@ pub(crate) enum Scope {
     /// No project's limits are checked.
     Nothing,
     Project(ProjectName),
-    /// All projects that use the profiles of this one.
+    /// All projects that use the profiles of the named project.
     Profiles(ProjectName),
     /// A project that stores more data while its configuration stays the same: only its quotas are checked.
     StoredData(ProjectName),
-    /// A project whose lost objects are being recovered: only its restrictions are checked.
+    /// A project whose instances or volumes are being recovered from the disks of a member, after the cluster has lost
+    /// their records. Only the project's restrictions are checked, and not its quotas.
     Recovered(ProjectName),
 }
 
@@ -65,13 +67,13 @@ impl Scope {
     }
 }
 
-/// An object that belongs to a project.
+/// An object that belongs to a project. `C` is the command type of its kind.
 #[derive(Debug, Clone)]
 pub struct ProjectObject<C> {
     pub section: Section,
-    /// Name of the kind of object in messages.
+    /// The name by which messages to users refer to this kind of object.
     pub object_type: &'static str,
-    /// Collection below `/1.0`.
+    /// The part of the object's URL between `/1.0/` and its name.
     pub collection: &'static str,
     pub name: String,
     /// Command that removes the object; `None` if that takes several commands, or if it is removed with the project.
@@ -84,6 +86,7 @@ impl<C> ProjectObject<C> {
         format!("/1.0/{}/{}", self.collection, self.name)
     }
 
+    /// Converts the removal command to another command type.
     pub(crate) fn map<D>(self, wrap: impl FnOnce(C) -> D) -> ProjectObject<D> {
         let ProjectObject { section, object_type, collection, name, removal_command: removal } = self;
         ProjectObject { section, object_type, collection, name, removal_command: removal.map(wrap) }
@@ -98,7 +101,7 @@ pub enum Section {
     Profiles,
     /// Network zones (DNS).
     Zones,
-    /// Networks, and the objects that they and their rules refer to.
+    /// Networks and related objects, such as network ACLs and address sets.
     Networks,
     Images,
     Volumes,

@@ -1,4 +1,5 @@
-//! The shared pools of this host, and their driver's view of the cluster state.
+//! The shared pools that are open on this host, and the answers that their driver needs from the cluster state. A
+//! shared pool is storage that all members can reach, such as Ceph.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ impl SharedPools {
         let settings = Settings::from_config(&pool.name, pool.kind, &pool.config, &member)?;
         let open_pool = self.all().get(&pool.name).cloned();
         match open_pool {
-            // The open pool is reused: a second object for the same pool would have other locks, while calls to the
-            // first may be under way.
+            // Reuse the open pool. A second `SharedPool` for the same pool would have its own locks, which would not
+            // exclude the calls that are still running on the first.
             Some(open_pool) if *open_pool.settings() == settings => return Ok(Store::new(open_pool)),
             Some(open_pool) if !open_pool.list().await?.is_empty() => {
                 let reason = "this member still has volumes of an earlier pool of that name: choose another name";
@@ -77,13 +78,17 @@ impl SharedPools {
         ids.flat_map(|id| self.pools_with_volume(id).into_iter().map(move |pool| (pool, id))).collect()
     }
 
-    /// Returns the pool in which a guest on this host has the volume.
+    /// Returns the pool from which a guest on this host uses the volume. If the volume is in two pools, this is the
+    /// pool in which it has the higher epoch.
     fn pool_of_guest_volume(&self, id: VolumeId) -> Result<Arc<SharedPool>, BoxError> {
         let newest_pool = self.pools_with_volume(id).into_iter().max_by_key(|pool| pool.epoch(id));
         Ok(newest_pool.ok_or("no shared pool has its volume on this member")?)
     }
 }
 
+// A disk client is a storage client, such as a QEMU process, that has a volume open. `before_open` cuts off the clients
+// of earlier guests on this host, and returns the clients that have the disk open. `after_open` records the client that
+// has opened the disk since.
 #[async_trait]
 impl DiskClients for SharedPools {
     async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError> {
@@ -95,9 +100,11 @@ impl DiskClients for SharedPools {
     }
 }
 
+/// Describes this member to the pool's driver.
 fn local_member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
     let node = cluster.raft_status().local_id;
     let custodian = Arc::new(ClusterCustodian { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
+    // The kernel client is Ceph's RBD driver in the kernel, which maps images as block devices.
     let may_use_kernel_client = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
     Member {
         cluster: cluster.view().cluster_id,
@@ -129,6 +136,7 @@ impl Custodian for ClusterCustodian {
         Ok(confirmed_view.custody(self.node, &self.pool, id))
     }
 
+    /// Whether the member `node` can be expected to release its volumes by itself.
     fn can_release(&self, node: NodeId) -> bool {
         let view = self.cluster.view();
         view.is_online(node) && view.pools.get(&self.pool).is_some_and(|pool| pool.is_ready_on(node))
@@ -140,6 +148,7 @@ impl Custodian for ClusterCustodian {
         view.members.keys().any(|node| *node != self.node && is_open(node))
     }
 
+    /// Whether no instance that uses the volume is running or starting.
     fn is_idle(&self, id: VolumeId) -> bool {
         self.cluster
             .view()

@@ -1,4 +1,7 @@
 //! Opens a dir pool, and creates, finds, measures and removes its volumes.
+//!
+//! `Inner` is the state that all clones of a `DirStore` share; its methods do blocking I/O. To attach a volume is to
+//! make it ready for use, as a directory or as a disk. The disk of a layered volume is a chain of qcow2 layers.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -19,7 +22,8 @@ use crate::{
 };
 
 impl DirStore {
-    /// Opens a prepared directory and removes incomplete objects of an earlier run. Does blocking I/O.
+    /// Opens the pool in the existing directory `base`, and removes the incomplete objects that an earlier agent
+    /// process has left. Does blocking I/O.
     pub(super) fn open(pool: PoolName, base: &PoolBase, host: StorageHost) -> Result<Self, Error> {
         let StorageHost { state_dir, runner, engine, .. } = host;
         let io_error = |error| Error::io(format!("pool {pool}"), "open", error);
@@ -44,9 +48,10 @@ impl DirStore {
         for leftover in inner.list_names("tmp")? {
             inner.remove_temp(&inner.pool_directory.join("tmp").join(leftover));
         }
-        // Keeps new entries of `tmp` from getting the name of a leftover that could not be removed.
+        // The entries of `tmp` are numbered. Skip the numbers of leftovers that could not be removed.
         inner.skip_leftover_numbers()?;
-        // Completes or rolls back the exchanges of volume directories that a crash has interrupted.
+        // An exchange replaces a volume's directory with a new one. Complete or roll back the exchanges that a crash
+        // has interrupted.
         inner.recover_exchanges()?;
         match inner.finish_renames() {
             Ok(()) => inner.sweep_snapshots(None)?,
@@ -66,7 +71,8 @@ impl DirStore {
         spawn_blocking(name, move || work(&inner).map_err(|error| error.in_pool(&inner.error_context()))).await?
     }
 
-    /// Like `run_blocking`, for work that ends with a visible change. Dropping the future cancels that change.
+    /// Like `run_blocking`, for work whose last step commits a change to the pool. If the future is dropped before that
+    /// step, the change is not committed.
     pub(super) async fn run_cancellable<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -114,7 +120,7 @@ impl Volumes for DirStore {
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         self.run_blocking("resize volume", move |inner| {
-            // The disk of a layered volume is a chain of qcow2 layers.
+            // `Point::Now` selects the volume's current content rather than a snapshot.
             let layered = inner.find_state_directory(id, Point::Now)?.is_layered;
             match (inner.attach(id)?, size) {
                 (Attached::Directory(_), size) => inner.resize_files(id, size),
@@ -138,6 +144,7 @@ impl Volumes for DirStore {
         .await
     }
 
+    /// Returns the bytes that count towards the volume's size limit, including data that was just written.
     async fn limited_bytes(&self, id: VolumeId, _: Accounting) -> Result<u64, Error> {
         self.run_blocking("measure volume", move |inner| {
             inner.require_volume(id)?;
@@ -149,8 +156,9 @@ impl Volumes for DirStore {
 
     async fn space(&self) -> Result<Space, Error> {
         self.run_blocking("measure pool", |inner| {
-            // Periodic maintenance comes first. Regular drafts are files that are kept between periodic copies of
-            // running volumes; unused directories are temporary ones that were dropped.
+            // This call also does the pool's periodic maintenance. The draft cache keeps files between periodic copies
+            // of running volumes, so that the next copy is incremental. Release its expired files, and remove the
+            // temporary directories that are no longer in use.
             inner.periodic_draft_cache.expire();
             inner.remove_unused();
             let space = inner
@@ -158,6 +166,7 @@ impl Volumes for DirStore {
                 .tree_operations
                 .space(&inner.pool_directory)
                 .map_err(|error| inner.io_error("measure", error))?;
+            // Some file systems need periodic maintenance to enforce the size limits of volumes.
             inner.adjust_limits();
             Ok(space)
         })
@@ -258,8 +267,8 @@ impl Inner {
         self.volume_path(id).try_exists().map_err(|error| self.io_error("find volume", error))
     }
 
-    /// Removes a volume, complete or not. Snapshots are removed first, because the call is retried only while the
-    /// volume exists. Snapshots can also exist without a volume, if installing the volume failed.
+    /// Removes a volume, complete or not. Its snapshots are removed first, because a failed removal is retried only
+    /// while the volume exists. Snapshots can also exist without a volume, if moving the volume into place failed.
     pub(super) fn remove(&self, id: VolumeId) -> Result<(), Error> {
         self.finish_rename(id)?;
         self.periodic_draft_cache.forget(id);
@@ -285,7 +294,7 @@ impl Inner {
         let temp = self.temp_path();
         let result = self.fill_new_volume(&temp, volume, image).and_then(|()| {
             stamp.write(&temp).map_err(|error| self.io_error("stamp volume", error))?;
-            // Set the limit after the stamp is written, as the content may leave no space for it.
+            // Set the size limit after the stamp is written, because the content may leave no space for the stamp.
             self.limit_new_volume(&temp, volume)?;
             if stamp.has_replaced_another {
                 // The new volume must be durable before the old one is removed.
@@ -319,7 +328,7 @@ impl Inner {
             self.image_path(fingerprint).try_exists().map_err(io_error)?.ok_or_else(missing_image_error)?;
             self.clone_image(temp, volume, fingerprint)?;
         } else {
-            // The copy leaves out the files named in `STAMPS`.
+            // The copy leaves out the stamp files named in `STAMPS`. The closure ignores reports of progress.
             match trees.copy(&self.image_path(fingerprint), temp, &STAMPS, &mut |_| {}) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing_image_error()),
                 result => result.map_err(io_error)?,
@@ -361,11 +370,12 @@ impl Inner {
 
 fn found_volume(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
     let epoch = stamp.map_or(Epoch(0), |stamp| stamp.epoch);
-    let owner = match stamp {
+    // `Owner` is not a member here. It says whether this is a storage volume or the root disk of an instance.
+    let belongs_to = match stamp {
         Some(stamp) if stamp.is_custom_volume => Owner::Custom,
         Some(_) | None => Owner::Instance(InstanceId(id.0)),
     };
-    FoundVolume { id, belongs_to: owner, epoch, bytes_used: None, is_complete: stamp.is_some() }
+    FoundVolume { id, belongs_to, epoch, bytes_used: None, is_complete: stamp.is_some() }
 }
 
 /// Creates the content of an empty volume.
@@ -377,6 +387,6 @@ pub fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
     let InitialPermissions { uid, gid, mode } = volume.initial_permissions;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
     std::os::unix::fs::chown(&root, Some(uid), Some(gid))?;
-    // Set the mode last, because changing the owner can clear mode bits.
+    // Set the mode last, because changing the file owner can clear mode bits.
     std::fs::set_permissions(&root, std::os::unix::fs::PermissionsExt::from_mode(mode))
 }

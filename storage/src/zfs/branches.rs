@@ -2,8 +2,11 @@
 //!
 //! A branch is a former dataset of a volume that is kept for its snapshots, after a restore to an older snapshot. The
 //! next branch is a dataset that is about to replace the volume's current dataset. A hidden snapshot is one that users
-//! no longer see, and that is kept for its clones or as a backup base. `EPOCH`, `GUID` and `BASE` are ZFS user
-//! properties.
+//! no longer see, and that is kept for its clones or as a backup base: the snapshot against which the next incremental
+//! backup is computed.
+//!
+//! `EPOCH`, `GUID` and `BASE` are ZFS user properties. `EPOCH` holds the epoch of a volume or branch, `GUID` identifies
+//! the content of a snapshot that was copied from another snapshot, and `BASE` marks a backup base.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +76,8 @@ impl ZfsStore {
         if !is_unfinished() {
             return Ok(());
         }
-        // Wait for a running exchange: users may read files at any time, which must not revert a change in progress.
+        // Wait for an exchange of datasets that is still running. This function is also called when a user reads the
+        // volume's files, which can happen at any time and must not revert a change in progress.
         let _guard = self.exchange_lock.lock().await;
         if !is_unfinished() {
             return Ok(());
@@ -106,7 +110,8 @@ impl ZfsStore {
         self.zfs.rename("put volume into place", &dataset.name, &target.name).await
     }
 
-    /// Completes the restores of an earlier run. Only call this while no restore is running.
+    /// Completes the restores that an earlier agent process left unfinished. Only call this while no restore is
+    /// running.
     pub(super) async fn recover_restores(&self) -> Result<(), Error> {
         for (id, number) in self.all_branches().await? {
             match number {
@@ -114,7 +119,8 @@ impl ZfsStore {
                     self.unfinished_volumes.lock().insert(id);
                     self.recover_unfinished_change(id).await?;
                 }
-                // A failure only wastes space, so it does not keep the pool from opening.
+                // Free the data that the branch holds beyond its snapshots. A failure only wastes space, so it does not
+                // keep the pool from opening.
                 Some(number) => {
                     if let Err(error) = self.shrink_branch(id, &self.dataset_names.branch(id, number)).await {
                         tracing::warn!(volume = %id, %error, "cannot remove the volume's old content");
@@ -333,6 +339,7 @@ mod tests {
     const B: &str = "00000000-0000-0000-0000-00000000000b";
     const C: &str = "00000000-0000-0000-0000-00000000000c";
 
+    /// Returns the garbage among datasets and snapshots in the pool `p`, each given by its name and its origin.
     fn garbage(datasets: &[(&str, &str)]) -> Vec<String> {
         let line = |(name, origin): &(&str, &str)| format!("{name}\torigin\t{origin}\t-\n");
         let text: String = datasets.iter().map(line).collect();

@@ -10,8 +10,8 @@ use crate::error::Error;
 /// Checks that the instance is stopped, as `command` requires.
 ///
 /// # Errors
-/// The guest is running. The error is the reason for which the cluster would refuse `command` even for a stopped guest,
-/// or else `running_message`.
+/// The guest is running. If the cluster would refuse `command` even for a stopped guest, the error is that refusal.
+/// Otherwise the error has the text `running_message`.
 pub(crate) fn require_stopped(
     call: &Call,
     instance: &Instance,

@@ -1,4 +1,7 @@
-//! Snapshots of an instance.
+//! Routes for the snapshots of an instance.
+//!
+//! `Access::Projects` admits all trusted clients, including those that are limited to certain projects. `Need::Protect`
+//! is the right to create, change and restore snapshots and backups.
 
 use basalt_service::instance::snapshot::{create, delete, get, patch, put, rename};
 use basalt_service::render;
@@ -56,6 +59,7 @@ async fn list(call: HttpCall, name: String) -> Reply {
     let collection = call.path.split('/').nth(2).unwrap_or("instances");
     let suffix = instance.project.query_suffix();
     match call.recursion() {
+        // Without recursion, the list contains only the URLs of the snapshots.
         0 => {
             let url_of =
                 |s: &basalt_types::instance::Snapshot| format!("/1.0/{collection}/{name}/snapshots/{}{suffix}", s.name);

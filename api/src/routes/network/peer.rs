@@ -1,4 +1,7 @@
-//! Peerings of a network.
+//! Routes for the peerings of a network.
+//!
+//! `Access` says which clients reach a route. A restricted client is limited to certain projects, and
+//! `Access::Projects` admits all trusted clients, including restricted ones.
 
 use basalt_service::network::peer::{create, delete, get, list, patch, put};
 use basalt_types::network::Put;
@@ -7,7 +10,7 @@ use basalt_types::peer as wire;
 use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    /// Unrestricted clients, and restricted ones whose project has its own networks.
+    /// Admits unrestricted clients, and restricted clients whose project has its own networks.
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/peers/{peer}";
     vec![

@@ -1,8 +1,9 @@
 //! Receives the files of an instance or volume from an LXD or Incus server, with rsync.
 //!
 //! ```text
-//!  rsync sees     /volume/              <volume>/.arriving    files next to the root; most are discarded
-//!                 /volume/rootfs/       <volume>/rootfs
+//!  path that rsync sees    path on the host      content
+//!  /volume/                <volume>/.arriving    the files that are sent beside `rootfs`; most are discarded
+//!  /volume/rootfs/         <volume>/rootfs       the root file system
 //! ```
 //! For a storage volume, rsync sees only `<volume>/rootfs`, as `/volume`.
 
@@ -30,7 +31,8 @@ const TEMPLATES: &str = "templates";
 const MAX_FILE_SIZE: u64 = 4 << 20;
 const MAX_FILES: usize = 1000;
 
-/// Receives the next tree from the other side into the attached volume.
+/// Receives the next directory tree that the other server sends, and stores it in the local volume `attached`.
+/// `on_bytes` is called with the size of each chunk that arrives.
 pub(super) async fn receive(
     rsync: &Rsync,
     socket: &mut Socket,
@@ -57,11 +59,12 @@ pub(super) async fn receive(
         }
     };
     let is_instance = parts.first().is_some_and(|(_, path)| *path == staging);
+    // This `Job` describes one rsync process: its mounts and its arguments.
     let job = Job { parts, is_sender: false, arguments: files::receiver_arguments(features, VOLUME_PATH) };
     let mut process = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_error_text(&error)))?;
     let (stdout, stdin) = process.stdout.take().zip(process.stdin.take()).ok_or("rsync has no input or output")?;
-    // `false` says that this side is not the source.
-    let relay_result = files::relay(socket, stdout, stdin, false, on_bytes).await;
+    let is_source = false;
+    let relay_result = files::relay(socket, stdout, stdin, is_source, on_bytes).await;
     let exit_result = process.wait().await;
     relay_result.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
     if let Err(error) = exit_result {
@@ -78,6 +81,7 @@ pub(super) async fn receive(
     if is_instance { with_volume_tree(&volume, keep_image_metadata).await } else { Ok(()) }
 }
 
+/// Runs `work` on a blocking thread, with a `Tree`: a handle that confines all file access to the volume's directory.
 async fn with_volume_tree(
     volume: &Path,
     work: impl FnOnce(&Tree) -> io::Result<()> + Send + 'static,

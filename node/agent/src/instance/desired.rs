@@ -1,4 +1,5 @@
-//! Desired state of one instance, derived from the replicated state for the planner.
+//! Derives the desired state of one instance from the replicated state. The agent's planner compares it with the actual
+//! state on the host, and chooses the steps to take.
 
 use basalt_model::evacuation::Evacuation;
 use basalt_model::instance::{Instance, Intent};
@@ -10,7 +11,7 @@ use super::plan::Desired;
 use crate::volume::plan::snapshot_requests;
 
 /// Returns the desired state of `instance` if `member` is its owner and no move keeps its guest stopped.
-/// `has_restart_budget` indicates whether `boot.autorestart` may act now.
+/// `has_restart_budget` says whether the limit on automatic restarts (`boot.autorestart`) allows another one now.
 pub fn for_instance(
     state: &ClusterState,
     instance: &Instance,
@@ -18,15 +19,17 @@ pub fn for_instance(
     has_restart_budget: bool,
 ) -> Option<Desired> {
     let (owner, epoch) = instance.placement.owner()?;
+    // An owner supervises the guest unless it is being moved, but still does so in the precopy of a live migration.
     if owner != member || !instance.placement.is_supervised() {
         return None;
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
     let is_migrating = instance.placement.current_move().is_some();
-    // Until it is stopped for its move, a guest continues as if its member were not evacuated.
+    // A guest that an evacuation will move is treated as if its member were not evacuated, until the evacuation stops
+    // the guest for that move.
     let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
     let keeps_running = is_migrating || moves_away && instance.desired_run.intent == Intent::Running;
-    // On a member that was evacuated for maintenance, nothing else starts automatically.
+    // No other guest starts automatically on a member that was evacuated for maintenance.
     let is_evacuated = !keeps_running && state.members.get(&member).is_some_and(|m| m.duty == Duty::Evacuated);
     let autostart = if is_evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
     Some(Desired {
@@ -37,7 +40,8 @@ pub fn for_instance(
         run_request: instance.desired_run,
         last_report: instance.current_report().cloned(),
         autostart,
-        // The module `autostart` clears this once the user has made a newer request.
+        // The module `autostart` later sets this field to false, unless the instance had `boot.autostart=true` when the
+        // agent started and no user has started or stopped it since.
         may_start_at_boot: true,
         // A guest that was stopped when its member's failover lease ended runs again once the member has a new lease,
         // even if `replication.failover` was unset since. `is_lease_guarded` is true for such a guest.
@@ -46,11 +50,13 @@ pub fn for_instance(
             && (keys::instance::BOOT_AUTORESTART.of(&config)
                 || keys::instance::REPLICATION_FAILOVER.of(&config)
                 || instance.is_lease_guarded()),
-        // A stop for an evacuation is temporary, and a protected instance must not be deleted.
+        // An ephemeral instance is deleted when it stops. That must not happen if the stop is only temporary, for an
+        // evacuation, or if the instance is protected against deletion.
         is_ephemeral: instance.spec.ephemeral
             && (is_migrating || !instance.is_down_for_evacuation())
             && !state.is_delete_protected(instance),
         replaces_root_volume: instance.replaces_root(),
+        // After a failed rebuild, the root volume of an earlier epoch stays in use.
         kept_volume_epoch: instance.pending.kept_root_epoch,
         job: instance.job(),
         // During a move, snapshot requests are left to the target, which may already have the snapshots.
@@ -64,9 +70,10 @@ pub fn for_instance(
 /// Returns one number for everything a guest is built from: it changes whenever the instance's spec, one of its profiles
 /// or one of its storage volumes changes.
 ///
-/// The lowest 24 bits count edits of the profiles. The bits above hold the instance's own generation, because adding or
-/// removing a profile increments it. The highest 16 bits count edits of the volumes; they are separate so that removing
-/// a volume from a profile cannot reproduce an earlier value.
+/// The lowest 24 bits hold the sum of the profiles' generations, the next 24 bits the instance's own generation, and
+/// the highest 16 bits the sum of the volumes' generations. A sum can fall when a profile or volume is removed, but the
+/// same edit increments the generation of the instance or of a profile. The three counts have separate bits so that
+/// these two changes cannot cancel out and reproduce an earlier value.
 pub fn combined_generation(state: &ClusterState, instance: &Instance) -> Generation {
     Generation(inherited_edit_counts(state, instance) ^ (instance.generation.0 << 24))
 }

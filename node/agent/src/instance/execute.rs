@@ -1,4 +1,5 @@
-//! Executes the planner's steps. A failed step is reported, which settles (completes) the user's request.
+//! Executes the steps that the planner has chosen to bring an instance to its desired state. A failed step is reported,
+//! which settles (completes) the user's request.
 //!
 //! ```text
 //!   Step::Host --host::perform--> done, or StepError --failure_action--> report to the cluster, or retry later
@@ -41,6 +42,7 @@ pub(crate) enum PassAborted {
 /// State of an instance, as reported to the cluster.
 struct Status {
     phase: Phase,
+    /// Whether the instance's root volume has been created.
     is_created: bool,
     problems: Vec<Problem>,
 }
@@ -50,8 +52,11 @@ enum FailureAction {
     /// The request stays open, and nothing is reported: the step is retried.
     TryAgain,
     SnapshotFailed(SnapshotId),
-    /// Report this phase, and whether the instance has been created.
-    Report(Phase, bool),
+    /// Report this phase, and whether the instance's root volume has been created.
+    Report {
+        phase: Phase,
+        is_created: bool,
+    },
 }
 
 /// Executes `steps` in order; the first failure ends the pass. With `may_retry`, a temporary failure is retried later
@@ -107,29 +112,32 @@ async fn report_failure(
         Some(pool) => error.with_pool_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
-    // No user waits for a start after the host boots, and what the guest is missing may appear later, for example when
-    // a disk is mounted. So the planner retries the start: see `plan::keep`.
+    // No user waits for an automatic start after the host boots, and a resource that the guest lacks may appear later,
+    // for example when a disk is mounted. So the planner retries such a start (in `plan::keep`).
     let retries_autostart = step == HostStep::Start
         && is_request_settled(desired)
         && error.is_host_condition()
         && host::is_down_since_host_boot(ctx, instance).await;
     let rolled_back_number = rolled_back_request(desired, instance, step);
     let consequence = match failure_action(desired, step, &error) {
-        _ if retries_autostart => FailureAction::Report(Phase::Stopped, true),
-        FailureAction::Report(..) if rolled_back_number.is_some() => FailureAction::Report(Phase::Stopped, true),
-        // A failed step does not say whether the guest runs: look it up.
-        FailureAction::Report(Phase::Failed, is_created) => {
-            FailureAction::Report(host::inspect_phase(ctx, instance).await, is_created)
+        _ if retries_autostart => FailureAction::Report { phase: Phase::Stopped, is_created: true },
+        FailureAction::Report { .. } if rolled_back_number.is_some() => {
+            FailureAction::Report { phase: Phase::Stopped, is_created: true }
+        }
+        // The failure of a step does not show whether the guest is running, so ask the engine for its phase.
+        FailureAction::Report { phase: Phase::Failed, is_created } => {
+            FailureAction::Report { phase: host::inspect_phase(ctx, instance).await, is_created }
         }
         other => other,
     };
-    if matches!(consequence, FailureAction::Report(phase, _) if is_already_reported(ctx, desired, phase, &error)) {
+    if matches!(consequence, FailureAction::Report { phase, .. } if is_already_reported(ctx, desired, phase, &error)) {
         return if retries_autostart { PassAborted::RetryLater(error) } else { PassAborted::RetryIsFutile };
     }
-    // Do not retry a failed live update: clients wait for this pass, and a retry may take as long as the first attempt.
-    let keeps_running = step == HostStep::UpdateRunning
+    // Do not retry a failed update of a running guest's configuration. Clients wait for this pass to end, and a retry
+    // may take as long as the first attempt.
+    let is_failed_live_update = step == HostStep::UpdateRunning
         && is_request_settled(desired)
-        && matches!(consequence, FailureAction::Report(Phase::Running | Phase::Frozen, _));
+        && matches!(consequence, FailureAction::Report { phase: Phase::Running | Phase::Frozen, .. });
     tracing::warn!(instance = %instance.name, id = %desired.id, ?step, %error, "failed");
     ctx.metrics.step_failures.inc();
     let command = match consequence {
@@ -137,13 +145,13 @@ async fn report_failure(
         FailureAction::SnapshotFailed(id) => {
             Command::Snapshot(snapshot_failed_command(ctx, desired, id, &error.to_string()))
         }
-        FailureAction::Report(phase, is_created) => {
+        FailureAction::Report { phase, is_created } => {
             let status = Status { phase, is_created, problems: error.problems() };
             let mut report =
                 build_report(ctx, desired, rolled_back_number.unwrap_or(desired.run_request.request_number), status);
             if retries_autostart {
-                // The guest has not run since the last report, so do not advance the time. Otherwise
-                // `snapshots.schedule` would request a snapshot for each attempt.
+                // The guest has not run since the last report, so advance the report's time as little as possible. A
+                // current time would make `snapshots.schedule` request a snapshot for each attempt.
                 report.at = earliest_report_time(desired);
             }
             Command::Instance(
@@ -157,18 +165,18 @@ async fn report_failure(
     };
     match propose_ignoring_stale(ctx, command).await {
         Ok(()) if retries_autostart => PassAborted::RetryLater(error),
-        Ok(()) if keeps_running => PassAborted::RetryIsFutile,
+        Ok(()) if is_failed_live_update => PassAborted::RetryIsFutile,
         Ok(()) => PassAborted::FailureReported,
         Err(error) => PassAborted::RetryLater(error),
     }
 }
 
-/// Returns the request number of a failed refresh or restore. Such a failure leaves the instance unchanged, and later
-/// requests proceed: a guest that was running starts again.
+/// Returns the request number of the failed `step`, if it is a refresh or restore that leaves the instance unchanged.
+/// Only that request is then reported as failed, and later requests proceed: a guest that was running starts again.
 fn rolled_back_request(desired: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
-    // A restore that was requested below feature level 9 has replaced the configuration permanently. Later ones keep
-    // the previous configuration in `spec_before_restore`.
+    // A restore that was requested below feature level 9 has replaced the configuration permanently, so it cannot be
+    // rolled back. From that level on, a restore keeps the previous configuration in `spec_before_restore`.
     (!is_restore_job(desired) || instance.pending.spec_before_restore.is_some()).then_some(number)
 }
 
@@ -186,7 +194,7 @@ async fn has_former_root(ctx: &Context, id: InstanceId) -> bool {
     volume_on_disk.is_some_and(|volume_on_disk| volume_on_disk.is_complete && volume_on_disk.epoch == former_root.epoch)
 }
 
-/// Answers a pending request although the host's state cannot be read.
+/// Reports the pending request as failed with the error `cause`, when the host's state cannot be read.
 pub(super) async fn fail_pending_request(
     ctx: &Context,
     desired: &Desired,
@@ -202,8 +210,8 @@ pub(super) async fn fail_pending_request(
     }
 }
 
-/// Reports a guest as stopped if it ran before the host's boot and its volume is unavailable. The recorded reason makes
-/// the guest start once the volume is back: see `plan::keep`.
+/// Reports a guest whose volume is unavailable as stopped, if it last ran before the host's boot. Because the report
+/// contains a reason, the planner (`plan::keep`) starts the guest once the volume is available again.
 pub(super) async fn report_down_since_boot(
     ctx: &Context,
     desired: &Desired,
@@ -223,7 +231,8 @@ pub(super) async fn report_down_since_boot(
 }
 
 /// Whether the last report already has this failure, for a guest that only needs to be kept running or started after a
-/// boot. The step is tried again at the next edit of its configuration, or at the next full pass.
+/// boot. The step is tried again when the instance's configuration is edited, or in the agent's next periodic pass over
+/// all instances.
 fn is_already_reported(ctx: &Context, desired: &Desired, phase: Phase, error: &StepError) -> bool {
     let is_retryable_phase = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
     let reason = recorded_reason(&ctx.cluster.view(), desired.id, ctx.local_member, &error.problems());
@@ -244,19 +253,23 @@ fn failure_action(desired: &Desired, step: HostStep, error: &StepError) -> Failu
             FailureAction::TryAgain
         }
         _ if desired.run_request.intent == Intent::Deleted => FailureAction::TryAgain,
-        HostStep::Volume(VolumeStep::Create) => FailureAction::Report(Phase::Failed, false),
+        HostStep::Volume(VolumeStep::Create) => FailureAction::Report { phase: Phase::Failed, is_created: false },
         // The guest did not shut down: report that it still runs.
-        HostStep::Stop(_) if matches!(error, StepError::StillRunning(_)) => FailureAction::Report(Phase::Running, true),
-        // No user waits for this start, as with `boot.autorestart`: start the guest as soon as possible.
-        HostStep::Start if error.is_transient() && is_request_settled(desired) => FailureAction::TryAgain,
-        // The job may have completed in an earlier pass whose report failed.
-        HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => FailureAction::TryAgain,
-        HostStep::Pause => FailureAction::Report(Phase::Running, true),
-        HostStep::Resume => FailureAction::Report(Phase::Frozen, true),
-        HostStep::UpdateRunning | HostStep::Start | HostStep::Stop(_) | HostStep::Volume(VolumeStep::RunJob(_)) => {
-            FailureAction::Report(Phase::Failed, true)
+        HostStep::Stop(_) if matches!(error, StepError::StillRunning(_)) => {
+            FailureAction::Report { phase: Phase::Running, is_created: true }
         }
-        HostStep::Destroy(Leftover::Guest | Leftover::Volume) => FailureAction::Report(Phase::Failed, is_created),
+        // This is an automatic start, such as one by `boot.autorestart`. No user waits for its result, so keep trying.
+        HostStep::Start if error.is_transient() && is_request_settled(desired) => FailureAction::TryAgain,
+        // Do not report a failure without a quorum: the job may have completed in an earlier pass whose report failed.
+        HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => FailureAction::TryAgain,
+        HostStep::Pause => FailureAction::Report { phase: Phase::Running, is_created: true },
+        HostStep::Resume => FailureAction::Report { phase: Phase::Frozen, is_created: true },
+        HostStep::UpdateRunning | HostStep::Start | HostStep::Stop(_) | HostStep::Volume(VolumeStep::RunJob(_)) => {
+            FailureAction::Report { phase: Phase::Failed, is_created: true }
+        }
+        HostStep::Destroy(Leftover::Guest | Leftover::Volume) => {
+            FailureAction::Report { phase: Phase::Failed, is_created }
+        }
     }
 }
 
@@ -281,9 +294,10 @@ async fn propose_message(
             Command::Snapshot(SnapshotCommand::Forget { instance: id, id: *snapshot, epoch })
         }
         Message::JobEnded(request) => {
-            // Record whether the instance has saved memory.
-            memory::record_presence(ctx, view, desired, false).await;
             // A job always leaves the guest stopped.
+            let is_running = false;
+            // Record in the cluster state whether the instance has saved memory.
+            memory::record_presence(ctx, view, desired, is_running).await;
             let status = Status { phase: Phase::Stopped, is_created: true, problems: Vec::new() };
             Command::Instance(InstanceCommand::Report { id, report: build_report(ctx, desired, *request, status) })
         }
@@ -321,7 +335,7 @@ fn snapshot_failed_command(ctx: &Context, desired: &Desired, id: SnapshotId, rea
     SnapshotCommand::Failed { instance: desired.id, id, epoch: desired.epoch, reason }
 }
 
-/// Builds the report of the instance's state after `request`.
+/// Builds the report of the instance's state after the request with the number `request`.
 fn build_report(ctx: &Context, desired: &Desired, request: u64, status: Status) -> Report {
     let Status { phase, is_created, problems } = status;
     let reported_at = ctx.clock.now().max(earliest_report_time(desired));
@@ -332,7 +346,7 @@ fn build_report(ctx: &Context, desired: &Desired, request: u64, status: Status) 
     Report { epoch, generation, phase, is_root_created: is_created, request_number: request, reason, at: reported_at }
 }
 
-/// Returns the earliest time that a report can have: an older one would be ignored.
+/// Returns the earliest time that a new report can have. The cluster would ignore a report with an older time.
 fn earliest_report_time(desired: &Desired) -> Timestamp {
     desired.last_report.as_ref().map_or(Timestamp::default(), |last_report| Timestamp(last_report.at.0 + 1))
 }

@@ -1,4 +1,5 @@
-//! The files that dnsmasq reads again on SIGHUP: fixed addresses and names by hardware address, and names by address.
+//! The files that dnsmasq reads again on SIGHUP. They map hardware addresses to fixed IP addresses and names, map IP
+//! addresses to further names, and set DHCP options. In this file, a lease is always a DHCP lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ pub(super) struct Hosts {
     /// For `--addn-hosts`: names that cannot be put into a lease, such as names with dots, of which dnsmasq would keep
     /// only the first label.
     pub(super) names: String,
-    /// For `--dhcp-optsfile`.
+    /// For `--dhcp-optsfile`: the DNS search domains of each client.
     pub(super) options: String,
 }
 
@@ -65,7 +66,7 @@ impl Hosts {
         !(&named_clients(old_text) - &named_clients(&self.leases)).is_disjoint(&macs(self.leases.lines()))
     }
 
-    /// The names that belong to leases.
+    /// Returns the host names that the static leases assign, which excludes those in `names`.
     pub(super) fn assigned_names(&self) -> BTreeSet<&str> {
         self.leases.lines().filter_map(assigned_name).collect()
     }
@@ -104,9 +105,9 @@ mod tests {
     use super::*;
     use crate::IfName;
 
-    fn lease(last: u8, ipv4: Option<&str>, ipv6: Option<&str>, name: Option<&str>) -> StaticLease {
+    fn lease(last_mac_byte: u8, ipv4: Option<&str>, ipv6: Option<&str>, name: Option<&str>) -> StaticLease {
         StaticLease {
-            mac: HwAddr([0, 0x16, 0x3e, 0, 0, last]),
+            mac: HwAddr([0, 0x16, 0x3e, 0, 0, last_mac_byte]),
             ipv4: ipv4.map(|ip| ip.parse().unwrap()),
             ipv6: ipv6.map(|ip| ip.parse().unwrap()),
             hostname: name.map(|name| DnsName::new(name).unwrap()),

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// Protocols that have headers of their own.
+/// Protocols whose header fields a rule can compare. Such a comparison never matches a packet of another protocol.
 const HEADER_PROTOCOLS: [&str; 13] =
     ["ip", "ip6", "tcp", "udp", "udplite", "icmp", "icmpv6", "igmp", "sctp", "dccp", "ah", "esp", "comp"];
 
@@ -47,8 +47,9 @@ enum Field<'a> {
 }
 
 impl Packet<'_> {
-    /// Returns what the rule does with the packet, and whether it is certain that the rule applies: some conditions
-    /// cannot be read. `None` if it does not apply, or decides nothing.
+    /// Returns what the rule does with the packet, and whether the rule certainly matches. The match is uncertain if
+    /// the rule has a condition that this module cannot evaluate. Returns `None` if the rule does not match, or has no
+    /// verdict.
     pub(super) fn verdict<'r>(&self, rule: &'r [Value]) -> Option<(Verdict<'r>, bool)> {
         let mut is_certain = true;
         for statement in rule {
@@ -79,13 +80,13 @@ impl Packet<'_> {
                     is_certain = false;
                     continue;
                 }
-                // What a program decides about queued packets is unknown.
+                // `queue` leaves the verdict to a program in user space, which is assumed to accept the packet.
                 "accept" | "queue" => Verdict::Accept,
                 "drop" | "reject" => Verdict::Drop,
                 "return" => Verdict::Return,
                 "jump" => Verdict::Jump(content["target"].as_str()?),
                 "goto" => Verdict::Goto(content["target"].as_str()?),
-                // Counters, logs, marks.
+                // Other statements, such as counters, logs and marks, do not affect the verdict.
                 _ => continue,
             };
             return Some((verdict, is_certain));
@@ -93,7 +94,7 @@ impl Packet<'_> {
         None
     }
 
-    /// Whether a condition is met; `None` if it cannot be read.
+    /// Whether a condition is met; `None` if it cannot be evaluated.
     fn matches_condition(&self, condition: &Value) -> Option<bool> {
         let field = self.field(&condition["left"])?;
         if matches!(field, Field::Absent) {
@@ -107,7 +108,7 @@ impl Packet<'_> {
         }
     }
 
-    /// Returns the verdict for the packet in a map, and whether it is certain.
+    /// Looks the packet up in a verdict map (`vmap`). Returns the verdict, and whether it is certain.
     fn map_verdict<'r>(&self, map: &'r Value) -> Option<(Verdict<'r>, bool)> {
         let uncertain_verdict = Some((Verdict::Accept, false));
         let (Some(field), Some(pairs)) = (self.field(&map["key"]), map["data"]["set"].as_array()) else {
@@ -137,7 +138,8 @@ impl Packet<'_> {
         }
         match expression["ct"]["key"].as_str() {
             Some("state") => return Some(Field::Text(if self.is_reply { "established" } else { "new" })),
-            // The first packet of a connection has no status bits, as its destination has not been translated.
+            // A sample packet that opens a connection is assumed to have no conntrack status bits. In particular, it
+            // lacks `dnat`, because its destination has not been translated.
             Some("status") if !self.is_reply => return Some(Field::Text("")),
             Some(_) => return None,
             None => {}

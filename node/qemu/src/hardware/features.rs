@@ -1,5 +1,6 @@
-//! Chooses the CPU features of a VM with KVM. The baseline of a cluster group limits them, so that the VM can migrate
-//! between the members of that group.
+//! Chooses the CPU features of a VM with KVM. They are limited by the baseline of the VM's cluster group (a CPU model
+//! and flags that are common to the group), so that the VM can migrate between the members of that group. They are also
+//! limited by the VM's record: the `Processor` that is stored with the VM when it is first started.
 //!
 //! ```text
 //!   boot     host's features, limited by the VM's record and its group's baseline --> -cpu host,enforce,NAME=on|off
@@ -16,11 +17,13 @@ use basalt_model::cpu::CpuModel;
 use super::processor::{Processor, normalized_flag};
 use crate::expansion::{CpuModelExpander, Features};
 
-/// Enlightenments that speed up Windows and can be migrated. `hv-passthrough` would add those for debugging.
+/// Enlightenments that speed up Windows and can be migrated. They are listed individually, because `hv-passthrough`
+/// would also enable the enlightenments that are meant for debugging.
 const ENLIGHTENMENTS: [&str; 9] =
     ["hv-ipi", "hv-relaxed", "hv-runtime", "hv-stimer", "hv-synic", "hv-time", "hv-tlbflush", "hv-vapic", "hv-vpindex"];
-/// The performance counters, and the features that need them.
+/// The feature that provides the performance counters.
 const PMU: &str = "pmu";
+/// The performance counters, and the features that need them.
 const PERF_COUNTER_FEATURES: [&str; 6] = [PMU, "arch-lbr", "full-width-write", "pdcm", "perfctr-core", "perfmon-v2"];
 /// The features for nested virtualization.
 const NESTING_FEATURES: [&str; 2] = ["svm", "vmx"];
@@ -48,12 +51,13 @@ fn is_model_independent(feature: &str) -> bool {
 }
 
 impl HostCpu {
-    /// Asks QEMU about its `model` for the host's processor.
+    /// Asks QEMU which features it supports on this host. `model` is QEMU's name for the host's CPU model, such as
+    /// `host`.
     pub(crate) async fn query(qemu: CpuModelExpander<'_>, model: &str) -> Result<Self, String> {
         let no_flags = Features::new();
         let (all_features, enlightenments) =
             tokio::join!(qemu.query_features(model, &no_flags), qemu.query_enlightenments(model));
-        // A kernel can be built without Hyper-V.
+        // A failed query of the enlightenments is ignored, because KVM can be built without Hyper-V support.
         Ok(HostCpu::new(Processor::of_host(), &all_features?, &enlightenments.unwrap_or_default()))
     }
 
@@ -113,8 +117,8 @@ impl HostCpu {
                 && (vm.is_windows || !is_enlightenment(name))
         };
         let mut features: BTreeSet<String> = self.model.features.iter().filter(is_given_to_vm).cloned().collect();
-        // A VM with fewer features than the host may move to an older processor, on which QEMU cannot restore the
-        // performance counters of this one.
+        // A VM with fewer features than the host may move to an older processor, on which QEMU cannot restore this
+        // host's performance counters. So such a VM gets the counters only if a flag asks for them.
         let is_limited = self.model.features.difference(&features).any(|name| !is_model_independent(name));
         let wants_counters = PERF_COUNTER_FEATURES.iter().any(|name| flag_setting(name) == Some(true));
         if is_limited && !wants_counters || !features.contains(PMU) {
@@ -125,7 +129,8 @@ impl HostCpu {
         if let Some((name, _)) = flags.iter().find(|(name, is_enabled)| **is_enabled && is_missing(name)) {
             return Err(format!("not all members can give {name} to a VM that may be migrated: remove that flag"));
         }
-        // Keep enough address bits for the VM's memory: a member with fewer could not run the VM anyway.
+        // The VM gets the address width that all members of the group support, but at least enough bits for twice its
+        // memory. A member with fewer bits could not run the VM anyway.
         let needed_bits = (memory_bytes.saturating_mul(2).max(MIN_ADDRESS_SPACE) - 1).ilog2() + 1;
         let common_bits = common_cpu.map_or(u32::MAX, |common_cpu| common_cpu.address_bits.max(needed_bits));
         Ok(CpuModel {
@@ -135,8 +140,8 @@ impl HostCpu {
         })
     }
 
-    /// Removes the features that depend on those which `cpu` lacks: with `enforce`, QEMU would refuse them. `model` is
-    /// that of [`HostCpu::query`].
+    /// Removes from `cpu` each feature that depends on a feature that `cpu` lacks, because QEMU would refuse it under
+    /// `-cpu ...,enforce`. `model` is the model name that was passed to [`HostCpu::query`].
     pub(crate) async fn drop_dependent_features(
         &self,
         qemu: CpuModelExpander<'_>,
@@ -153,8 +158,9 @@ impl HostCpu {
         Ok(cpu)
     }
 
-    /// Returns the `-cpu` options that give a VM exactly this `cpu`, with the identity of `vm_processor`. They contain
-    /// only feature names that QEMU has reported, because a saved record is not trusted.
+    /// Returns the `-cpu` options that give a VM exactly the features of `cpu`, and make its processor identify itself
+    /// as the model of `vm_processor`. The options contain only feature names that QEMU has reported, because `cpu` may
+    /// come from a saved record, which is not trusted.
     pub(crate) fn cpu_options(&self, vm_processor: &Processor, cpu: &CpuModel) -> String {
         let mut options = format!("{},enforce", vm_processor.model_options(&self.processor));
         if cpu.address_bits > 0 {

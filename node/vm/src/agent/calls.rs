@@ -1,7 +1,8 @@
-//! Calls from a guest agent to its host, which forward the requests that programs send to `/dev/lxd/sock`.
+//! Connections from a guest agent to its host. The guest agent uses them to forward the requests that programs in the
+//! guest send to the guest API, the socket `/dev/lxd/sock`. In this file, "agent" means the guest agent.
 //!
-//! The certificates are those of the host's calls to the guest agent, with client and server roles swapped. So
-//! `keys.client`, the host's identity, is the TLS server here. In this file, "agent" means the guest agent.
+//! These connections use the same two certificates as the host's connections to the guest agent, with the client and
+//! server roles swapped. So `keys.client`, the host's identity, is the TLS server here.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use super::client::certificate;
 use super::error::Error;
 use super::keys::Keys;
 
-/// The port on which a host waits for its guests. It stays the same, as guests outlive the process that listens.
+/// The vsock port on which a host listens for its guest agents. It is fixed, because guests keep running while
+/// `basaltd` restarts, and must find the new process at the same port.
 pub const HOST_PORT: u32 = 8445;
 /// The host's address on vsock(7).
 const HOST_CID: u32 = 2;
@@ -44,7 +46,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// With `is_enabled`, programs in the guest can call the host.
+    /// Returns the settings for the agent with these keys. `is_enabled` says whether the guest API is enabled.
     pub fn new(keys: &Keys, is_enabled: bool) -> Self {
         let certificate = keys.client.certificate.clone();
         Access { cid: HOST_CID, port: HOST_PORT, certificate, dev_incus: is_enabled, devlxd: is_enabled }

@@ -96,7 +96,7 @@ impl Streams {
     }
 }
 
-/// Runs `main` to its end, and `side` no longer than that.
+/// Runs both futures concurrently, and returns the result of `main`. If `main` finishes first, `side` is dropped.
 async fn run_with_side_task<T>(main: impl Future<Output = T>, side: impl Future<Output = ()>) -> T {
     tokio::pin!(main);
     tokio::select! {
@@ -106,7 +106,7 @@ async fn run_with_side_task<T>(main: impl Future<Output = T>, side: impl Future<
     main.await
 }
 
-/// Sends all of `input`, then its end. Stops early when the process has closed its side.
+/// Sends all of `input`, followed by the end marker. Stops early if the guest has closed the websocket.
 async fn send(mut input: impl AsyncRead + Unpin, sink: &mut (impl Sink<Message> + Unpin)) {
     let mut buffer = vec![0; MAX_MESSAGE_SIZE];
     loop {
@@ -122,8 +122,8 @@ async fn send(mut input: impl AsyncRead + Unpin, sink: &mut (impl Sink<Message> 
     }
 }
 
-/// Copies messages to `output` until the end marker, or until the reader is gone, which the process notices by its
-/// closed socket. Returns false if the connection breaks first.
+/// Copies messages to `output` until the end marker arrives, or until nobody reads `output` any more. The guest's
+/// process learns of the latter when the websocket is closed. Returns false if the connection breaks first.
 async fn receive(
     mut source: impl Stream<Item = Result<Message, Error>> + Unpin,
     mut output: impl AsyncWrite + Unpin,
@@ -144,7 +144,7 @@ async fn receive(
 }
 
 /// Forwards requests until the guest agent closes the socket, which means that the process has ended. (If the host
-/// closes it, the guest agent kills the process.) Returns the last signal sent.
+/// closes the socket, the guest agent kills the process.) Returns the last signal that was forwarded to the process.
 pub(super) async fn forward_control(socket: WebSocket, mut requests: mpsc::Receiver<Control>) -> Option<i32> {
     let (mut sink, mut source) = socket.split();
     let mut signal = None;

@@ -3,7 +3,8 @@
 //! ```text
 //!   Empty --boot--> Loaded --resume--> Running <--resume, pause--> Paused <--restore, receive-- Empty
 //! ```
-//! A reboot loads the kernel again, and leaves the stage as it is.
+//! `restore` loads saved memory, and `receive` loads the state that a live migration sends. A reboot loads the kernel
+//! again, and leaves the stage as it is.
 
 use std::collections::VecDeque;
 use std::os::unix::net::UnixStream;
@@ -22,11 +23,11 @@ use crate::layout::GENERATION_ID;
 use crate::memory::PageBitmap;
 use crate::protocol::{Notice, Processor, Stage};
 
-/// A guest that resets this often within this time cannot boot.
+/// A guest that resets `MAX_RESETS` times within `RESET_WINDOW` is considered unable to boot.
 const MAX_RESETS: usize = 10;
 const RESET_WINDOW: Duration = Duration::from_secs(10);
-/// Number of watchers (clients that receive notices) that are kept, newest first. A dead agent's connection is detected
-/// only by the next notice.
+/// Maximum number of watchers, the clients that are notified of events such as a reboot. The oldest watchers are
+/// dropped, because the connection of a `basaltd` that has exited would otherwise stay until a notice fails to be sent.
 const MAX_WATCHERS: usize = 4;
 
 /// The state that changes together with the stage.
@@ -67,6 +68,7 @@ impl Machine {
         self.vm.set_entry_point(entry)
     }
 
+    /// Writes the VM generation ID to its fixed address in the guest's memory.
     pub(super) fn write_generation_id(&self) -> Result<()> {
         Ok(self.memory.write_slice(&self.generation_id, GuestAddress(GENERATION_ID))?)
     }
@@ -80,6 +82,7 @@ impl Machine {
             Stage::Empty => anyhow::bail!("the VM has no guest"),
             Stage::Running => return Ok(()),
             Stage::Loaded => {}
+            // Tell the guest's kernel that it was paused, so that it does not report a soft lockup.
             Stage::Paused => self.vm.vcpus.notify_pause(),
         }
         self.resume_threads();
@@ -123,7 +126,7 @@ impl Machine {
         self.vm.vcpus.has_requested_stop.store(false, SeqCst);
         self.bus.reset();
         self.vm.restore(&lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.1)?;
-        // The notice says whether the guest agent had started before the reboot.
+        // The notice says whether the guest agent had started before the reboot. `take_started` also clears that flag.
         self.notify_watchers(Notice::Rebooted { had_agent_started: self.agent_started.take_started() });
         self.load_kernel()?;
         if self.stage() == Stage::Running {

@@ -1,6 +1,7 @@
 //! Logins, the one-time links that start them, and changes to the credentials of local users.
 //!
-//! Only hashes of secrets are stored. A login is written when it starts and when it ends, never when it is used.
+//! A login is the session of an authenticated user. Only hashes of secrets are stored. The replicated state changes
+//! when a login starts and when it ends, but never when a request uses the login.
 
 use crate::rejected::{Outcome, Rejected, already_exists, not_found};
 use crate::table::Table;
@@ -12,7 +13,7 @@ use uuid::Uuid;
 use crate::access::identity::Local;
 use crate::access::{Access, ClusterFacts, Credential, IdentityId};
 
-/// Maximum number of logins of one identity, and of its links. A new one replaces the oldest.
+/// Maximum number of logins of one identity, and separately of its links. Beyond it, the oldest is removed.
 pub const MAX_PER_IDENTITY: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -23,11 +24,12 @@ pub struct LoginId(pub Uuid);
 pub struct Login {
     pub identity: IdentityId,
     pub cookie_hash: Fingerprint,
-    /// Hash of the login's second secret, which a request must present in addition to the cookie.
+    /// Hash of the login's second secret, which a request must present in addition to the cookie. The cookie alone is
+    /// not enough, because browsers send it to every port of a host.
     #[serde(rename = "proof_hash")]
     pub second_secret_hash: Fingerprint,
     pub source: Source,
-    /// IP address at which the login started.
+    /// IP address of the client that started the login.
     pub address: String,
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
@@ -60,7 +62,8 @@ pub struct Link {
     pub identity: IdentityId,
     pub source: Source,
     pub expires_at: Timestamp,
-    /// Expiry of the login that requested the link. It caps the new login, so that no login can extend itself.
+    /// Expiry of the login that requested the link. The new login expires no later, so that a user cannot prolong a
+    /// login by requesting links.
     #[serde(rename = "login_until")]
     pub max_login_expiry: Option<Timestamp>,
 }
@@ -119,8 +122,8 @@ pub enum LoginCommand {
         hash: Fingerprint,
         link: Link,
     },
-    /// Removes the password of a local user, and also the second factor if `removes_totp` is set. Ends the user's logins and
-    /// links, and adds this link.
+    /// Removes the password of a local user, and also the second factor if `removes_totp` is set. Ends the user's
+    /// logins and links, and adds `link`, whose secret has the given `hash`.
     Reset {
         hash: Fingerprint,
         link: Link,
@@ -155,10 +158,10 @@ impl LoginCommand {
                 evict_oldest(&mut access.logins.links, |old| (old.identity == link.identity).then_some(old.expires_at));
                 access.logins.links.insert(hash.clone(), link.clone());
             }
-            LoginCommand::Reset { hash, link, removes_totp: totp } => {
+            LoginCommand::Reset { hash, link, removes_totp } => {
                 access.check_enabled(&link.identity, facts)?;
                 let local = access.local_credentials_mut(&link.identity)?;
-                *local = if *totp { Local::default() } else { Local { password_hash: None, ..local.clone() } };
+                *local = if *removes_totp { Local::default() } else { Local { password_hash: None, ..local.clone() } };
                 access.logins.end_all(&link.identity);
                 access.logins.links.insert(hash.clone(), link.clone());
             }
@@ -166,8 +169,8 @@ impl LoginCommand {
                 access.check_enabled(&login.identity, facts)?;
                 access.start_login(*id, login, link.as_ref(), credentials.as_deref())?;
             }
-            LoginCommand::SetCredentials { user, credentials, login_to_keep: keep } => {
-                access.swap_credentials(user, credentials, *keep)?
+            LoginCommand::SetCredentials { user, credentials, login_to_keep } => {
+                access.swap_credentials(user, credentials, *login_to_keep)?
             }
             LoginCommand::End(id) => {
                 if !access.logins.active.remove(id) {
@@ -182,8 +185,9 @@ impl LoginCommand {
         Ok(())
     }
 
-    /// All login commands are accepted on a full disk: an administrator must be able to log in and delete something,
-    /// and the number of their records is bounded.
+    /// On a full disk, only commands for which this is true are accepted. All login commands qualify, although they do
+    /// not free space: an administrator must be able to log in and delete something, and the number of logins and links
+    /// is bounded.
     pub(crate) fn frees_space(&self) -> bool {
         true
     }

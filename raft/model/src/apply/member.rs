@@ -20,10 +20,11 @@ impl Change for MemberCommand {
             MemberCommand::Join { token, secret_hash, member, at: timestamp } => {
                 join(state, *token, secret_hash, member, *timestamp)
             }
+            // An announcement holds the facts that a member publishes about itself, such as its addresses.
             MemberCommand::Announce { id, announcement } => {
                 let member = find_member_mut(state, *id)?;
                 member.announced = announcement.as_ref().clone();
-                // The member has responded, so it is no longer awaited after its admission.
+                // An announcement proves that the member has learned of its admission to the cluster.
                 member.awaits_first_contact = false;
                 Ok(())
             }
@@ -45,6 +46,7 @@ impl Change for MemberCommand {
                 super::renamed::update_member_references(state, old_name, name);
                 Ok(())
             }
+            // The duty says whether the member is active, or evacuated for maintenance.
             MemberCommand::SetDuty { id, duty } => {
                 find_member_mut(state, *id)?.duty = *duty;
                 Ok(())
@@ -78,6 +80,7 @@ impl Change for MemberCommand {
         }
     }
 
+    /// Returns the lowest feature level at which all members know the command. Levels 1 and 2 have no named constants.
     fn feature_level(&self) -> u32 {
         match self {
             MemberCommand::OrderEvacuationOrRestore { planned_members: planned, .. } if !planned.is_empty() => LEVEL_11,
@@ -131,8 +134,8 @@ impl Change for MemberCommand {
 
 impl ClusterState {
     /// Refuses to remove a member by force before other members could take over its instances. The error names an
-    /// instance whose standby copy would be deleted, or whose shared volume would be forgotten. Apply checks this from
-    /// feature level 10.
+    /// instance whose standby copy would be deleted, or whose root disk is in a shared pool and would lose its record.
+    /// `MemberCommand::Remove` makes this check from feature level 10 on.
     pub fn check_forced_removal(&self, id: NodeId) -> Result<(), Rejected> {
         let instance_on_shared_pool = self
             .undeleted_instances_on(id)
@@ -197,8 +200,8 @@ fn join(
             current_level: member.announced.feature_level,
         });
     }
-    // A host may have died before it learned that it was admitted, so that it is still `awaits_first_contact`. The next
-    // host that joins with the same name replaces it.
+    // A host may have died before it learned that it was admitted. Its member record then keeps `awaits_first_contact`
+    // set, and the next host that joins with the same name replaces that record.
     let abandoned_joiner =
         state.members.values().find(|m| m.name == member.name && m.awaits_first_contact).map(|m| m.id);
     if abandoned_joiner.is_none() {
@@ -212,7 +215,8 @@ fn join(
         return Err(Rejected::Busy(format!("member {} already has that address", conflicting_member.name)));
     }
     if let Some(abandoned_joiner) = abandoned_joiner {
-        remove(state, abandoned_joiner, true)?;
+        let force = true;
+        remove(state, abandoned_joiner, force)?;
     }
     state.tokens.remove(&token);
     state.next_node_id += 1;
@@ -249,6 +253,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
         )));
     }
     if !force && state.feature_level >= LEVEL_9 {
+        // Refuse the removal if the member holds the only copy of an image.
         super::image::check_no_only_copy(state, id)?;
     }
     let lost_volumes =
@@ -269,6 +274,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     record_lost_volumes(state, lost_volumes);
     super::relocate::abort_moves_to(state, id, "the member that it was on its way to was removed");
     super::standby::remove_copies_on(state, id);
+    // Leftovers are the disks of instances that were deleted while the member was fenced.
     super::leftover::forget_member(state, id);
     super::failover::unfence(state, id);
     let images: Vec<_> = state.images.values().filter(|i| i.holders.contains(&id)).cloned().collect();
@@ -290,8 +296,8 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     Ok(())
 }
 
-/// Records volumes that were lost with their member, so that they can be recovered. The records expire with the
-/// tombstones of the volumes.
+/// Records volumes that were lost with their member, so that they can be recovered. Each record expires with the
+/// volume's tombstone, the entry that remembers the id of a removed instance or volume.
 fn record_lost_volumes(state: &mut ClusterState, volumes: Vec<VolumeId>) {
     // Members of earlier releases do not record lost volumes, and all members must have the same state.
     if state.feature_level < LEVEL_9 {

@@ -1,8 +1,8 @@
 //! Applies the commands for projects.
 //!
 //! A `FEATURE` is the key that gives a project its own objects of one kind, instead of those of the default project;
-//! `own::FEATURE` is the one for networks. A crossing is the monthly traffic total with which a project has reached its
-//! limit. A `Section` is a category of a project's objects, such as its DNS zones.
+//! `own::FEATURE` is that key for networks. A traffic excess records the bytes that a project had sent in a month when
+//! it reached its traffic limit. A `Section` is a category of a project's objects, such as its DNS zones.
 
 use std::collections::BTreeSet;
 
@@ -36,22 +36,23 @@ impl Change for ProjectCommand {
                     ..old_project.clone()
                 };
                 new_project.traffic_excess =
-                    old_project.traffic_excess.filter(|crossing| crossing.reaches_limit_of(&new_project));
+                    old_project.traffic_excess.filter(|excess| excess.reaches_limit_of(&new_project));
                 let switches_networks =
                     own::has_own_networks(name, config) != own::has_own_networks(name, &old_project.config);
                 let switches_profiles =
                     profile::has_own_profiles(name, config) != profile::has_own_profiles(name, &old_project.config);
                 update(state, new_project, switches_networks, switches_profiles)
             }
-            ProjectCommand::SetTrafficExcess { name, expected_generation: expect, excess: crossing } => {
+            ProjectCommand::SetTrafficExcess { name, expected_generation: expect, excess } => {
                 let old_project = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
                 check_generation("project", Some(*expect), old_project.generation)?;
-                if crossing.is_some_and(|crossing| !crossing.reaches_limit_of(old_project)) {
+                if excess.is_some_and(|excess| !excess.reaches_limit_of(old_project)) {
                     return Err(Rejected::Stale(format!("project {name} is within its traffic limit")));
                 }
                 // The generation is unchanged, because it only counts edits by users.
-                let new_project = Project { traffic_excess: *crossing, ..old_project.clone() };
-                update(state, new_project, false, false)
+                let new_project = Project { traffic_excess: *excess, ..old_project.clone() };
+                let (switches_networks, switches_profiles) = (false, false);
+                update(state, new_project, switches_networks, switches_profiles)
             }
             ProjectCommand::Rename { name, to } => rename(state, name, to),
             ProjectCommand::Remove(name) => {
@@ -69,8 +70,8 @@ impl Change for ProjectCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        // Limits and restrictions apply to every later command, so members that do not know them would decide
-        // differently.
+        // A project's limits and restrictions are checked for every later command. A member that does not know one of
+        // their keys would accept commands that the other members refuse, so each key requires its feature level.
         let needs_level_10 =
             |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since_level == LEVEL_10);
         match self {
@@ -93,7 +94,7 @@ impl Change for ProjectCommand {
                 let features =
                     [own::FEATURE, profile::FEATURE, zone::FEATURE, image::own::FEATURE].map(|key| key.name());
                 let has_feature_key = features.iter().any(|key| config.contains_key(*key));
-                1 + u32::from(has_feature_key || crate::quota::enforced_from_level_2(config))
+                if has_feature_key || crate::quota::enforced_from_level_2(config) { 2 } else { 1 }
             }
             ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) => 1,
             ProjectCommand::SetTrafficExcess { .. } => LEVEL_10,
@@ -170,7 +171,8 @@ fn update(state: &mut ClusterState, new_project: Project, switches_networks: boo
         };
         check_devices(&new_state, name, &profile.devices).map_err(busy_error)?;
     }
-    // Owners apply the limits and filters that the project imposes when they see a new generation.
+    // A project can impose rate limits and traffic filters on its instances. An instance's owner enforces them only
+    // when it sees a new generation of the instance, so increment the generation of each affected instance.
     let have_rates_changed =
         state.enforced_rates(name, Rates::default()) != new_state.enforced_rates(name, Rates::default());
     for instance in state.instances.values().filter(|i| state.feature_level >= LEVEL_10 && i.project == *name) {
@@ -225,7 +227,7 @@ fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
 const NOT_EMPTY_ERROR: &str = "only empty projects can be renamed or removed";
 
 /// Checks that a project may be renamed or removed: it must not be the default one, and must contain nothing but its
-/// default profile and images. Images may stay through a rename because hosts do not identify them by project.
+/// default profile and images. Images do not prevent a rename, because hosts do not identify image files by project.
 fn check_empty(state: &ClusterState, name: &ProjectName) -> Outcome {
     if *name == ProjectName::default_project() {
         return Err(Rejected::Busy("the default project cannot be renamed or deleted".into()));

@@ -11,17 +11,18 @@ use crate::{Generation, NodeId, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterCommand {
-    /// First command of every cluster: sets its keys, its first member, and the default project and profile.
+    /// First command of every cluster: sets its secrets, its first member, and the default project and profile.
     Init(Box<Init>),
-    /// Sets (`Some`) and unsets (`None`) cluster-wide keys. `expected_generation` is the required generation of the
-    /// configuration.
+    /// Sets (`Some`) and unsets (`None`) cluster-wide configuration keys. If `expected_generation` is set, the command
+    /// is refused unless the configuration has that generation.
     SetConfig {
         #[serde(rename = "set")]
         changes: BTreeMap<String, Option<String>>,
         #[serde(rename = "expect")]
         expected_generation: Option<Generation>,
     },
-    /// All members have announced `level`; commands up to this level may be proposed from now on.
+    /// Raises the feature level once all members have announced that they support `level`. Commands up to this level
+    /// may be proposed from then on.
     RaiseFeatureLevel { level: u32 },
     /// Replaces the certificate of the public API and its key. Both are PEM.
     SetApiCertificate { certificate: String, key: String },
@@ -29,7 +30,7 @@ pub enum ClusterCommand {
     SetWebCertificate(WebCertificate),
     /// Sets or removes the certificate that answers an ACME challenge.
     SetAcmeChallenge(Option<WebCertificate>),
-    /// Begins to replace the cluster's CA with this one.
+    /// Begins to replace the cluster's certificate authority (CA) with the given one.
     BeginCaRotation(Authority),
     /// A member has reached a stage of the CA rotation.
     ReportCaRotation { member: NodeId, progress: Progress },

@@ -37,7 +37,7 @@ pub struct Drive {
 
 /// The `source` of a generated disk with the data for cloud-init.
 const CLOUD_INIT_SOURCE: &str = "cloud-init:config";
-/// The `source` of a generated disk with the guest agent, for systems that cannot mount the agent's share.
+/// The `source` of a generated disk with the guest agent, for guests that cannot mount its shared directory.
 const AGENT_SOURCE: &str = "agent:config";
 
 impl Drive {
@@ -52,7 +52,8 @@ impl Drive {
     }
 }
 
-// A `Requirement` names the engine ability that a device needs, and the key and error text for engines without it.
+// A `Requirement` names the ability that a device needs from the instance's engine. If the engine lacks the ability,
+// the device is refused with an error that names `config_key` and continues with the text `advice`.
 pub(super) const CLOUD_INIT_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
     config_key: SOURCE.name(),
@@ -75,6 +76,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let path = PATH.text(device_config);
     let source = SOURCE.text(device_config);
     let options = MountOptions::parse(device_config)?;
+    // Refuse `io.bus` and `io.cache` on a disk that the guest does not see as a block device.
     disk_io::check(device_config, path)?;
     if path == Some("/") {
         if let Some(source) = source {
@@ -109,8 +111,8 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
             format!("must be an absolute path of the host, free of ..{alternatives}"),
         ));
     }
-    // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let source = source.to_owned();
+    // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let readonly = READONLY.checked_value(device_config).unwrap_or(true);
     let required = REQUIRED.checked_value(device_config)?;
     Ok(match path {
@@ -163,7 +165,8 @@ fn check_size(device: &Device, device_config: &Properties) -> Result<(), Invalid
 fn check_mount_path(device: &Device) -> Result<(), InvalidKey> {
     let (path, source) = match device {
         Device::Mount(mount) => (Some(&mount.path), mount.source.as_str()),
-        // A volume has no host path, so its source never equals its path in the container.
+        // `place::check` allows an unknown entry of `/proc` only if the source is the same path on the host. A volume
+        // has no host path, so its source is empty here.
         Device::Volume(disk) => (disk.path.as_ref(), ""),
         Device::Root(_)
         | Device::Drive(_)

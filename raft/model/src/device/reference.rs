@@ -8,7 +8,7 @@ use basalt_schema::id::{AclName, NetworkName, PoolName, VolumeName};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reference<'a> {
     Pool(&'a PoolName),
-    /// A storage volume of the pool, in whichever project the device is used.
+    /// A storage volume, by pool and name. The project in which the device is used determines which volume is meant.
     Volume(&'a PoolName, &'a VolumeName),
     Network(&'a NetworkName),
     Acl(&'a AclName),
@@ -16,7 +16,8 @@ pub enum Reference<'a> {
     Bridge(&'a str),
     /// An interface of the member.
     Interface(&'a str),
-    /// The member's own network: an interface leads to it, or a proxy listens there.
+    /// The network stack of the member itself. A point-to-point NIC, a routed NIC without a parent interface, and some
+    /// proxy devices refer to it.
     Member,
     /// A path on the member.
     Path(&'a str),
@@ -41,7 +42,7 @@ impl fmt::Display for Reference<'_> {
 }
 
 impl Reference<'_> {
-    /// Whether it is a resource of one member that the cluster does not manage.
+    /// Whether the reference is to a resource of one member that the cluster does not manage.
     pub fn is_member_local(&self) -> bool {
         match self {
             Reference::Pool(_) | Reference::Volume(..) | Reference::Network(_) | Reference::Acl(_) => false,

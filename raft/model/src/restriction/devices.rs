@@ -7,7 +7,7 @@ use crate::device::{self, Device, Reference, Side};
 use crate::keys::project;
 use crate::project::Project;
 
-/// Checks a device; the error is the restriction that it violates.
+/// Checks a device against the project's restrictions. The error is the configuration key of the violated restriction.
 pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>) -> Result<(), String> {
     let kind = device_config.get("type").map(String::as_str).unwrap_or_default();
     let key = format!("restricted.devices.{kind}");
@@ -18,7 +18,8 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
         Some(device) => device.references(),
         None => Vec::new(),
     };
-    // `is_member_local`: a resource of one member that the cluster does not manage.
+    // A device is managed if it refers only to objects of the cluster, and to no resource of one member, such as a host
+    // path or a host interface.
     let is_managed = parsed_device.is_some() && !references.iter().any(Reference::is_member_local);
     match effective_value(project, &key) {
         "allow" => {}
@@ -32,7 +33,7 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
     if connects_on_host && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
-    // With `shift`, files have the same numeric owners in the guest as on the host.
+    // In an ID-mapped mount (the disk option `shift`), files have the same user IDs in the guest as on the host.
     if matches!(&parsed_device, Some(Device::Mount(mount)) if mount.options.is_id_mapped)
         && let Some(key) = restriction_on_host_owners(project)
     {
@@ -64,8 +65,9 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
     Ok(())
 }
 
-/// Returns the restriction that forbids directories in which a guest acts with the user IDs of the host. The guest's
-/// root could leave setuid programs there that run as the host's root.
+/// Returns the key of the project's restriction, if any, that forbids mounts in which a guest acts with the user IDs of
+/// the host. The guest's root could leave setuid programs there that run as the host's root. Such mounts are forbidden
+/// if the project limits its disks to certain host paths, or blocks low-level container options.
 pub(super) fn restriction_on_host_owners(project: &Project) -> Option<&'static str> {
     let lowlevel = &project::RESTRICTED_CONTAINERS_LOWLEVEL;
     allow_list(project, DISK_PATHS_KEY).map(|_| DISK_PATHS_KEY).or(blocks(project, lowlevel).then_some(lowlevel.name()))

@@ -1,4 +1,8 @@
-//! Reads single files of a backup, without space in any pool.
+//! Reads individual files from a backup without restoring it, so that no space is needed in a storage pool.
+//!
+//! A backup stores a stream of changes relative to the backup that it is based on. Its chain consists of the full
+//! backup and all the incremental backups up to it. A `Catalog` reads the streams of a chain in order, and builds the
+//! directory tree, with the position of each file's data in those streams.
 
 use std::sync::Arc;
 
@@ -34,7 +38,7 @@ struct ChangeStream {
 
 impl Repository {
     /// Lists the files of the backup whose snapshot has `guid`. This reads the backup and all the earlier backups that
-    /// it is based on. Returns `None` if the backup is of a disk.
+    /// it is based on. Returns `None` if the backup contains a block device instead of files.
     pub async fn list_files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
         let mut catalog = Catalog::default();
         let mut streams = Vec::new();
@@ -59,8 +63,8 @@ impl Repository {
 }
 
 impl SavedFiles {
-    /// Returns the content of one of these files, whose `Layout` says where its data is in the change streams. Only the
-    /// parts that hold it are fetched.
+    /// Returns the content of a file. Its `Layout` says where its data is in the change streams. Only the stream parts
+    /// that hold this data are fetched.
     pub fn read(self: Arc<Self>, file: Arc<Layout>) -> impl Stream<Item = Result<Bytes, Error>> + Send {
         stream::try_unfold((self, file, 0), |(files, file, position)| async move {
             let bytes: Bytes = match file.segment(position) {
@@ -75,7 +79,7 @@ impl SavedFiles {
         })
     }
 
-    /// Returns up to `length` bytes of a stream, and at least one.
+    /// Returns between one and `length` bytes from `offset` in the change stream with the index `stream`.
     async fn read_stream(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
         let ChangeStream { name, cached_part } = &self.streams[stream];
         let number = offset / PART_SIZE as u64;

@@ -1,5 +1,9 @@
 //! Writes the description of a snapshot or volume: a stream that lists its files, with a checksum for each piece
-//! (fixed-size block) of their data. All functions do blocking I/O.
+//! (fixed-size block) of their data. The sender of a transfer compares the receiver's description with its own data,
+//! and sends only the differences. All functions do blocking I/O.
+//!
+//! A `State` is a snapshot or the current content of a volume, and its `view` is the directory through which it is
+//! read. A checksum cache is an earlier description, stored with the volume, which saves reading unchanged files.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -57,12 +61,12 @@ pub(super) struct Options {
     /// Input for the earlier [`ExtentMap`], and output for the new one. The map lets unchanged pieces of a disk keep
     /// their checksums without being read.
     pub(super) extent_maps: Option<(Reader, Writer)>,
-    /// Also receives all data of the state, as a stream of changes to an empty volume. The earlier map must then be
-    /// empty.
+    /// A second output, which receives all data of the state as a stream of changes to an empty volume. If it is set,
+    /// the earlier extent map must be empty, so that every piece is read.
     pub(super) full_stream: Option<Writer>,
 }
 
-/// Describes a state.
+/// Writes the description of `state` to `out`.
 pub(super) fn describe(
     state: &State,
     Options { cache_update, extent_maps, full_stream }: Options,
@@ -74,12 +78,14 @@ pub(super) fn describe(
         Some((old_cache, reliable_before)) => (old_cache, Some(reliable_before)),
         None => (ChecksumCache::open(view.volume_directory()), None),
     };
-    let ids = Unshift::of(view.id_map());
+    // Translates the user and group IDs on disk to those that the guest sees.
+    let id_translation = Unshift::of(view.id_map());
     let packer = Packer {
         out: &mut out,
-        id_translation: ids,
+        id_translation,
         first_links: HashMap::new(),
         entry_count: 0,
+        // The files of a live state may change while they are read.
         must_be_complete: !state.is_live,
     };
     let mut describer = Describer { packer, checksum_cache, reliable_before, full_stream };
@@ -101,7 +107,8 @@ pub(super) fn describe(
 }
 
 struct Describer<'a> {
-    /// The output, and the count of entries, the hard links and the id translation of the tree.
+    /// Holds the output stream, and the state of the walk over the tree: the number of entries, the first path of each
+    /// hard-linked file, and the ID translation.
     packer: Packer<'a>,
     checksum_cache: ChecksumCache,
     reliable_before: Option<i64>,
@@ -160,8 +167,9 @@ impl Describer<'_> {
         }
     }
 
-    /// Writes the version (inode and ctime) of a file, and returns whether its checksums follow. A checksum cache omits
-    /// the checksums of devices and of recently changed files.
+    /// Writes the version (inode and ctime) of a file, and returns whether the caller must write its checksums. When a
+    /// checksum cache is being written, block devices (which have no `attributes`) and recently changed files get an
+    /// empty list of checksums instead.
     fn write_version(&mut self, attributes: Option<&Attributes>) -> io::Result<bool> {
         let Some(reliable_before) = self.reliable_before else {
             FileVersion::UNKNOWN.write(self.packer.out)?;
@@ -171,6 +179,7 @@ impl Describer<'_> {
             Some(attributes) => FileVersion::of(attributes).write(self.packer.out).map(|()| true),
             None => {
                 FileVersion::UNKNOWN.write(self.packer.out)?;
+                // The piece number 0 ends the list of checksums.
                 self.packer.out.put(&0u64.to_le_bytes()).map(|()| false)
             }
         }
@@ -186,10 +195,12 @@ impl Describer<'_> {
             for start in (start - start % PIECE_BYTES as u64..end).step_by(PIECE_BYTES) {
                 let length = PIECE_BYTES.min(usize::try_from(size - start).unwrap_or(PIECE_BYTES));
                 position = start + length as u64;
+                // Stop early if nobody reads the description any more.
                 out.check_receiver()?;
                 let mut compute_checksum = || {
                     read(file, start, length, &mut piece, must_be_complete)?;
                     if let Some(full_stream) = &mut self.full_stream {
+                        // Leave out the zeros, in aligned blocks of 16 pages.
                         for (offset, bytes, _) in
                             split_at_zeros(start, &piece, 16 * PAGE_BYTES).filter(|(.., is_zeros)| !is_zeros)
                         {

@@ -1,4 +1,5 @@
-//! `basalt auth permission`, and the parsing and formatting of permissions.
+//! `basalt auth permission`, and the parsing and formatting of permissions. A permission is a role, which the API calls
+//! an entitlement, on one project or on the whole server.
 
 use anyhow::{Result, bail};
 use basalt_client::Path;

@@ -38,6 +38,7 @@ pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
         for plan in &plans {
             let downtime = plan.downtime_ms.map(Duration::from_millis);
             let downtime = downtime.map(|time| format!("{:.1}s", time.as_secs_f64())).unwrap_or_default();
+            // If the volumes could not be measured, the size is only the last known usage of the root disk.
             let size_note = if plan.size_is_fallback { " (root disk only)" } else { "" };
             let size = plan.size.map(|size| output::format_bytes(size) + size_note).unwrap_or_default();
             let obstacles = plan.obstacles.join("\n");
@@ -72,8 +73,11 @@ pub(crate) fn show(plan: Plan, format: Option<Format>) -> Result<()> {
     reason.map_or(Ok(()), output::print_line)
 }
 
+/// Returns the text of the PLAN column. `plan.guest` says what would happen to the guest; `Guest::Down` means that it
+/// is not running in the first place.
 fn planned_action(plan: &Plan) -> &'static str {
-    match (plan.to.is_empty(), plan.guest) {
+    let stays_on_member = plan.to.is_empty();
+    match (stays_on_member, plan.guest) {
         (false, Guest::Runs) => "moves while it runs",
         (false, Guest::Restarts) => "moves and restarts",
         (false, Guest::Stops) => "is stopped and moved",

@@ -32,7 +32,7 @@ const DRIVE_KINDS: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
 /// # Errors
 /// The error text continues a sentence that begins with the file name.
 pub(super) fn read(text: &str) -> Result<Vm> {
-    let ConfigFile { description, mut keys, omissions: left_out } = ConfigFile::parse(text);
+    let ConfigFile { description, mut keys, omissions } = ConfigFile::parse(text);
     ensure!(!keys.contains_key("rootfs"), "describes a container, not a virtual machine");
     let architecture = keys.remove("arch").unwrap_or("x86_64");
     ensure!(architecture == "x86_64", "describes a VM for {architecture}, but only x86_64 is supported");
@@ -59,11 +59,11 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     for (key, value) in keys {
         settings::convert_line(&mut vm, key, value);
     }
-    vm.omitted.extend(left_out);
+    vm.omitted.extend(omissions);
     Ok(vm)
 }
 
-/// Removes the CPU and memory settings from `keys`, and applies them. CPU counts that are not numbers stay in `keys`.
+/// Moves the CPU and memory settings from `keys` to `vm`. CPU counts that are not numbers stay in `keys`.
 fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     let mut take_number = |key: &str| {
         let number = keys.get(key)?.parse::<u64>().ok()?;
@@ -84,13 +84,13 @@ fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
 }
 
 /// Puts the VM's boot disk first. `boot` is a list such as `order=ide2;scsi0;net0`. In old files it is letters such as
-/// `cdn` (disk, CD, network), and `disk`, the value of the key `bootdisk`, names the disk.
-fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
+/// `cdn` (disk, CD, network), and `boot_disk`, the value of the key `bootdisk`, names the disk.
+fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, boot_disk: Option<&str>) {
     // A value without a name is the option `legacy`.
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
     let order = options.take("order");
     let legacy_letters = options.take("legacy");
-    let order: Vec<&str> = order.or(disk).unwrap_or_default().split(';').collect();
+    let order: Vec<&str> = order.or(boot_disk).unwrap_or_default().split(';').collect();
     let disk_index = |id: &str| vm.disks.iter().position(|disk| disk.id == id);
     let mut entries_before_disk = order.iter().take_while(|id| disk_index(id).is_none());
     let tries_network = entries_before_disk.any(|id| id.starts_with("net"))

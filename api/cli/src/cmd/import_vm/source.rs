@@ -31,7 +31,7 @@ pub(super) struct SourceVm {
     pub(super) vm: Vm,
     /// The files of its disks. An empty disk has none.
     pub(super) disks: Vec<Option<SourceFile>>,
-    /// The checksums that came with it.
+    /// The checksums from the VM's OVF manifest, if it has one.
     pub(super) checksums: Vec<Checksum>,
 }
 
@@ -43,14 +43,15 @@ enum SearchLocation {
 }
 
 impl SearchLocation {
-    /// The files of an archive in and below a directory.
+    /// Returns the files of an archive that are in or below `directory`, with names relative to that directory.
     fn archive_subdirectory(members: Vec<(String, SourceFile)>, directory: &str) -> Self {
         let strip_directory =
             |(name, file): (String, SourceFile)| Some((name.strip_prefix(directory)?.to_owned(), file));
         SearchLocation::Archive(members.into_iter().filter_map(strip_directory).collect())
     }
 
-    /// The file of this name, or else the only one whose name differs in case, which Windows and macOS ignore.
+    /// Returns the file with exactly this name, or else the only file whose name differs just in case. An export from
+    /// Windows or macOS may use another case, because their file systems ignore it.
     fn find_file(&self, name: &str) -> Option<SourceFile> {
         self.find_exact(name).or_else(|| {
             let mut names: Vec<String> = match self {
@@ -91,6 +92,7 @@ impl SourceVm {
         };
         let parent_directory = || SearchLocation::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        // An `.ova` file is a tar archive, whose first header has the magic string `ustar` at offset 257.
         let source = if file.read_head(512)?.get(257..262).is_some_and(|magic| magic == b"ustar") {
             let members = list_archive(&file.path).map_err(|error| anyhow!("{display_path} {error:#}"))?;
             // The tar of macOS keeps the attributes of a file in `._NAME`.
@@ -136,7 +138,8 @@ impl SourceVm {
     fn from_ovf(description: &SourceFile, chosen_disks: &Map, location: &SearchLocation, stem: &str) -> Result<Self> {
         let vm = ovf::read(&description.read_text()?)?;
         let disks = locate_disks(&vm, chosen_disks, |disk| {
-            // The standard requires URL encoding, but not all exporters follow it.
+            // The OVF standard requires URL-encoded file names, but not all exporters encode them. So try the name as
+            // it is written, and then its last segment in decoded form.
             location
                 .find_file(&disk.source)
                 .or_else(|| location.find_file(&basalt_client::Path::last_segment_of(&disk.source)))
@@ -156,7 +159,7 @@ impl SourceVm {
         let disks = locate_disks(&vm, chosen_disks, |disk| {
             let volume = disk.source.rsplit([':', '/']).next().unwrap_or_default();
             let names = DISK_EXTENSIONS.iter().map(|extension| format!("{volume}{extension}"));
-            // `vma extract` uses this file name.
+            // `vma extract`, which unpacks a Proxmox backup, names the disks `disk-drive-ID.raw`.
             names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| location.find_file(&name))
         })?;
         Ok(Self { vm, disks, checksums: Vec::new() })
@@ -179,7 +182,7 @@ fn locate_disks(
     };
     let files = vm.disks.iter().map(locate_disk).collect::<Result<Vec<_>>>()?;
     let disks_with_files = || vm.disks.iter().zip(&files).filter_map(|(disk, file)| Some((disk, file.as_ref()?)));
-    // Volumes on different storages may have the same name.
+    // Proxmox volumes on different storages may have the same name. Refuse two such disks if both match one file.
     for (disk, file) in disks_with_files().rev().filter(|(disk, _)| !chosen_disks.contains_key(&disk.id)) {
         if let Some((other_disk, _)) = disks_with_files()
             .find(|(other_disk, other_file)| other_disk.source != disk.source && other_file.is_same_file(file))
@@ -247,14 +250,14 @@ mod tests {
         let source = read(&path, &[]).unwrap();
         assert_eq!((source.vm.name.as_str(), source.checksums.len()), ("lab", 1));
         assert_eq!(source.disks[0].as_ref().unwrap().read_text().unwrap(), "data");
-        // In a directory, packed on macOS, and with names in another case.
+        // The files may be in a directory of the archive, be packed on macOS, and have names in another case.
         pack(&[("a/._lab.ovf", "x"), ("a/lab.OVF", OVF), ("a/LAB.MF", sum), ("a/Lab-disk001.vmdk", "data")]);
         let source = read(&path, &[]).unwrap();
         assert_eq!(
             (source.disks[0].as_ref().unwrap().read_text().unwrap().as_str(), source.checksums.len()),
             ("data", 1)
         );
-        // A file beside the archive is none of it.
+        // A disk that is missing from the archive is not looked for beside the archive.
         pack(&[("lab.ovf", OVF)]);
         write(directory.path(), &[(disk, "other")]);
         assert!(read(&path, &[]).unwrap_err().contains("\"lab-disk001.vmdk\", which is not there"));

@@ -1,5 +1,5 @@
-//! Parses untrusted XML into a tree of elements. Namespace prefixes are dropped: exporters choose them freely, and the
-//! local names are unambiguous.
+//! Parses untrusted XML into a tree of elements. Namespace prefixes are dropped, because the programs that export VMs
+//! choose them freely, and the local names in a VM's description are unambiguous.
 //!
 //! Entity definitions are refused, which prevents entity expansion attacks.
 

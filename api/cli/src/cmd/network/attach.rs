@@ -1,4 +1,5 @@
-//! `basalt network attach` and `basalt network detach`.
+//! `basalt network attach` and `basalt network detach`, which add and remove a NIC device. The parent of a device is
+//! the instance or profile that it belongs to.
 
 use anyhow::{Result, bail};
 use basalt_client::Client;

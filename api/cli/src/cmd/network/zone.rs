@@ -12,6 +12,7 @@ use crate::cmd::object;
 use crate::context::Context;
 use crate::table::Table;
 
+// `set_help_texts` takes the noun for the help of the common subcommands in `Object`, and the help of `delete`.
 #[derive(Debug, Subcommand)]
 #[command(mut_subcommands(object::set_help_texts("a zone", "Delete an unused zone")))]
 pub(crate) enum Command {
@@ -31,6 +32,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most kinds of objects have, such as `show`, `edit` and `delete`.
     #[command(flatten)]
     Object(object::Command<ZoneName>),
     /// Manage additional records of a zone
@@ -62,6 +64,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::Create { zone, pairs, description } => {
+            // The zone is built from the YAML on standard input, if any, and from the KEY=VALUE arguments.
             let request = Zone { name: zone.clone(), ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, Path::of_collection("network-zones"), &request).await?;
             context.report_success(format!("Created network zone {zone}"))

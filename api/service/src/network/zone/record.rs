@@ -1,4 +1,5 @@
-//! Records of a network zone that users add to those generated for instances.
+//! Requests about the DNS records that users add to a network zone, in addition to the records that are generated for
+//! instances. A record has a name and a list of entries, each with a DNS type, a TTL and a value.
 
 use basalt_model::command::{Expect, ZoneCommand};
 use basalt_model::network::zone::entry::Entry;
@@ -76,7 +77,7 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
     let commit = propose_put(&call, &zone, record, Expect::Absent).await?;
     call.publish_event("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.query_suffix();
-    // Waits for the members that serve zones; the response warns of those that have not applied the change.
+    // Wait for the members that serve DNS zones. The response warns of the members that have not applied the change.
     call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
 }
 
@@ -110,6 +111,7 @@ async fn update(call: &Call, zone: &Zone, current_record: &Record, record: Recor
     call.await_zone_changes(commit.version).await.add_warning(outcome::done())
 }
 
+/// Proposes to store the record. `expect` says whether the record must be new or must exist, and with which generation.
 async fn propose_put(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
     let command = ZoneCommand::PutRecord { zone: zone.name.clone(), record: Box::new(record), expect };
     call.propose(Command::Zone(command)).await

@@ -27,6 +27,7 @@ export function dropClearedKeys(draft: Document, stored: Document): Document {
  * are not read as numbers.
  */
 export function fromYaml(text: string, fields: readonly string[]): Document {
+  // The text is parsed twice: with YAML's types, and with the failsafe schema, which keeps scalars as strings.
   const typedDocument: unknown = parse(text, { logLevel: "error" });
   const textDocument: unknown = parse(text, { schema: "failsafe", logLevel: "error" });
   if (!isMap(typedDocument) || !isMap(textDocument))
@@ -41,6 +42,7 @@ export function fromYaml(text: string, fields: readonly string[]): Document {
   return pickFields({ ...typedDocument, ...textFields }, fields);
 }
 
+/** Serializes a value, so that values can be compared by their content. */
 const textOf = (value: unknown) => toYaml(value ?? null);
 
 /**
@@ -60,8 +62,9 @@ function rebaseList(baseVersion: unknown[], userVersion: unknown[], serverVersio
 }
 
 /**
- * A three-way merge of the user's changes into a newer server version. Where both have changed the same value, the
- * user's value wins, and its path is listed in `overridden`.
+ * A three-way merge of the user's changes into a newer server version. `baseVersion` is the document from which the
+ * user started. Where both sides have changed the same value, the user's value wins, and its path is listed in
+ * `overridden`.
  */
 export function rebase(
   baseVersion: Document,

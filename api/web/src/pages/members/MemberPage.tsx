@@ -25,7 +25,9 @@ import { InstanceTable } from "../instances/InstanceTable";
 import { evacuateWithPlan, fenceWithPlan, MemberStatus, memberActions, restoreWithPlan } from "./common";
 import { committedMemory, type MemberRow, usedMemory, useMembers } from "./members";
 
-const CRUMBS = [{ label: "Members", to: "/members" }];
+const BREADCRUMBS = [{ label: "Members", to: "/members" }];
+/** The panels of the summary are placed side by side only if each gets this many pixels. */
+const MIN_PANEL_WIDTH = 420;
 
 function Summary({ member }: { member: MemberRow }) {
   const { name, state, status, message } = member;
@@ -33,7 +35,7 @@ function Summary({ member }: { member: MemberRow }) {
   return (
     <>
       {status !== "Online" && <Notice tone={status === "Offline" ? "bad" : "info"}>{capitalize(message)}</Notice>}
-      <Columns min={420}>
+      <Columns min={MIN_PANEL_WIDTH}>
         <Panel title="Details">
           <Facts
             items={[
@@ -72,6 +74,10 @@ function Summary({ member }: { member: MemberRow }) {
   );
 }
 
+/**
+ * The editor for a member's settings. `need` is the right that editing requires, `entity` is the name under which the
+ * API lists the valid configuration keys, and `noun` begins the equivalent command line, as in `basalt cluster edit`.
+ */
 function Configuration({ name }: { name: string }) {
   const { data: groups = [] } = useList("/1.0/cluster/groups", {});
   return (
@@ -106,6 +112,7 @@ function Configuration({ name }: { name: string }) {
 
 function Member({ member }: { member: MemberRow }) {
   const { name, status, instances } = member;
+  // Each of these actions first shows its plan: what would happen to each instance.
   const mainAction = status === "Offline" ? fenceWithPlan : status === "Evacuated" ? restoreWithPlan : evacuateWithPlan;
   const actions = (
     <>
@@ -113,11 +120,12 @@ function Member({ member }: { member: MemberRow }) {
       <ActionMenu actions={memberActions} target={member} />
     </>
   );
+  // With `fill`, the table takes the remaining height of the page.
   const table = <InstanceTable fill rows={instances} empty={<Empty icon={Box} title={`No instances on ${name}`} />} />;
   return (
     <Page
       title={name}
-      crumbs={CRUMBS}
+      crumbs={BREADCRUMBS}
       description={member.description}
       status={<MemberStatus member={member} />}
       actions={actions}

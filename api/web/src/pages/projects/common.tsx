@@ -12,11 +12,13 @@ export function RestrictionBadge({ project }: { project: Schema<"Project"> }) {
 }
 
 /**
- * Returns the pools and networks for a new tenant, those of the default profile first, or `undefined` while they load.
+ * Returns the names of the pools and networks that a new tenant can be given, or `undefined` while they load. The pools
+ * and networks that the default profile uses come first.
  */
 export function useTenantResources(): TenantResources | undefined {
   const { can } = useAccess();
   const scope = { project: "default" };
+  // "tenancy" is the right to manage restricted projects. The right to view the project "default" is needed as well.
   const options = { enabled: can("tenancy") && can("view", "default") };
   const profile = useGet("/1.0/profiles/{name}", { name: "default", ...scope }, options);
   const pools = useList("/1.0/storage-pools", {}, options);
@@ -46,8 +48,8 @@ const RESOURCE_LABELS: Record<string, string> = {
 };
 
 /**
- * Returns the usage and limit of each resource: in the order of `RESOURCE_LABELS`, then those of individual pools and
- * uplinks.
+ * Returns the usage and limit of each resource of a project. The resources in `RESOURCE_LABELS` come first, in that
+ * order, followed by the disk space in individual pools and the addresses on individual uplink networks.
  */
 export function resourcesOf({ resources }: Schema<"ProjectState">) {
   return [...new Set([...Object.keys(RESOURCE_LABELS), ...Object.keys(resources)])].flatMap((name) => {
@@ -68,5 +70,6 @@ export function Quota({ project, resource }: { project: Schema<"Project">; resou
   const { data } = useGet("/1.0/projects/{name}/state", { name: project.name }, { enabled });
   const usage = data && resourcesOf(data).find(({ name }) => name === resource);
   if (!enabled) return <span className="muted">No limit</span>;
+  // `inline` selects the compact meter for table cells; "with limit" makes it show the limit beside the value.
   return usage && <Meter {...usage} inline="with limit" />;
 }

@@ -1,4 +1,5 @@
-//! Subnets that every member routes to a bridge.
+//! Checks the routes of a bridge: the additional subnets in `ipv4.routes` and `ipv6.routes`, which every member routes
+//! to that bridge.
 
 use std::net::IpAddr;
 
@@ -11,7 +12,8 @@ use crate::member::Member;
 use crate::rejected::{Outcome, invalid};
 
 /// Refuses overlaps between the routes of this bridge and the subnets or routes of any bridge, and between its subnets
-/// and the routes of any bridge. Routes may overlap logical networks, which can be behind the bridge.
+/// and the routes of any bridge. Routes may overlap logical networks, because a logical network can be reached through
+/// the bridge.
 pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     let overlaps = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
     let routes = network.routes();
@@ -24,6 +26,7 @@ pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outco
         } else {
             other.subnets().chain(other_routes.iter().copied()).collect()
         };
+        // The description omits the other network's name if the users of `network` must not learn it.
         let describe_other = || other.describe_for(network);
         if let Some(net) = routes.iter().find(|net| used_subnets.iter().any(|subnet| overlaps(net, subnet))) {
             return Err(invalid(routes_key(net), format!("{net} overlaps a subnet of {}", describe_other())));
@@ -36,8 +39,8 @@ pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outco
     Ok(())
 }
 
-/// Refuses routes that contain the address of a member. The other members would send its traffic to the bridge, and the
-/// cluster could lose its quorum.
+/// Refuses routes that contain the address of a member. The other members would send packets for that member to the
+/// bridge, and the cluster could lose its quorum.
 pub(super) fn check_no_member_address(state: &ClusterState, network: &Network) -> Outcome {
     for net in network.routes() {
         if let Some((member, ip)) = find_member_in_subnet(state, &net) {

@@ -32,15 +32,18 @@ impl<'a> ConfigFile<'a> {
                 continue;
             }
             match (section, line.strip_prefix('#'), split_key_value(line)) {
-                // Proxmox backups add these comments.
+                // Skip the comments that a Proxmox backup adds, because they are not part of the description.
                 (None, Some(comment), _) if comment.starts_with("qmdump#") || comment.starts_with("vzdump#") => {}
                 (None, Some(comment), _) | (None, None, Some(("description", comment))) => {
                     description_lines.push(basalt_types::percent_decode(comment));
                 }
+                // In Proxmox, `cdrom` is an alias of `ide2`.
                 (None, None, Some(("cdrom", value))) => _ = file.keys.insert("ide2", value),
                 (None, None, Some((key, value))) => _ = file.keys.insert(key, value),
                 (None, None, None) => file.omissions.push(format!("line {number}, which is not KEY: VALUE")),
                 (Some(name), None, Some((key, value))) if is_pending(name) => {
+                    // The section `pending` holds changes for the next start. Its line `delete` names the keys that
+                    // will be removed.
                     pending_keys.push(if key == "delete" { value } else { key });
                 }
                 (Some(_), ..) => {}

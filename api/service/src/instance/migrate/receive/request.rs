@@ -1,6 +1,6 @@
-//! Builds the records of an instance that another server sends. Clients copy the configuration into the request, so it
-//! is handled like that of a backup file: settings that this cluster cannot apply are dropped or disabled with a
-//! warning, or cause a move to be refused.
+//! Builds the records of an instance that another server sends. The client copies the source's configuration into the
+//! request. This foreign configuration is handled like the configuration in a backup file: settings that this cluster
+//! cannot honour are dropped or disabled with a warning, or cause a move to be refused.
 
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
@@ -34,7 +34,8 @@ pub(crate) struct ReceiveRequest {
     name: InstanceName,
     options: import::ImportOptions,
     config: wire::Instance,
-    /// For a refresh, the checksum of the source's configuration and devices as the client sent them. It is set even if
+    /// For a refresh, the checksum of the source's configuration and devices as the client sent them. It is stored with
+    /// the copy, so that a later update that repeats the source's configuration can be recognised. It is set even if
     /// the copy is missing and has to be created.
     checksum: Option<String>,
     starts_afterwards: bool,
@@ -83,7 +84,7 @@ impl ReceiveRequest {
             body.architecture
         };
         let target = new_instance::allowed_target(call, &project)?;
-        // Clients send the identity of the source only for a move or a refresh.
+        // Clients send the source instance's `volatile.uuid` only for a move or a refresh, and not for a plain copy.
         let is_move = !body.source.refresh && keys::instance::VOLATILE_UUID.text(&body.config).is_some();
         let import_options = import::ImportOptions {
             project,
@@ -135,9 +136,12 @@ impl ReceiveRequest {
         selected_snapshots: &[OfferedSnapshot],
         obsolete_snapshots: Vec<SnapshotId>,
     ) -> Result<(Command, PendingRecords<PendingInstance>), Error> {
+        // The records are built from the index of a backup file, which calls the instance `container` even if it is a
+        // VM.
         let mut container = self.config.clone();
         if let Some(source) = source_description.container {
-            // Only the source knows the filters that the instance has from its profiles.
+            // The copy must keep the traffic filters and security settings that the instance inherits from profiles.
+            // Only the source's expanded configuration and devices contain them.
             container.expanded_config = source.expanded_config;
             container.expanded_devices = source.expanded_devices;
             container.expanded_devices.retain(|_, properties| keys::disk::TYPE.of(properties).is_none());
@@ -150,7 +154,7 @@ impl ReceiveRequest {
         };
         let (mut instance, mut snapshots, omitted_settings) = import::build_records(call, &self.options, &index)?;
         for (snapshot, offered_snapshot) in snapshots.iter_mut().zip(selected_snapshots) {
-            // A later refresh compares the times.
+            // Keep the source's creation time, because a later refresh matches snapshots by name and creation time.
             if !is_same_snapshot(offered_snapshot, snapshot) {
                 snapshot.created_at = offered_snapshot.created_at;
             }
@@ -166,14 +170,14 @@ impl ReceiveRequest {
             Some(existing_copy) => {
                 delete::check_replaceable(call, existing_copy)?;
                 let id = existing_copy.id;
-                let request = existing_copy.desired_run.request_number + 1;
+                let request_number = existing_copy.desired_run.request_number + 1;
                 for snapshot in &mut snapshots {
                     snapshot.volume = id.into();
                 }
                 if !self.options.share_disks {
                     // Detach the writable host paths from the snapshots only, so the instance is passed as a throwaway
-                    // clone. The instance itself may have been given a host path on request, which `keep_own_disks`
-                    // handles below.
+                    // clone. The user may have asked for a host path on the instance itself, so `keep_own_disks` below
+                    // decides about the instance's disks.
                     shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
                 }
                 address::keep_own_addresses(
@@ -184,19 +188,20 @@ impl ReceiveRequest {
                 let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, existing_copy, instance.spec);
                 refreshed_spec.config.extend(checksum);
                 warnings = omission_warnings(omitted_settings);
-                let shares_disks = self.options.share_disks;
+                // The copy gets the source's writable disks only if the user has asked to share them.
+                let is_disk_requested = |_device: &str| self.options.share_disks;
                 warnings.extend(shared_volumes::keep_own_disks(
                     &call.view,
                     existing_copy,
                     &mut refreshed_spec,
                     SourceLocation::OtherServer,
-                    |_| shares_disks,
+                    is_disk_requested,
                 ));
                 warnings.extend(refresh_config::lost_settings_warning(existing_copy, &refreshed_spec));
                 (
                     id,
-                    Some((request, refreshed_spec)),
-                    InstanceCommand::RefreshFromExternal { id, request_number: request, snapshots, obsolete_snapshots },
+                    Some((request_number, refreshed_spec)),
+                    InstanceCommand::RefreshFromExternal { id, request_number, snapshots, obsolete_snapshots },
                 )
             }
             None => {
@@ -281,7 +286,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
             .as_ref()
             .zip(call.view.instances.get(&pending_records.record.id))
         {
-            // A refresh that is refused must not change the size.
+            // Try the command on a copy of the state first, so that a refused refresh does not grow the root disk.
             ClusterState::clone(&call.view).apply(&command)?;
             refresh_config::grow_root_disk(call, existing_copy, refreshed_spec).await;
         }
@@ -297,14 +302,16 @@ impl receive::ReceiveRequest for ReceiveRequest {
     ) -> Result<(), Error> {
         let PendingInstance { id, refresh_request_and_spec: refresh } = record;
         let event = match refresh {
-            Some((request, refreshed_spec)) => {
-                wait::job::received(&call.tasks, id.into(), request, delivery).await?;
+            Some((request_number, refreshed_spec)) => {
+                // Wait until the content is transferred, and the owner has reported the end of the refresh.
+                wait::job::received(&call.tasks, id.into(), request_number, delivery).await?;
                 if let Some(warning) = refresh_config::store_refreshed_spec(call, id, refreshed_spec).await {
                     handle.set_metadata("warning", warning.into());
                 }
                 "instance-updated"
             }
             None => {
+                // Wait until the instance is created from the content, and delete it if the transfer or creation fails.
                 wait::backup::unpacked_or_delete(&call.tasks, id, delivery, handle).await?;
                 "instance-created"
             }
@@ -342,7 +349,7 @@ mod tests {
     #[test]
     fn a_refresh_makes_the_snapshots_those_of_the_source() {
         let second = |at: u64| Timestamp(at * 1_000_000);
-        let held = |name: &str, at| Snapshot {
+        let local_snapshot = |name: &str, at| Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: InstanceId(uuid::Uuid::nil()).into(),
             name: SnapshotName::new(name).unwrap(),
@@ -352,17 +359,17 @@ mod tests {
             stage: Stage::Ready,
             size: 0,
         };
-        let held = [held("s1", 2), held("s2", 3), held("s9", 9)];
+        let local = [local_snapshot("s1", 2), local_snapshot("s2", 3), local_snapshot("s9", 9)];
         let offered = [("s0", 1), ("s1", 2), ("s2", 4), ("s3", 5)];
         for (exclude_older, expected) in [(false, &["s0", "s2", "s3"][..]), (true, &["s2", "s3"][..])] {
             let offered = offered.map(|(name, at)| OfferedSnapshot { name: name.into(), created_at: second(at) });
             let (missing, obsolete) = compare_snapshots(
                 offered.into(),
-                held.iter().map(|one| one as &basalt_model::snapshot::AnySnapshot),
+                local.iter().map(|snapshot| snapshot as &basalt_model::snapshot::AnySnapshot),
                 exclude_older,
             );
             let missing: Vec<&str> = missing.iter().map(|offered| offered.name.as_str()).collect();
-            assert_eq!((missing.as_slice(), obsolete), (expected, vec![held[1].id, held[2].id]));
+            assert_eq!((missing.as_slice(), obsolete), (expected, vec![local[1].id, local[2].id]));
         }
     }
 }

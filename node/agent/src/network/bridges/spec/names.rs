@@ -14,7 +14,8 @@ use basalt_net::DnsName;
 pub(super) struct TakenNames(BTreeSet<DnsName>);
 
 impl TakenNames {
-    /// Returns the name for an interface of the instance, unless another interface has it.
+    /// Reserves the instance's DNS name for one of its interfaces, and returns the name. Returns `None` if the name is
+    /// invalid, or another interface has already reserved it.
     pub(super) fn claim(&mut self, instance: &Instance) -> Option<DnsName> {
         let name = of_instance(instance)?;
         self.0.insert(name.clone()).then_some(name)
@@ -39,7 +40,8 @@ pub(super) fn subdomain(instance: &Instance) -> Option<DnsName> {
     DnsName::new(instance.project.as_str().to_lowercase()).ok()
 }
 
-/// Returns the names and addresses of the interfaces on a bridge that spans the cluster.
+/// Returns the DNS names and addresses of the interfaces on a bridge that spans the cluster. Each of the `ports` is one
+/// instance's interface on that bridge.
 pub(in crate::network::bridges) fn records_for_spanning_bridge(
     network: &Network,
     mut ports: Vec<&Port<'_>>,
@@ -47,7 +49,8 @@ pub(in crate::network::bridges) fn records_for_spanning_bridge(
     if bridge::DNS_MODE.of(&network.config) == "none" {
         return Vec::new();
     }
-    // The oldest instance gets a contested name, and its primary interface comes first.
+    // If several interfaces would get the same name, it goes to the oldest instance, and there to the primary
+    // interface.
     ports.sort_by_key(|port| (port.instance.created_at, port.instance.id, !port.is_primary));
     let mut names = TakenNames::default();
     let mut records = Vec::new();
@@ -89,6 +92,7 @@ mod tests {
         instance
     }
 
+    /// Returns the last byte of the hardware address and the host name of each static DHCP lease on this member.
     fn names(instances: Vec<Instance>) -> Vec<(u8, Option<String>)> {
         let mut state = ClusterState::default();
         state.networks.insert(lab().id(), lab());
