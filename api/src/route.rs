@@ -6,7 +6,9 @@
 //!               +--> router <---------|----------------------------'     '--> OpenAPI document <-------'
 //!                                     '--> authorisation, and the test that tries every route as every caller
 //! ```
-//! A route without an access rule and a need does not compile. [`Consistency`] follows from the verb unless the entry sets it.
+//! Every route must declare the kinds of callers that may use it ([`Access`]) and the right that they need ([`Need`]).
+//! Its [`Consistency`], which says how it reads and changes the replicated state, follows from the verb unless the
+//! entry sets it.
 
 mod description;
 
@@ -18,6 +20,7 @@ use crate::api::Api;
 use crate::handler::{ErasedHandler, Handler};
 use crate::rules::{Consistency, Rules, ServedWithoutCluster};
 
+// A `ProjectFeature` is a kind of object that a project either has for itself, or shares with the default project.
 pub(crate) use crate::rules::{Access, Need, ProjectFeature};
 
 #[cfg(test)]
@@ -39,7 +42,9 @@ pub(crate) enum Verb {
 pub(crate) struct Route {
     pub(crate) path: String,
     pub(crate) handler: MethodRouter<Arc<Api>>,
+    /// The authorization and consistency requirements, which are applied before the handler runs.
     pub(crate) rules: Rules,
+    /// The route's entry in the OpenAPI document.
     pub(crate) description: Description,
 }
 
@@ -79,7 +84,7 @@ verbs!(
 );
 
 impl Route {
-    /// Puts the route below `root`.
+    /// Prepends `root` to the route's path.
     pub(crate) fn with_prefix(mut self, root: &str) -> Self {
         self.path.insert_str(0, root);
         self
@@ -101,7 +106,8 @@ impl Route {
         self.with_consistency(Consistency::Merged)
     }
 
-    /// Like `merges_changes`, but tries the local state first: see [`Consistency::Optimistic`].
+    /// Like `merges_changes`, but the first attempt starts from this member's copy of the state, without asking a
+    /// quorum: see [`Consistency::Optimistic`].
     pub(crate) fn merges_optimistically(self) -> Self {
         self.with_consistency(Consistency::Optimistic)
     }

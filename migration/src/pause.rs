@@ -1,10 +1,12 @@
 //! Pauses guests while snapshots are taken. A copy of a changing disk would contain a corrupt file system, and
-//! snapshots of several volumes are only consistent if nothing is written between them. Containers are frozen. A pool
-//! that copies file by file copies most data beforehand, while the guests run, into a [`Draft`].
+//! snapshots of several volumes are only consistent if nothing is written between them. A container is paused by
+//! freezing it. Some pools take a snapshot by copying each file. To keep the pause short, such a pool first makes a
+//! preliminary copy (a [`Draft`]) while the guests run, and copies only the later changes during the pause.
 //!
 //! A guest is paused for one caller at a time. Otherwise the first caller to finish would resume the guest while the
-//! second still needs the pause. The instance's own task does nothing meanwhile, so that the pause is not reported.
-//! Each paused guest has a marker file, so that the next agent resumes it if this agent is killed.
+//! second still needs the pause. The agent's task that manages the instance is idle meanwhile, so that it does not
+//! report the guest as paused. Each paused guest has a marker file, so that the agent resumes the guest after a restart
+//! if the agent is killed during the pause.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,13 +32,14 @@ pub struct LockedVolumes {
 }
 
 impl LockedVolumes {
-    /// Locks the volumes. A copy may hold a lock for a long time, so no guest is paused yet.
+    /// Locks the volumes. No guest is paused yet, because this call may wait a long time for a volume that is being
+    /// copied.
     pub async fn lock(
         ctx: &Context,
         view: &ClusterState,
         requested_snapshots: &[(VolumeId, SnapshotId)],
     ) -> Result<Self, StepError> {
-        // One order for all callers prevents deadlocks.
+        // All callers lock the volumes in the order of their ids, which prevents deadlocks.
         let requested_snapshots: BTreeMap<VolumeId, SnapshotId> = requested_snapshots.iter().copied().collect();
         let mut snapshots = Vec::new();
         let mut locks = Vec::new();
@@ -91,7 +94,8 @@ pub(crate) struct PreparedSnapshots {
 }
 
 impl PreparedSnapshots {
-    /// In pools that take snapshots by copying files, makes a draft copy while the `guests` still run.
+    /// In pools that take snapshots by copying files, makes a draft copy while the `guests` still run. `recurrence`
+    /// says whether the snapshots are periodic, in which case the pool reuses a draft's files for the next draft.
     pub(crate) async fn new(
         ctx: &Context,
         guests: &[&Instance],
@@ -134,7 +138,8 @@ impl PreparedSnapshots {
     }
 }
 
-/// Brings a draft up to date while the volume's writers are paused. See [`Freezer`](basalt_transfer::volume::Freezer).
+/// Brings a draft up to date while the guests that write to the volume are paused. Volume transfers call this function
+/// through the trait [`Freezer`](basalt_transfer::volume::Freezer).
 pub async fn catch_up_draft(
     agent: Arc<dyn Agent>,
     volume: VolumeId,
@@ -149,7 +154,7 @@ pub async fn catch_up_draft(
             let guests = writing_instances(agent.migration_context(), &view, &[volume]).await?;
             while_paused_verified(&agent, &guests, async { Ok(draft.catch_up().await?) }).await
         };
-        // Without a receiver, the draft is dropped.
+        // If the transfer was cancelled, the send fails and drops the draft, which deletes its files.
         let _ = sender.send(last_pass.await);
     });
     receiver.await.unwrap_or_else(|_| Err(StepError::Busy("the copy was interrupted: try again".into())))
@@ -183,9 +188,11 @@ async fn writing_instances<'a>(
 ) -> Result<Vec<&'a Instance>, StepError> {
     let mut writers = Vec::new();
     for id in volumes {
+        // A root volume has the id of its instance.
         writers.extend(view.instances.get(&InstanceId(id.0)));
         if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
             writers.extend(view.instances_using(volume).filter(|guest| can_write_to(view, guest, volume)));
+            // A running VM can still write to a volume that was detached from it, until the guest releases the disk.
             writers.extend(ctx.transfer_context.volume_sender.writing_vms(view, *id).await?);
         }
     }
@@ -194,7 +201,7 @@ async fn writing_instances<'a>(
     Ok(writers)
 }
 
-/// Returns the state of each guest; `None` if one is unknown.
+/// Returns the state of each guest; `None` if the state of any guest cannot be read.
 pub(crate) async fn guest_states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<State>> {
     let mut states = Vec::new();
     for guest in guests {
@@ -245,20 +252,22 @@ pub async fn while_paused<T>(
 /// Resumes the guests that a killed agent left paused.
 pub async fn resume_all(ctx: &Context) {
     for id in marked_guests(ctx) {
-        // Another member may already have requested snapshots for a standby copy.
+        // Take the lock, because another member may already have requested snapshots for a standby copy, and the guest
+        // must stay paused until those are taken.
         let _lock = ctx.pause_locks.lock(id).await;
         tracing::info!(instance = %id, "resuming the guest: a snapshot was interrupted");
         resume(ctx, id).await;
     }
 }
 
-/// Thaws the containers that a killed agent left frozen, and that no other member can take over. This needs no quorum, so
-/// the view may be stale: the markers stay for [`resume_all`].
+/// Thaws the containers that a killed agent left frozen, and that no other member can take over. This function runs
+/// without a quorum, so its view may be stale. It therefore keeps the marker files, and [`resume_all`] handles them
+/// later.
 pub async fn thaw_containers(ctx: &Context) {
     let view = ctx.cluster.view();
     for id in marked_guests(ctx) {
         let Some(guest) = view.instances.get(&id).filter(|guest| guest.spec.kind == Kind::Container) else { continue };
-        // A guarded guest is one with failover, which is terminated when this member's lease ends.
+        // A lease-guarded guest has failover, so another member may have taken it over.
         let may_run = !guest.is_lease_guarded()
             && !view.is_fenced(ctx.local_member)
             && guest.desired_run.intent != Intent::Frozen;
@@ -303,10 +312,10 @@ async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
 async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let may_resume_here = |guest: &&Instance| {
-        // During a move, the owner supervises the guest only in the precopy. But a container that is being moved has to
-        // run in order to shut down.
+        // `is_supervised` is false for an instance that is being moved, except during the precopy. Such a VM stays
+        // paused. Such a container is resumed, because it has to run in order to shut down.
         let may_run = guest.placement.is_supervised() || guest.spec.kind == Kind::Container;
-        may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.local_member)
+        may_run && guest.placement.owner().is_some_and(|(owner, _epoch)| owner == ctx.local_member)
     };
     let guest =
         view.instances.get(&id).filter(may_resume_here).filter(|guest| guest.desired_run.intent != Intent::Frozen);

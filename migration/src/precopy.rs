@@ -1,5 +1,6 @@
 //! Tracks the precopy of a move. The volume of a running guest is copied in rounds, and each round sends the changes
-//! since the previous one. The target counts the rounds, and so does the source if it sends a VM.
+//! since the previous one. The target member counts the rounds. In the live migration of a VM, the source member
+//! counts them too.
 
 mod convergence;
 
@@ -24,7 +25,7 @@ pub(super) struct Precopy<'a> {
 }
 
 impl<'a> Precopy<'a> {
-    /// Starts to count rounds. Call it before the first round.
+    /// Starts to count rounds. Must be called before the first round.
     pub(super) fn begin(ctx: &'a Context, volume: VolumeId, budget: Option<Duration>) -> Self {
         ctx.pools.transfers.record_rounds(volume, transfer::Rounds::default());
         Precopy { ctx, volume, downtime_budget: budget, rounds: Rounds::new(budget), round_count: 0 }
@@ -52,10 +53,10 @@ impl<'a> Precopy<'a> {
         match self.rounds.next_step(duration) {
             NextStep::Round => Ok(false),
             NextStep::StopGuest => Ok(true),
-            NextStep::Refuse(expected) => Err(StepError::Refused(format!(
+            NextStep::Refuse(expected_downtime) => Err(StepError::Refused(format!(
                 "at its write rate, the last changes would take {:.1} s, but only {:.1} s are left: allow more, \
                  or move it when it writes less",
-                expected.as_secs_f64(),
+                expected_downtime.as_secs_f64(),
                 self.downtime_budget.unwrap_or_default().as_secs_f64()
             ))),
         }

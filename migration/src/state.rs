@@ -11,7 +11,8 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// The timeline of each guest that is being moved here, from the time at which it must stop on its source member.
+/// Measures the downtime of each guest that is being moved here. A guest's timeline begins when its source member is
+/// about to stop or pause it.
 #[derive(Debug, Default)]
 pub struct Downtimes(pub(super) Mutex<BTreeMap<InstanceId, Timeline>>);
 
@@ -25,8 +26,8 @@ pub(super) struct Timeline {
     pub(super) copied_at: Option<Instant>,
 }
 
-/// Incoming instances whose volumes are complete and that wait for the rest of their instance group, each with the
-/// target epoch of its move.
+/// Incoming instances whose volumes are complete and that wait for the rest of their instance group. Each has the
+/// epoch that it will have on this member after the move.
 #[derive(Debug, Default)]
 pub struct ArrivedInstances(pub(super) Mutex<BTreeMap<InstanceId, Epoch>>);
 
@@ -34,7 +35,7 @@ pub struct ArrivedInstances(pub(super) Mutex<BTreeMap<InstanceId, Epoch>>);
 #[derive(Debug, Default)]
 pub struct GuardedGuests {
     pub(super) guests: Mutex<BTreeSet<InstanceId>>,
-    /// Whether the agent has begun to manage instances. It waits for a quorum first.
+    /// Whether the agent has begun to manage instances. After its start, the agent first waits for a quorum.
     pub(super) is_managing_instances: AtomicBool,
 }
 

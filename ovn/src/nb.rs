@@ -1,5 +1,8 @@
-//! The part of the northbound database that Basalt writes: its tables and columns, the desired rows, identified by keys
-//! that Basalt assigns, and Basalt's actual rows in a database.
+//! The part of OVN's northbound database that Basalt writes.
+//!
+//! - [`table`] lists the tables and columns. `Kind` is the type of a column.
+//! - [`rows`] represents the desired rows. Each is identified by a key that Basalt assigns.
+//! - [`actual`] represents the rows of Basalt that a database currently contains.
 
 pub mod actual;
 pub mod rows;

@@ -1,5 +1,5 @@
-//! Chooses the members that keep standby copies. Each instance gets as many as `replication.targets` says, if possible
-//! outside its own failure domain.
+//! Chooses the members that keep standby copies. Each instance gets the number of copies that
+//! `replication.targets` specifies, if possible outside its own failure domain.
 //!
 //! A copy stays on its member as long as possible, because a new one needs a full transfer. A copy on an offline member
 //! is replaced after a while, if another member can take it.
@@ -43,8 +43,9 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
         if !view.is_online(node) {
             return None;
         }
+        // The layers are the instance's own configuration and, below it, the configurations of its profiles.
         let copy_count = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
-        // A copy would be in the same storage as the original.
+        // An instance in a shared pool gets no copies, because they would be in the same storage as the original.
         let copy_count = if copy_count > 0 && view.is_shared_volume(instance.id) { 0 } else { copy_count };
         let is_affected = copy_count > 0 || view.standby_members.contains_key(&instance.id);
         (is_affected && instance.has_root_volume() && instance.desired_run.intent != Intent::Deleted)
@@ -58,15 +59,17 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
     for node in view.standby_members.values().flatten() {
         *copies_by_member.entry(*node).or_default() += 1;
     }
-    let mut planner =
-        Planner { capacity: ClusterCapacity::new(view, liveness, &[]), copy_counts: copies_by_member, now };
+    let placement_requests: [Request; 0] = [];
+    let capacity = ClusterCapacity::new(view, liveness, &placement_requests);
+    let mut planner = Planner { capacity, copy_counts: copies_by_member, now };
     // Instances with copies come first, so that an instance that joins a group gets the group's members.
     instances.sort_by_key(|(instance, _)| !view.standby_members.contains_key(&instance.id));
     let mut members_by_group: BTreeMap<InstanceId, Vec<NodeId>> = BTreeMap::new();
     let plans = instances.into_iter().map(|(instance, (owner, copy_count))| {
         let group = view.instance_group_of(instance);
         let mut request = Request {
-            // A target that names one member is widened to any member.
+            // The placement target is the member or cluster group that the user chose for the instance. If it is a
+            // single member, the copy may be on any member.
             placement_target: target_elsewhere(&instance.placement_target),
             excluded_member: Some(owner),
             // A standby copy needs no memory.
@@ -130,6 +133,7 @@ impl Planner<'_> {
         }
         let refusal = (nodes.len() < copy_count).then(|| self.refusal(&nodes, request));
         let missing_count = copy_count - nodes.len();
+        // Keep the copies on offline members for which there is no replacement: those members may return.
         nodes.extend(lost_members.into_iter().take(missing_count));
         Standbys { id, nodes, shortfall_reason: refusal }
     }
@@ -165,6 +169,7 @@ impl Planner<'_> {
         self.capacity.candidates.iter().filter(fits).min_by_key(rank).map(|candidate| candidate.member.id)
     }
 
+    /// Returns a message that explains why the members other than `chosen_members` cannot keep a copy.
     fn refusal(&self, chosen_members: &BTreeSet<NodeId>, request: &Request) -> String {
         let other_candidates =
             self.capacity.candidates.iter().filter(|candidate| !chosen_members.contains(&candidate.member.id));
@@ -185,15 +190,16 @@ mod tests {
 
     use super::*;
 
-    struct Unheard;
+    struct NoLoadReports;
 
-    impl Liveness for Unheard {
+    impl Liveness for NoLoadReports {
         fn load(&self, _: NodeId) -> Option<Load> {
             None
         }
     }
 
-    /// A member in each of these failure domains. The first one has an instance, and others keep copies of it.
+    /// Returns a cluster with one member for each entry of `domains`, in that failure domain. Member 1 owns an instance
+    /// with `replication.targets` set to `targets`. `kept` has the ids of the members that already keep copies of it.
     fn cluster(domains: &[&str], targets: &str, kept: &[u64]) -> ClusterState {
         let mut state = ClusterState::default();
         let mut status = BTreeMap::new();
@@ -215,11 +221,9 @@ mod tests {
         let generation = Generation(1);
         let at = Timestamp(1);
         let phase = Phase::Stopped;
-        let made = true;
-        let request = 0;
         let reason = None;
         instance.report =
-            Some(Report { epoch, generation, phase, is_root_created: made, request_number: request, reason, at });
+            Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason, at });
         if !kept.is_empty() {
             state.standby_members.insert(instance.id, kept.iter().copied().map(NodeId).collect());
         }
@@ -227,9 +231,10 @@ mod tests {
         state
     }
 
-    /// Returns where copies should be, if that changes, and whether any are missing.
-    fn planned(state: &ClusterState, at: u64) -> Option<(Vec<u64>, bool)> {
-        let plan = plan_standbys(state, &Unheard, Timestamp::default().plus_secs(at)).pop()?;
+    /// Returns the ids of the members that should keep copies, and whether they are too few. `None` if the current
+    /// copies are sufficient and stay where they are.
+    fn planned(state: &ClusterState, now_secs: u64) -> Option<(Vec<u64>, bool)> {
+        let plan = plan_standbys(state, &NoLoadReports, Timestamp::default().plus_secs(now_secs)).pop()?;
         Some((plan.nodes.iter().map(|node| node.0).collect(), plan.shortfall_reason.is_some()))
     }
 
@@ -250,6 +255,7 @@ mod tests {
         }
     }
 
+    /// Marks a member as offline since time 0.
     fn lose(mut state: ClusterState, node: u64) -> ClusterState {
         let mut member = state.members.get(&NodeId(node)).unwrap().clone();
         member.health = Health::Offline { since: Timestamp::default() };

@@ -1,6 +1,11 @@
 //! The traits that a storage driver implements for a pool on this host. The conformance suite in `testing.rs` defines
 //! their behaviour.
 //!
+//! **Types.** An [`Attached`] is a volume that is ready for use: a mounted directory or a disk. A [`TreeView`] gives
+//! read access to the files of a volume or snapshot, and a [`Build`](crate::Build) is a volume under construction. A
+//! [`Point`] is a volume's current content or one of its snapshots, and a [`Selection`] says which of those to copy.
+//! [`Accounting`] says whether snapshots count towards a volume's size, and whether its space is reserved.
+//!
 //! **Who may call.** The agent of the member that owns the volume in its current epoch. Calls for different volumes may
 //! run concurrently. The caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build)
 //! counts as a running call. There are two exceptions: [`Volumes::open`] and [`Volumes::usage`] may be called at any
@@ -32,9 +37,9 @@ pub struct Store {
     pub snapshots: Arc<dyn Snapshots>,
     /// Unpacked images that volumes are made from.
     pub images: Arc<dyn Images>,
-    /// Copies of its volumes, and volumes that are sent and received.
+    /// Creates volumes by copying other volumes, or from data that is received.
     pub streams: Arc<dyn Streams>,
-    /// Streams in the format of its file system, if that has one.
+    /// Sends and receives volumes in the file system's own format, such as that of `zfs send`, if it has one.
     pub native_streams: Option<Arc<dyn Native>>,
 }
 
@@ -51,14 +56,16 @@ impl Store {
     /// runs.
     pub async fn has_layers(&self, id: VolumeId) -> bool {
         let Ok(Some(Attached::Device { disk, .. })) = self.volumes.open(id).await else { return false };
-        // Do not follow a link, which may lead to unresponsive shared storage.
+        // A disk that consists of layers is a directory. Do not follow a symbolic link, which may lead to unresponsive
+        // shared storage.
         fs::symlink_metadata(&disk).is_ok_and(|metadata| metadata.is_dir())
     }
 
     /// The smallest size that [`Volumes::resize`] accepts for a volume. `None` if it is missing, or cannot be limited.
     pub async fn min_size(&self, id: VolumeId, accounting: Accounting) -> Result<Option<u64>, Error> {
         Ok(match self.volumes.open(id).await? {
-            // Sizes are rounded up.
+            // A disk cannot shrink, but requested sizes are rounded up to `SIZE_ALIGNMENT`. So the minimum is the
+            // smallest size that is rounded up to the current size.
             Some(Attached::Device { size, .. }) => Some(size.saturating_sub(crate::disk::SIZE_ALIGNMENT - 1)),
             Some(Attached::Directory(_)) if self.volumes.can_limit_files() => {
                 Some(self.volumes.limited_bytes(id, accounting).await?)
@@ -67,7 +74,8 @@ impl Store {
         })
     }
 
-    /// Like [`Streams::copy`], for data whose original is lost: files that exceed the size of `to` get a larger limit.
+    /// Like [`Streams::copy`], for data whose original is lost. If the files exceed the size limit of `to`, the limit
+    /// is raised, so that the copy does not fail.
     pub async fn copy_for_recovery(
         &self,
         from: VolumeId,
@@ -99,8 +107,9 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// Creates the volume from `origin`, stamps it, and attaches it. Idempotent: a complete volume keeps its content
     /// whatever `origin` says; an incomplete one is made again. A complete volume with another epoch is refused with
-    /// [`Error::EpochMismatch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. The image
-    /// must be in the pool, else [`Error::NotFound`], and of the volume's kind.
+    /// [`Error::EpochMismatch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. If
+    /// `origin` is an image, the image must match the volume's kind, and must be unpacked in the pool; a missing image
+    /// is [`Error::NotFound`].
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error>;
 
     /// Attaches a complete volume; `None` when there is no complete one.
@@ -123,8 +132,8 @@ pub trait Volumes: Send + Sync + Debug {
     /// - Disk: grows it, even under a running guest. A smaller size is [`Error::Invalid`], and `None` changes nothing.
     /// - ISO image: any other size is [`Error::Invalid`].
     ///
-    /// Insufficient pool space for the reservation is [`Error::NoSpace`]. An instance volume that already has this size
-    /// is left unchanged if only the requested `accounting` cannot be applied.
+    /// Insufficient pool space for the reservation is [`Error::NoSpace`]. If the root volume of an instance
+    /// already has this size, and only the requested `accounting` cannot be applied, the volume is left unchanged.
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error>;
 
     /// Removes the volume with all its snapshots, complete or not. Copies of the volume are not affected. Succeeds if
@@ -150,8 +159,8 @@ pub trait Volumes: Send + Sync + Debug {
         None
     }
 
-    /// The pool's directory, if it is in the file system of the state directory. Uploads and saved memory leave the
-    /// [reserve](crate::image::reserve) there.
+    /// The pool's directory, if it is in the file system of the state directory. Uploads and saved memory that are
+    /// written to such a pool must leave the [reserve](crate::image::reserve) of that file system free.
     fn directory_on_state_disk(&self) -> Option<&std::path::Path> {
         None
     }
@@ -200,13 +209,14 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Removes a snapshot. Succeeds if it does not exist.
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error>;
 
-    /// Bytes that removing the snapshot would free; [`Error::Unsupported`] as long as the pool does not count them. May
-    /// walk the directory tree, which can take seconds.
+    /// Bytes that removing the snapshot would free; [`Error::Unsupported`] while the pool does not track that number.
+    /// May walk the directory tree, which can take seconds.
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
-    /// The size that a volume needs for the snapshot's content: the length of its disk or its own file system, or else
-    /// the bytes that would count towards the limit of its files. May walk the tree, and is [`Error::Unsupported`] as
-    /// long as the pool does not count those bytes.
+    /// The size that a volume needs for the snapshot's content. For a disk, or a volume with a file system of its own,
+    /// that is the length of the disk or file system. Otherwise it is the number of bytes that would count towards the
+    /// volume's size limit. May walk the tree. Returns [`Error::Unsupported`] while the pool does not track that
+    /// number.
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
     /// Opens the files of the volume, or of one of its snapshots, for reading.
@@ -226,7 +236,8 @@ pub trait Snapshots: Send + Sync + Debug {
     }
 
     /// Makes a snapshot of a disk the base of a backup series, in place of the previous base. When the snapshot is
-    /// removed, the pool keeps it hidden. The pool may release a base at any time, which only costs one complete read.
+    /// removed, the pool keeps it hidden. The pool may release a base at any time; the next backup then reads the whole
+    /// disk.
     async fn keep_base(&self, _id: VolumeId, _snapshot: SnapshotId, _series: VolumeId) -> Result<(), Error> {
         Ok(())
     }

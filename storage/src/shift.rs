@@ -1,16 +1,17 @@
 //! Shifts the user and group ids of a whole tree, for file systems that cannot be mounted with an id map (zfs-fuse).
 //!
 //! ```text
-//!  Done(map) --journal, mark--> Moving(from, to) --walk: owners, ACLs--> re-apply journal --mark--> Done(to)
+//!  Done(from) --write journal--> Moving(from, to) --shift file owners and ACLs, apply journal--> Done(to)
 //! ```
 //!
-//! The state is in `idmap.json`, next to the root in the volume's own directory. Without that file, the tree has the
-//! guest's own ids.
+//! The volume's directory contains the root directory of the tree, and the file `idmap.json`, which holds the state.
+//! Without that file, the tree has the guest's own ids.
 //!
 //! **Invariant.** The ranges `from` and `to` never overlap, unless they begin with the same id. So an id alone
-//! indicates whether it was shifted, and the walk can be repeated after a crash. A shift between other overlapping maps
-//! goes through the guest's own ids. Changing a file's owner clears its set-uid bits and capabilities, so these are
-//! saved durably in `idmap.journal` before the first change, and restored at the end.
+//! indicates whether it was shifted, and the walk over the tree can be repeated after a crash. Between maps that
+//! overlap in any other way, the tree is shifted twice: to the guest's own ids, and from there to the new map. Changing
+//! a file's owner clears its set-uid bits and capabilities, so these are saved durably in the journal, `idmap.journal`,
+//! before the first change, and restored at the end.
 //!
 //! Guest ids beyond the map are stored unshifted, until a larger map includes them: the guest sees them as the overflow
 //! id, and the kernel ignores their set-uid bits. The guest must not run during a shift. The state and the journal are
@@ -27,6 +28,7 @@ use std::path::Path;
 use basalt_runtime::spawn_blocking;
 use serde::{Deserialize, Serialize};
 
+// A `ForeignIdMap` is an id map that another system, such as LXD or Incus, has applied to a tree.
 pub use foreign::{ForeignIdMap, IdRange, translate};
 
 use crate::Error;
@@ -34,13 +36,13 @@ use crate::confined::{Node, NodeKind, Tree, Visit, acl};
 
 const STATE_FILE: &str = "idmap.json";
 
-/// Files next to the root that describe the ids of this tree, and apply to no other.
+/// The files in a volume's directory that describe the ids of its tree. They are not valid for any other tree.
 pub(crate) const ID_MAP_FILES: [&str; 2] = [STATE_FILE, journal::FILE];
 
 /// Guest ids `0..id_count` are `first_host_id..first_host_id + id_count` on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdMap {
-    /// Host id of the guest's root.
+    /// Host id of the guest's root user, also called the base of the map.
     #[serde(rename = "base")]
     pub first_host_id: u32,
     /// Number of ids.
@@ -196,6 +198,7 @@ fn shift_to(root: &Path, target: IdMap, before_change: &mut dyn FnMut() -> io::R
     let volume = open_volume(root)?;
     let name = root.file_name().ok_or_else(|| Error::invalid(root.display().to_string(), "names no directory"))?;
     let tree = volume.subtree(name).map_err(|error| io_error(root, "open root", error))?;
+    // Performs the next state transition. Returns `false` once the tree has the map `target`.
     let mut advance = || -> io::Result<bool> {
         match read_state(&volume)?.unwrap_or(State::Done(IdMap::guest(target.id_count))) {
             State::Done(map) if map.is_same(target) => return Ok(false),
@@ -240,10 +243,11 @@ fn apply_shift(
     })?;
     before_change()?;
     journal::apply(volume, tree, id_shift)?;
+    // Make the volume's own directory (the empty path) accessible only to the guest's root user.
     let directory = volume.node("")?;
     directory.chown(id_shift.to.first_host_id, 0)?;
     directory.chmod(if id_shift.to.first_host_id == 0 { 0o700 } else { 0o100 })?;
-    // Everything must be on disk before the state says so.
+    // All changes must be on disk before the state file records the shift as complete.
     rustix::fs::syncfs(volume.reopen()?)?;
     before_change()?;
     write_state(volume, State::Done(id_shift.to))?;

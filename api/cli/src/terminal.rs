@@ -30,7 +30,8 @@ pub(crate) fn confirm(question: &str) -> Result<bool> {
 pub(crate) fn read_secret(prompt: &str) -> Result<String> {
     let mut line = String::new();
     if io::stdin().is_terminal() {
-        // Without ISIG, Ctrl-C ends the line instead of the program, so the mode is always restored.
+        // Disable ISIG and make Ctrl-C an end-of-line character. Ctrl-C then cannot kill the program before the guard
+        // has restored the terminal's mode.
         let _echo_guard = ModeGuard::change_mode(|mode| {
             mode.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
             mode.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
@@ -49,13 +50,14 @@ pub(crate) fn read_secret(prompt: &str) -> Result<String> {
     Ok(line.to_owned())
 }
 
-/// Reads the first line that is not blank. The next one may be the answer to another prompt.
+/// Reads the first line that is not blank. Later lines are left unread, because they may answer other prompts.
 fn read_first_line(mut input: impl BufRead) -> io::Result<String> {
     loop {
         let mut bytes = Vec::new();
         match input.fill_buf()? {
             [] => return Ok(String::new()),
-            // A UTF-16 byte order mark: a single newline byte does not end a line, so read everything.
+            // The input begins with a UTF-16 byte order mark. UTF-16 cannot be split at a newline byte, so read all
+            // input.
             [0xfe | 0xff, ..] => input.read_to_end(&mut bytes)?,
             _ => input.read_until(b'\n', &mut bytes)?,
         };
@@ -111,7 +113,7 @@ pub(crate) async fn forward_size_changes(control: mpsc::Sender<Control>) -> Resu
     std::future::pending().await
 }
 
-/// Forwards signals to a program without a terminal. Returns only on an error.
+/// Forwards this process's signals to a program that runs in the guest without a terminal. Returns only on an error.
 pub(crate) async fn forward_signals(control: mpsc::Sender<Control>) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -192,7 +194,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for DetachableInput<R> {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
-            // Read at most half of the free space: each byte may need a held-back Ctrl-A before it.
+            // Read at most half of the free space, because `filter` can output two bytes for one input byte: a Ctrl-A
+            // that it has held back, and the byte itself.
             let mut bytes = [0; 4096];
             let length = bytes.len().min(output_buffer.remaining() / 2).max(1);
             let mut buffer = ReadBuf::new(&mut bytes[..length]);
@@ -201,7 +204,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for DetachableInput<R> {
                 return Poll::Ready(Ok(()));
             }
             match this.filter(buffer.filled()) {
-                // Read on: returning without data would mean the end of the input.
+                // Keep reading: the caller would interpret a return without data as the end of the input.
                 Some(guest_bytes) if guest_bytes.is_empty() => {}
                 Some(guest_bytes) => {
                     output_buffer.put_slice(&guest_bytes);

@@ -13,7 +13,7 @@ use basalt_storage::Draft;
 use basalt_transfer::volume;
 use tokio::sync::SemaphorePermit;
 
-use crate::instance::desired::for_instance;
+use crate::instance::desired;
 use crate::instance::spec::{self, Purpose};
 use crate::{Agent, Context};
 
@@ -32,7 +32,7 @@ impl Context {
     }
 }
 
-/// Returns the context of a member that takes part in no migration yet.
+/// Creates the context of `basalt_migration`: the agent's services, and empty records of migrations.
 pub(crate) fn new_context(ctx: &Context) -> basalt_migration::Context {
     basalt_migration::Context {
         local_member: ctx.local_member,
@@ -47,6 +47,7 @@ pub(crate) fn new_context(ctx: &Context) -> basalt_migration::Context {
         clock: ctx.clock.clone(),
         metrics: ctx.metrics.migration.clone(),
         pause_locks: ctx.pause_locks.clone(),
+        // When each incoming guest was stopped or paused on its source member.
         downtimes: Default::default(),
         outgoing_migrations: Default::default(),
         // The guests that the lease guard watches.
@@ -82,6 +83,7 @@ impl basalt_migration::Agent for Agent {
         Agent::wake(&self, id);
     }
 
+    /// Waits until the limit on concurrent creations of root volumes allows another one. `None` at shutdown.
     async fn creation_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.creation_permits.acquire().await.ok()
     }
@@ -96,8 +98,9 @@ impl basalt_migration::Agent for Agent {
 
     async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError> {
         let ctx = &self.ctx;
-        let desired_state =
-            for_instance(view, instance, ctx.local_member, false).ok_or("this member is not the migration target")?;
+        let may_autorestart = false;
+        let desired_state = desired::for_instance(view, instance, ctx.local_member, may_autorestart)
+            .ok_or("this member is not the migration target")?;
         if ctx.manages_host_network {
             // Refuse to change the networking while guests run here that are missing from the replicated state.
             ctx.networks.unknown_guests.require_none(ctx).await?;

@@ -1,10 +1,12 @@
 //! A fake instance driver for tests: no real guests exist, but every answer is what a real driver would return.
 //!
 //! ```text
-//!   FakeHost    guests, scripted failures, call counts    outlives drivers; if stored in a directory, the process too
+//!   FakeHost    guests, scripted failures, call counts    outlives its drivers
 //!      ^
 //!   FakeDriver  implements `InstanceDriver`               a test creates a new one to simulate an agent restart
 //! ```
+//!
+//! A `FakeHost` can store its guests in a directory, so that they also survive a restart of the process.
 //!
 //! **Invariants.** A later driver on the same [`FakeHost`] finds what `prepare` and `start` stored. A scripted failure
 //! happens once, either before the operation takes effect or after it (a call that reports a failure but has taken
@@ -111,6 +113,7 @@ fn apply_spec(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<
         return Err(Error::EpochMismatch { id: spec.id, found: stored_guest.epoch, given: spec.epoch });
     }
     stored_guest.epoch = spec.epoch;
+    // If this host cannot provide some devices, record the default generation: the spec is not fully applied.
     stored_guest.generation = if spec.missing_devices.is_empty() { spec.generation } else { Generation::default() };
     stored_guest.name.clone_from(&spec.hostname);
     stored_guest.memory_limit_bytes = spec.limits.memory_bytes;
@@ -131,6 +134,8 @@ impl InstanceDriver for FakeDriver {
         self.host.guest(id).is_ok_and(|guest| guest.is_some())
     }
 
+    /// Whether the guest still writes to the disk at `source`, regardless of its configuration, because it has not
+    /// released that disk.
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
         self.host.guest(id).ok().flatten().is_some_and(|guest| guest.unreleased_disk.as_deref() == Some(source))
     }
@@ -189,7 +194,7 @@ impl InstanceDriver for FakeDriver {
                 .run_operation(id, Op::Stop, |slot| {
                     if let Some(guest) = slot {
                         if !mode.force {
-                            // A paused guest is thawed to stop cleanly.
+                            // A clean stop resumes a paused guest, which invalidates its saved memory.
                             memory::take(id, guest)?;
                         }
                         guest.mark_stopped();
@@ -241,6 +246,7 @@ impl InstanceDriver for FakeDriver {
         })
     }
 
+    /// Reports the guest's network interfaces. A fake guest has none.
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
         self.running_pid(id)?;
         Ok(Links::Reported { links: Vec::new(), process_count: 0, guest_metrics: None })
@@ -254,6 +260,7 @@ impl InstanceDriver for FakeDriver {
         Some(self)
     }
 
+    /// Returns the interface for saving a guest's memory, which only VM engines have.
     fn stateful(&self) -> Option<&dyn Stateful> {
         match self.engine {
             Engine::Lxc => None,

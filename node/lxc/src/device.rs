@@ -5,7 +5,8 @@
 //!   parts    splits a config into the parts that are updated independently in a running guest: limits, each device
 //!   change   computes the difference between the devices that a guest has and those that it should have
 //! ```
-//! The config is the record of a guest's current devices, which also works for guests started by earlier releases.
+//! A guest's current devices are read from its LXC config, and there is no separate record of them. They are therefore
+//! also known for guests that an earlier release started.
 
 mod change;
 mod parts;
@@ -20,6 +21,7 @@ use crate::config::IDMAP_OPTION;
 use crate::mount::Disk;
 use crate::proxy::Proxy;
 use crate::staged::{is_same_but_for_read_only, unescape};
+// `desired_except_failed` returns the desired devices, but with the current version of each device whose change failed.
 pub(crate) use change::{desired_except_failed, removed_and_added};
 pub(crate) use parts::{ConfigParts, DeviceEntry, parse_devices};
 
@@ -56,7 +58,7 @@ pub(crate) struct Interface {
     pub(crate) mtu: Option<String>,
     /// LXC's `link`, a host interface: the bridge, the parent interface, or the physical interface.
     pub(crate) link: Option<String>,
-    /// Shell command that connects it to a userspace switch.
+    /// Shell command that connects the host end to a userspace switch.
     pub(crate) switch_hook: Option<String>,
     /// Whether the host end is attached to no network.
     pub(crate) is_unattached: bool,
@@ -87,7 +89,8 @@ impl Device {
         match (self, other) {
             (Device::Interface(this), Device::Interface(other)) => this.is_same(other),
             (Device::Disk(this), Device::Disk(other)) if this.readonly => {
-                // The sources may differ in whether LXC or a bind mount on the host makes the disk read-only.
+                // Either LXC or a bind mount on the host can make a disk read-only. The source path differs between the
+                // two methods, but the disk is the same.
                 is_same_but_for_read_only(&this.source, &other.source)
                     && *this == Disk { source: this.source.clone(), ..other.clone() }
             }
@@ -159,10 +162,12 @@ impl Interface {
         }
     }
 
-    /// Whether the two interfaces are equivalent. On a logical network, the MTU depends on the host's links, and the
-    /// switch hook on the host's switch. Both may change without a user's edit, and are guesses while the switch is
-    /// unreachable, so differences in them are ignored until the next start.
+    /// Whether the two interfaces are equivalent. On a logical network, the MTU depends on the host's own interfaces,
+    /// and `switch_hook` depends on the host's Open vSwitch. Both values may change without a user's edit, and the
+    /// agent has to guess them while Open vSwitch is unreachable. Differences in them are therefore ignored until the
+    /// next start.
     fn is_same(&self, other: &Interface) -> bool {
+        // An interface that has a link, or that is unattached, is not on a logical network.
         if self.link.is_some() || self.is_unattached {
             return self == other;
         }
@@ -220,11 +225,13 @@ impl Interface {
             "hwaddr" => self.mac = value,
             "mtu" => self.mtu = Some(value),
             "link" => self.link = Some(value),
-            // The script `ip link set dev HOST master BRIDGE` replaces `link` where LXC cannot see the bridge.
+            // If LXC cannot see the bridge, the config has the script `ip link set dev HOST master BRIDGE` instead of
+            // the key `link`.
             "script.up" => {
                 let bridge = value.split(' ').skip_while(|word| *word != "master").nth(1).map(str::to_owned);
                 self.link = bridge.or_else(|| self.link.take());
             }
+            // `bridge` is LXC's default mode. Basalt writes it explicitly only to mark an unattached interface.
             "veth.mode" if value == "bridge" => self.is_unattached = true,
             "flags" | "macvlan.mode" => {}
             other_key => self.start_only_settings.push(format!("{other_key} = {value}")),
@@ -232,8 +239,8 @@ impl Interface {
     }
 }
 
-/// Returns the disk behind a mount entry; `None` for the entries of the host's devices and the kernel's file systems,
-/// which are not recursive bind mounts.
+/// Parses the value of an `lxc.mount.entry` as a disk. Returns `None` for an entry that is not a recursive bind mount,
+/// such as those for the host's devices and the kernel's file systems.
 fn parse_disk_entry(entry: &str) -> Option<Disk> {
     let mut fields = entry.split(' ');
     let source = fields.next()?;

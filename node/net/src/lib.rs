@@ -2,19 +2,19 @@
 //!
 //! ```text
 //! BridgeSpec --ensure_bridge--> bridge link, addresses   (rtnetlink)
-//!                               ports, tunnels, routes   (the same)
+//!                               ports, tunnels, routes   (rtnetlink)
 //!                               forwarding sysctls       (/proc/sys/net)
 //!                               table inet basalt_NAME   (nft -f -, one transaction: NAT, forwards)
 //!                               tables basalt_vx_NAME    (what may enter and leave the tunnel between the members)
 //!                               dnsmasq                  (outlives the agent)
 //! BridgeAcls --ensure_acls---->  tables basalt__acl_NAME   (access lists, under a lock of their own)
-//! Relay      --ensure_relay--->  link bsx0, table inet basalt__relay (forwards to guests of other members)
+//! Relay      --ensure_relay--->  link bsx0, table inet basalt__relay (network forwards to guests of other members)
 //! PortRules  --ensure_port_rules--->  table bridge basalt_ports (what guests may send and receive)
-//!                               table inet basalt__direct (the same without a bridge)
+//!                               table inet basalt__direct (the same rules for guest interfaces without a bridge)
 //! Policy     --Confiner------->  tables basalt__tenants    (what the guests of restricted projects may reach)
 //!                               tables basalt__guard      (disconnect guests while basalt__tenants is missing)
-//! Translation --ensure_translations--> table inet basalt__proxies (ports of this host that lead to guests)
-//! state_dir/NAME/               marker, leases, static hosts, what was loaded last
+//! Translation --ensure_translations--> table inet basalt__proxies (NAT from TCP and UDP ports of the host to guests)
+//! state_dir/NAME/               marks the bridge as managed; DHCP leases, static hosts, the last loaded configuration
 //! ```
 //!
 //! Invariants: everything is reconciled from the actual state of the host, so `ensure_*` and `remove_*` are idempotent
@@ -25,9 +25,9 @@
 //! On failure the error names the bridge and the step, and the next attempt does the rest. Names that reach a command
 //! line or a file are validated newtypes.
 //!
-//! The crate works in the network namespace of the calling process and keeps no connection open, except for
-//! [`TableChanges`] and [`NewAddresses`]. It neither creates the veth pairs of containers (LXC does) nor remembers
-//! which container should have one.
+//! The crate works in the network namespace of the calling process. It keeps no socket open, except in [`TableChanges`]
+//! and [`NewAddresses`], which subscribe to changes of nftables and of the host's addresses. It neither creates the
+//! veth pairs of containers (LXC does) nor remembers which container should have a veth pair.
 
 pub mod confinement;
 pub mod dns;
@@ -61,9 +61,15 @@ mod unbridged;
 
 // A DHCP lease.
 pub use dnsmasq::lease::Lease;
+// IPv4 addresses that are reserved for the guests of restricted projects.
 pub use dnsmasq::reserved::{AddressPool, Reservations};
+// The name servers for the guests of restricted projects.
 pub use dnsmasq::resolvers::Resolvers;
 pub use error::Error;
+// - `Assignment`: the addresses that the cluster has assigned to a guest interface.
+// - `Blockage`: the reasons why the guests of a bridge cannot use it.
+// - `Hairpin`: a bridge port that needs hairpin mode, so that its guest can reach itself through a forward or a proxy.
+// - `UnsavedTables`: nftables set elements that the `Confiner` has yet to save to disk.
 pub use host::{Assignment, Blockage, Confiner, Hairpin, Host, Relay, UnsavedTables};
 pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
@@ -75,5 +81,7 @@ pub use proxy_nat::Translation;
 pub use spec::{
     AclPolicy, AclRule, BridgeAcls, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict,
 };
+// A `ForeignChange` is a change that another program has made, or may have made, to this crate's nftables tables.
 pub use table_changes::{ForeignChange, TableChanges};
+// The kind of a guest interface that has no bridge.
 pub use unbridged::Unbridged;

@@ -1,5 +1,5 @@
-//! Exchanges the ages of standby copies between members. Also serves the requests of members with standby copies to
-//! snapshot an instance group for their next update.
+//! Requests between members about standby copies. A member can ask another for the ages of its copies. A member that
+//! keeps copies can also ask the owner of an instance group to snapshot the group, to begin the next round of updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,6 +60,7 @@ pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
 fn local_copy_ages(view: &ClusterState, local_member: NodeId, pools: &Pools, clock: &Clock) -> CopyAges {
     pools
         .standby_copies
+        // A `Moment` is a point in time by both the wall clock and the uptime.
         .ages(view, local_member, Moment::now(clock))
         .into_iter()
         .map(|(id, age)| (id, age.as_secs()))
@@ -76,6 +77,7 @@ pub struct PeerStandbys {
 
 #[async_trait]
 impl StandbyAges for PeerStandbys {
+    /// Returns, for each instance, the members that have a copy of it, each with the copy's age in seconds.
     async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         let view = self.peers.cluster.view();
         let local_member = self.peers.cluster.raft_status().local_id;

@@ -24,8 +24,8 @@ use super::record::{ExpectedRecord, Record};
 
 /// Shortest time between two rounds, so that one round covers all the changes of a new instance.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// After each record, pause for this multiple of the time that its write took, up to `MAX_PAUSE`. Each record is
-/// synced, which delays other disk I/O.
+/// After each record, the writer pauses for this multiple of the time that the write took, up to `MAX_PAUSE`. The
+/// pauses leave the disk free for other I/O, which the fsync of each record delays.
 const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait for a state change before the next round.
@@ -62,7 +62,8 @@ impl Records {
         Records { local_member, cluster, pools, state_dir, written_digests, unwritten_volumes: BTreeSet::new() }
     }
 
-    /// Runs until `shutdown`, which should come after the last request, and delays it for one last round.
+    /// Writes records until `shutdown` is cancelled, and then delays the shutdown for one last round. The caller should
+    /// cancel `shutdown` after the last API request has ended, so that this round includes all changes.
     pub async fn run(mut self, shutdown: Shutdown) {
         let _guard = shutdown.guard("records of volumes");
         let mut previous_view = StateView::default();
@@ -133,7 +134,7 @@ impl Records {
             }
             return;
         };
-        // In a shared pool, the file system of an ISO volume is mounted read-only.
+        // An ISO volume in a shared pool gets no record, because its file system is mounted read-only.
         if state.is_shared_pool(&pool) && state.volumes.get(&id).is_some_and(|volume| volume.content == Content::Iso) {
             return;
         }
@@ -172,8 +173,8 @@ impl Records {
     }
 }
 
-/// Returns the digest of a record. It includes `replacement_number`, so the record is written again after the volume's
-/// content was replaced.
+/// Returns the digest of a record. The digest includes `replacement_number`, the number of the volume's last restore or
+/// refresh. Such a job overwrites the record file, and the changed digest causes the record to be written again.
 fn digest(record: &[u8], replacement_number: u64) -> String {
     let digest = Sha256::new().chain_update(record).chain_update(replacement_number.to_le_bytes()).finalize();
     digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
@@ -191,6 +192,7 @@ fn changed_volumes(previous_state: &ClusterState, state: &ClusterState, local_me
     let is_common_state_unchanged = common_state(previous_state) == common_state(state);
     let instances =
         if is_common_state_unchanged { state.instances.changed_since(&previous_state.instances) } else { None };
+    // Check all instances on this member if the common state has changed, or if the changed instances are unknown.
     let instances = instances
         .unwrap_or_else(|| state.instances_on_or_moving_to(local_member).map(|instance| instance.id).collect());
     let volumes = state.volumes.values().filter(|volume| {
@@ -248,7 +250,7 @@ mod tests {
         assert_eq!(after(Command::Volume(edit)), BTreeSet::from([first]));
         let name = PoolName::new("p").unwrap();
         let config = testing::map(&[("source", "/srv/p")]);
-        let place = PoolCommand::SetMemberConfig { name, node: NodeId(1), config };
-        assert_eq!(after(Command::Pool(place)), BTreeSet::from([first, second]), "all name their pool");
+        let set_source = PoolCommand::SetMemberConfig { name, node: NodeId(1), config };
+        assert_eq!(after(Command::Pool(set_source)), BTreeSet::from([first, second]), "all name their pool");
     }
 }

@@ -1,4 +1,5 @@
-//! The recovery record in a volume's directory: the cluster's entry for the volume, and the objects that it depends on.
+//! The recovery record, a file in a volume's directory. It holds the cluster's entry for the volume and the objects
+//! that the volume depends on, so that `basalt recover` can recreate them if the cluster's state is lost.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -36,13 +37,14 @@ pub struct Record {
     #[serde(rename = "of")]
     pub(super) subject: Subject,
     pub(super) project: Project,
-    /// The pool, with the keys of this member only.
+    /// The volume's pool, without the member-specific configuration of other members.
     pub(super) pool: Pool,
     #[serde(default)]
     pub(super) profiles: Vec<Profile>,
     #[serde(default)]
     pub(super) networks: Vec<Network>,
-    /// Addresses on bridges that span the cluster: a guest that still runs continues to use them.
+    /// The instance's IP addresses on bridges that span the cluster. They are recorded because a guest that is still
+    /// running at the time of the recovery continues to use them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) addresses: Vec<Allocation>,
 }
@@ -76,13 +78,14 @@ impl Subject {
 pub(super) struct ExpectedRecord {
     pub(super) pool: PoolName,
     pub(super) record: Record,
-    /// Number of the last restore or refresh, which has replaced the volume's content and with it the record file.
+    /// Number of the volume's last restore or refresh. Such a job replaces the record file along with the volume's
+    /// content, so the record must be written again when this number changes.
     pub(super) replacement_number: u64,
 }
 
 impl Record {
-    /// Returns the record that a volume should have, if `local_member` owns it. `None` while it has no content, or its
-    /// content is being replaced.
+    /// Returns the record that a volume should have, if `local_member` owns it. `None` while the volume has no content,
+    /// or while a job is replacing its content.
     pub(super) fn expected(state: &ClusterState, local_member: NodeId, id: VolumeId) -> Option<ExpectedRecord> {
         match state.volumes.get(&id) {
             Some(volume) => Self::of_volume(state, local_member, volume),
@@ -181,6 +184,7 @@ fn pool_for_member(pool: &Pool, member: NodeId) -> Pool {
     Pool { status: BTreeMap::new(), member_config, ..pool.clone() }
 }
 
+/// Returns the addresses of an instance's network interfaces (its "ports") on bridges that span the cluster.
 fn allocated_addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
     let ports = port::addressed_ports_of(state, instance).into_iter().filter(|port| port.network.spans_cluster());
     let allocations = ports.filter_map(|port| {
@@ -199,7 +203,8 @@ fn networks_of(state: &ClusterState, instance: &Instance) -> Vec<Network> {
         let uplink = network.and_then(Network::uplink).and_then(|uplink| state.networks.get(&uplink));
         for network in uplink.into_iter().chain(network) {
             if !networks.iter().any(|listed_network| listed_network.is_same_network(network)) {
-                // Omit the network's allocations, which change with every interface.
+                // Omit the network's address allocations, which change whenever any instance gains or loses an
+                // interface on the network.
                 networks.push(Network {
                     project: network.project.clone(),
                     description: network.description.clone(),
@@ -231,6 +236,7 @@ mod tests {
         ] {
             state.apply(&command).unwrap();
         }
+        // Member 1 owns the volume, so member 2 writes no record for it.
         assert_eq!(Record::expected(&state, NodeId(2), id), None, "its home writes it");
         let record = Record::expected(&state, NodeId(1), id).unwrap().record;
         let directory = tempfile::tempdir().unwrap();

@@ -23,6 +23,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 struct Control {
     cluster: Arc<dyn Cluster>,
+    /// Used only to find out whether this node's agent has started.
     telemetry: Arc<NodeTelemetry>,
     shutdown: Shutdown,
     started_at: Instant,
@@ -49,8 +50,10 @@ pub(super) fn routes(services: &Services) -> Router {
 async fn ready(State(control): State<Control>) -> EmptyResponse {
     let raft_status = control.cluster.raft_status();
     let is_catching_up = raft_status.is_view_stale && control.started_at.elapsed() < CATCH_UP_TIMEOUT;
-    // A node without a cluster has the default id. The agent is set once the node is a member.
+    // A node without a cluster has the default id. `telemetry.agent` is set once the node is a member and has started
+    // the agent that manages its guests.
     if raft_status.local_id == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
+        // A `sync` envelope is the API's response to a request that has completed.
         (StatusCode::OK, Json(Envelope::sync(None)))
     } else {
         let why = "this member has not received the state of its cluster yet".to_owned();

@@ -1,12 +1,13 @@
 //! Results of steps (the operations that an agent performs on its host), and how their errors are reported to users.
 //!
 //! ```text
-//!   storage, driver, cluster --> StepError --+--> Pass: the task retries, or reports the failure
-//!                                            +--> port_error: the response to a request
-//!                                            '--> user_error: the text, without the paths of the host
+//!   errors of storage, engines  --> StepError --+--> Pass: the result of a pass, such as "retry later"
+//!   and the cluster                             +--> port_error: the error that a port returns to the API
+//!                                               '--> user_error: the message for users, without host paths
 //! ```
 //!
-//! **Purpose.** The agent, live migration, transfers and pools classify errors in the same way.
+//! **Purpose.** The agent, live migration, volume transfers and storage pools share these types, so that they all
+//! classify errors in the same way.
 //!
 //! **Invariants.** Text for users contains no command line and no path of the host. The member's log has the full text.
 

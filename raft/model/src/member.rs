@@ -12,7 +12,8 @@ use crate::evacuation::Order;
 use crate::warning::{Cause, Kind};
 use crate::{Fingerprint, GroupName, InstanceId, MemberName, NodeId, Timestamp};
 
-/// Description of a host, sent by its agent at startup and when it changes. Never contains telemetry.
+/// Description of a host, which its agent sends at startup and whenever the description changes. It never contains
+/// measurements, such as the current load.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Announcement {
     /// `host:port` of the public API.
@@ -30,7 +31,8 @@ pub struct Announcement {
     /// Physical memory, in bytes.
     #[serde(rename = "memory")]
     pub memory_bytes: u64,
-    /// Types of guests that the host can run (see `instance::Kind::as_str`), with the engine's version.
+    /// The version of the engine for each type of guest that the host can run. The keys are the API's names for the
+    /// types, such as `container`.
     #[serde(rename = "drivers")]
     pub engine_versions: BTreeMap<String, String>,
     /// Storage drivers that the host supports, with their versions.
@@ -43,8 +45,8 @@ pub struct Announcement {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "emulates")]
     pub emulates_vms: bool,
-    /// From feature level 9: the VM capabilities of the member. `None` if it does not announce them; then all are
-    /// assumed.
+    /// From feature level 9: the VM capabilities of the member. `None` if it does not announce them. The member
+    /// is then assumed to have all capabilities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "offer")]
     pub vm_capabilities: Option<VmCapabilities>,
@@ -73,11 +75,12 @@ pub enum Duty {
     Evacuated,
 }
 
-/// Role that an operator assigns to a member. Voting and leading are not roles: the cluster itself decides who does.
+/// Role that an operator assigns to a member. Being a voter or the leader is not a role, because the cluster itself
+/// chooses its voters and its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Never votes, as long as another member can.
+    /// The member is not made a voter, as long as another member can be one.
     DatabaseClient,
     /// Hosts the gateways of OVN networks.
     OvnChassis,
@@ -122,11 +125,13 @@ pub struct Member {
     /// Fingerprint of the node's own certificate, issued by the cluster's CA.
     #[serde(rename = "certificate")]
     pub certificate_fingerprint: Fingerprint,
-    /// The certificate as PEM: a joining member whose reply was lost gets the same one again.
+    /// The certificate as PEM. It is stored so that a joining member gets the same certificate again if the reply to
+    /// its join request was lost.
     #[serde(default)]
     pub certificate_pem: String,
     pub joined_at: Timestamp,
-    /// Hash of the redeemed token's secret, so that a joining member whose reply was lost can ask again.
+    /// Hash of the secret in the join token that the member used. It lets the member repeat its join request if the
+    /// reply was lost.
     #[serde(default)]
     #[serde(rename = "redeemed")]
     pub join_secret_hash: Option<Fingerprint>,
@@ -135,12 +140,12 @@ pub struct Member {
     #[serde(rename = "awaited")]
     pub awaits_first_contact: bool,
     pub duty: Duty,
-    /// Evacuation or restore in progress.
+    /// The operator's request to evacuate the member, or to bring its instances back, while that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "order")]
     pub evacuation_order: Option<Order>,
-    /// From feature level 11: where its instances go in the present evacuation or fence, if the operator has confirmed
-    /// a plan.
+    /// From feature level 11: the destinations of this member's instances, while the member is being evacuated or is
+    /// fenced. Empty unless the operator has confirmed a plan.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "planned")]
     pub planned_members: PlannedMembers,
@@ -151,7 +156,7 @@ pub struct Member {
     /// Assigned by the operator.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<Role>,
-    /// Keys of this member, as in [`crate::keys::member`].
+    /// Configuration keys of this member, as in [`crate::keys::member`].
     pub config: BTreeMap<String, String>,
     /// The member's latest description of its host.
     pub announced: Announcement,
@@ -164,7 +169,8 @@ impl Member {
         addresses.into_iter().filter_map(|address| address.parse().ok())
     }
 
-    /// Returns the cause of the warning that the leader cannot connect to this member, although its heartbeats arrive.
+    /// Returns the identity (`warning::Cause`) of the warning that the leader raises if it cannot connect to this
+    /// member, although the member's heartbeats arrive.
     pub fn unreachable_warning_cause(&self) -> Cause {
         let entity = format!("/1.0/cluster/members/{}", self.name);
         Cause { kind: Kind::MissingHostFacility, project: None, entity, node: None }
@@ -187,7 +193,7 @@ pub const DEFAULT_GROUP: &str = "default";
 pub struct Group {
     pub name: GroupName,
     pub description: String,
-    /// From feature level 10: keys of this group, as in [`crate::keys::group`].
+    /// From feature level 10: configuration keys of this group, as in [`crate::keys::group`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, String>,
 }

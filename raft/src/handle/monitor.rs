@@ -1,4 +1,5 @@
-//! Watches the core (the running consensus engine): publishes its status, and restarts it after a full disk.
+//! Watches the core (the running consensus engine): publishes its status, and restarts it if it has stopped
+//! because the disk was full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl RaftCluster {
                     continue;
                 }
             }
-            // Both arms are cancel-safe; the sender lives in self.
+            // Both arms are cancel-safe. `changed` cannot fail, because `self` owns the sender of the channel.
             tokio::select! {
                 () = stop_token.cancelled() => return,
                 _ = core_receiver.changed() => {}
@@ -51,7 +52,8 @@ impl RaftCluster {
         }
     }
 
-    /// Restarts once there is space. Only a full disk is recoverable: after any other error the disk cannot be trusted.
+    /// Restarts the core once the disk has space for the log again. This is the only failure that leads to a restart:
+    /// after any other error, the data on the disk cannot be trusted.
     async fn restart_when_space(self: &Arc<Self>) {
         let stop_token = self.supervisor.shutdown().token();
         loop {

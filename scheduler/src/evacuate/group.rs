@@ -1,5 +1,9 @@
 //! Evacuates instances that share storage volumes. Each instance of the group is stopped, and then the move of the
 //! first instance takes the whole group along.
+//!
+//! An order is the operator's request to evacuate a member, or to restore it, which brings its instances back. Each
+//! affected instance has an `Evacuation` record, whose stage is `Leaving` or `Returning` until the instance has moved,
+//! `Arrived` while it is being started, and `Idle` when nothing is left to do.
 
 use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::instance::{Instance, Intent};
@@ -34,8 +38,9 @@ impl Planner<'_> {
         let to = if is_returning {
             Some(ordered_member)
         } else if group.has_several_instances() {
-            let (mut chooser, _) = TargetChooser::new(self.view, self.liveness, &group.instances);
+            let (mut chooser, _requests) = TargetChooser::new(self.view, self.liveness, &group.instances);
             let planned_target = self.destinations.target_for(ordered_member, instance.id);
+            // `request_elsewhere` builds the placement request for any member other than the instance's current one.
             match request_elsewhere(self.view, instance)
                 .and_then(|request| chooser.find(instance, &request, planned_target))
             {
@@ -57,10 +62,12 @@ impl Planner<'_> {
         ordered_member: NodeId,
     ) -> Result<bool, String> {
         let evacuation = other_instance.pending.evacuation.as_ref();
+        // A restore brings back only the instances that were evacuated from the restored member.
         let is_affected = stage != Stage::Returning
             || evacuation.is_some_and(|evacuation| evacuation.origin_member == ordered_member);
         let order = self.view.members.get(&ordered_member).and_then(|member| member.evacuation_order);
-        // Whether the member has an order, to evacuate or restore, that has yet to be applied to the other instance.
+        // Whether the member has an order that has yet to begin for the other instance. `ordered_at` identifies the
+        // order.
         let will_begin = order.is_some_and(|order| {
             evacuation.is_none_or(|evacuation| {
                 evacuation.ordered_at != order.ordered_at && matches!(evacuation.stage, Stage::Idle | Stage::Arrived)

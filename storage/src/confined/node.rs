@@ -1,4 +1,5 @@
-//! One entry of a file tree, held by an `O_PATH` descriptor, so that it cannot be replaced while it is in use.
+//! One entry of a file tree, such as a file or a directory. The entry is held by an `O_PATH` descriptor, so that all
+//! operations affect the same inode, even if another process replaces the entry's name meanwhile.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -27,9 +28,9 @@ pub struct Attributes {
     pub kind: NodeKind,
     /// Permission bits with set-uid, set-gid and sticky.
     pub mode: u32,
-    /// Owner.
+    /// User id of the file owner.
     pub uid: u32,
-    /// Group.
+    /// Group id of the file.
     pub gid: u32,
     /// Length in bytes.
     pub size: u64,
@@ -73,6 +74,7 @@ impl Node {
             uid: stat.st_uid,
             gid: stat.st_gid,
             size: u64::try_from(stat.st_size).unwrap_or(0),
+            // `st_blocks` counts units of 512 bytes.
             allocated_bytes: u64::try_from(stat.st_blocks).unwrap_or(0) * 512,
             link_count: stat.st_nlink,
             device_and_inode: (stat.st_dev, stat.st_ino),
@@ -111,7 +113,7 @@ impl Node {
         Ok(fs::utimensat(fs::CWD, self.proc_path().as_str(), &times, AtFlags::empty())?)
     }
 
-    /// Names of its extended attributes; none if the file system does not support them.
+    /// Returns the names of the entry's extended attributes; none if the file system does not support them.
     pub fn xattr_names(&self) -> io::Result<Vec<OsString>> {
         let mut names = vec![0u8; 1024];
         loop {
@@ -121,6 +123,7 @@ impl Node {
                     let names = names.split(|byte| *byte == 0).filter(|name| !name.is_empty());
                     return Ok(names.map(|name| OsString::from_vec(name.to_vec())).collect());
                 }
+                // The buffer is too small. Retry with a larger one, up to 1 MiB.
                 Err(Errno::RANGE) if names.len() < 1 << 20 => names.resize(names.len() * 4, 0),
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(Vec::new()),
                 Err(error) => return Err(error.into()),
@@ -137,6 +140,7 @@ impl Node {
                     value.truncate(length);
                     return Ok(Some(value));
                 }
+                // The buffer is too small. Retry with a larger one, up to 128 KiB.
                 Err(Errno::RANGE) if value.len() < 1 << 17 => value.resize(value.len() * 8, 0),
                 Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOSYS) => {
                     return Ok(None);
@@ -160,7 +164,7 @@ impl Node {
         Ok(fs::removexattr(self.proc_path().as_str(), name.as_ref())?)
     }
 
-    /// Removes its ACLs, such as those that a new entry has inherited.
+    /// Removes the entry's ACLs, such as those that a new entry has inherited from its directory.
     pub fn remove_acls(&self) -> io::Result<()> {
         let mut acls = self.xattr_names()?.into_iter().filter(|name| name.as_bytes().starts_with(b"system.posix_acl_"));
         acls.try_for_each(|name| self.remove_xattr(name))

@@ -21,7 +21,7 @@ const TEMPORARY_POOL_STAMP: &str = ".pool.json.new";
 const VOLUME_STAMP: &str = "volume.json";
 const SNAPSHOT_STAMP: &str = "snapshot.json";
 
-/// Stamps of volumes and snapshots, which copies of a whole directory leave out.
+/// File names of the stamps of volumes and snapshots. These files are left out when a whole directory is copied.
 pub(super) const STAMPS: [&str; 2] = [VOLUME_STAMP, SNAPSHOT_STAMP];
 
 /// Identifies a pool directory and the member that uses it.
@@ -37,7 +37,8 @@ pub(super) struct VolumeStamp {
     #[serde(rename = "instance")]
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,
-    /// Whether this volume has replaced another one. Its snapshot directory then has the epoch in its name.
+    /// Whether this volume has replaced a volume with the same id and another epoch. Its snapshot directory then has
+    /// the epoch in its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "replaced")]
     pub(super) has_replaced_another: bool,
@@ -65,7 +66,8 @@ pub(super) struct SnapshotStamp {
     /// Higher than the number of each earlier snapshot.
     #[serde(rename = "number")]
     pub(super) sequence_number: u64,
-    /// Identity of the snapshot's content, which copies of the snapshot share. `None` if it equals the snapshot's id.
+    /// Identifies the snapshot's content: all copies of the snapshot have the same value. `None` if the value equals
+    /// the snapshot's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) guid: Option<Guid>,
     /// When the snapshot was started, in seconds since the Unix epoch.
@@ -140,7 +142,9 @@ pub(super) fn lock(file: &Path) -> io::Result<File> {
 
 /// Whether any process holds the lock on a pool's lock file.
 pub(super) fn is_locked(file: &Path) -> io::Result<bool> {
-    // Network file systems only lock files that can be written, and kernels may refuse to write to a mounted device.
+    // The lock file is the pool's stamp, or the block device of a pool that has its own disk. Open a regular file for
+    // writing, because network file systems require that for an exclusive lock. Open a device read-only, because the
+    // kernel may refuse to open a mounted device for writing.
     let is_file = fs::metadata(file)?.is_file();
     let file = File::options().read(true).write(is_file).open(file)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -206,7 +210,8 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let mut file = match File::create_new(path) {
-        // Untrusted content may contain a link or a device of this name, so never write through it.
+        // The directory may have been filled from an untrusted source, so the existing entry may be a symbolic link or
+        // a device node. Remove the entry instead of opening it.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             fs::remove_file(path)?;
             File::create_new(path)?

@@ -1,14 +1,15 @@
 //! Size limits and space reservations of ZFS volumes.
 //!
 //! ```text
-//!                                limit         reserved
-//!   files                        refquota      refreservation
-//!   files and their snapshots    quota         reservation
-//!   disk                         its length    refreservation, of the zvol if it is one
+//!   the size applies to          limited by           space reserved by
+//!   files                        refquota             refreservation
+//!   files and their snapshots    quota                reservation
+//!   a disk                       the disk's length    refreservation (of the zvol, if the disk is a zvol)
 //! ```
-//! A volume's limit is set when the volume is created. Its space is reserved once it has its content. If it replaces
-//! another volume or older content, the old reservation is released first, so that the pool does not need space for
-//! both.
+//! A volume's `Accounting` says whether its snapshots count towards its size, and whether its space is reserved. The
+//! limit is set when the volume is created. The space is reserved once the volume has its content. If the volume
+//! replaces another volume or older content, the old reservation is released first, so that the pool does not need
+//! space for both.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ impl Quotas {
         Quotas { limits: read_values(LIMIT_PROPERTIES), reserved: read_values(RESERVATION_PROPERTIES) }
     }
 
-    /// Returns the quotas of a volume of files.
+    /// Returns the quotas of a file system volume.
     pub(super) fn of_files(size: Option<u64>, accounting: Accounting) -> Self {
         let size = size.unwrap_or(0);
         let limits = if accounting.counts_snapshots { [size, 0] } else { [0, size] };
@@ -72,6 +73,7 @@ impl Quotas {
         let (lowered_reservations, raised_reservations): (Vec<_>, Vec<_>) =
             differences(RESERVATION_PROPERTIES, self.reserved, to.reserved).partition(|((_, from), to)| to < from);
         let mut limits: Vec<_> = differences(LIMIT_PROPERTIES, self.limits, to.limits).collect();
+        // Sort the removals of limits last.
         limits.sort_by_key(|(_, to)| *to == 0);
         [lowered_reservations, limits, raised_reservations]
             .map(|step| step.into_iter().map(|((name, _), to)| (name, to)).collect())
@@ -199,6 +201,7 @@ mod tests {
     use crate::zfs::names::Names;
     use crate::zfs::run::Zfs;
 
+    // Accounting with reserved space, for a size that includes snapshots and for a size that covers only the files.
     const SNAPSHOTS: Accounting = Accounting { counts_snapshots: true, reserves_space: true };
     const FILES: Accounting = Accounting { counts_snapshots: false, reserves_space: true };
 
@@ -212,8 +215,8 @@ mod tests {
         for (from, to) in all.iter().flat_map(|from| all.iter().map(move |to| (*from, *to))) {
             let mut now = from;
             for (name, bytes) in from.changes(to).concat() {
-                let value = |names: [&str; 2]| names.iter().position(|other| *other == name);
-                match (value(LIMIT_PROPERTIES), value(RESERVATION_PROPERTIES)) {
+                let index_in = |names: [&str; 2]| names.iter().position(|other| *other == name);
+                match (index_in(LIMIT_PROPERTIES), index_in(RESERVATION_PROPERTIES)) {
                     (Some(at), _) => now.limits[at] = bytes,
                     (None, at) => now.reserved[at.unwrap()] = bytes,
                 }
@@ -226,6 +229,8 @@ mod tests {
         }
     }
 
+    /// Returns a store whose `zfs set` fails with the message `why` for the assignment `refused`, and succeeds for all
+    /// others.
     fn store(refused: &str, why: &str) -> (ZfsStore, Arc<ScriptedRunner>) {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs", "set", refused], Answer::fail(1, why));

@@ -68,6 +68,8 @@ impl LoginDelays {
         let mut entries = self.0.lock();
         let remaining_delay_of = |key: &FailureKey| {
             let failures = entries.get(key)?;
+            // The delay is 1 s at the threshold, and doubles with each further failure. The exponent is limited to 16,
+            // so that the shift cannot overflow.
             let delay = Duration::from_secs(1 << failures.count.checked_sub(key.threshold())?.min(16));
             (failures.last_failure_at + delay.min(MAX_DELAY)).checked_duration_since(now).filter(|wait| !wait.is_zero())
         };
@@ -77,7 +79,8 @@ impl LoginDelays {
         }
         entries.retain(|_, failures| now < failures.last_failure_at + RESET_INTERVAL);
         while entries.len() >= MAX_ENTRIES {
-            // A flood of new names must not displace the count of a name that is being guessed.
+            // Evict the entry with the fewest failures, so that an attacker who is guessing a user's password cannot
+            // clear that user's count with a flood of other names.
             let fewest_failures = entries.iter().min_by_key(|(_, failures)| (failures.count, failures.last_failure_at));
             let Some(key) = fewest_failures.map(|(key, _)| key.clone()) else { break };
             entries.remove(&key);
@@ -100,8 +103,8 @@ fn address_key(address: IpAddr) -> FailureKey {
 }
 
 impl CountedAttempt<'_> {
-    /// Removes this attempt from the failure counts. Earlier failures still count, so that a correct password does not
-    /// grant more attempts at the TOTP code.
+    /// Removes this attempt from the failure counts, but keeps the earlier failures. If a correct password cleared
+    /// them, someone who knows the password could guess the second factor (the TOTP code) without delays.
     pub(crate) fn remove_from_failure_counts(&self) {
         let mut entries = self.delays.0.lock();
         for (key, previous_failure_at) in &self.keys {

@@ -48,6 +48,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most objects have, such as `show`, `edit` and `delete`.
     #[command(flatten)]
     Object(object::Command<object::Name>),
     /// Rename an unused network
@@ -111,12 +112,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
     match command {
         Command::Doctor { name, output } => return doctor::doctor(&client, &name, output).await,
         Command::Trace(args) => return doctor::trace(&client, &args).await,
-        Command::List { all_projects: false, list } => {
-            list.run(&client, Path::of_collection(Network::COLLECTION), |networks| table(networks, false)).await
+        Command::List { all_projects, list } if !all_projects => {
+            list.run(&client, Path::of_collection(Network::COLLECTION), |networks| table(networks, all_projects)).await
         }
-        Command::List { all_projects: true, list } => {
+        Command::List { all_projects, list } => {
             let collection = Path::of_collection(Network::COLLECTION).with_query("all-projects", "true");
-            list.run(&client.in_project(None), collection, |networks| table(networks, true)).await
+            list.run(&client.in_project(None), collection, |networks| table(networks, all_projects)).await
         }
         Command::Create { name, pairs, kind, description } => {
             let pairs = pairs::parse(&pairs)?;

@@ -40,6 +40,7 @@ struct PrintedState {
     all_projects: bool,
     /// The displayed name and the last printed line of each instance, by its id.
     rows: BTreeMap<String, (String, String)>,
+    /// Whether the member has reported that it has lost contact with the leader.
     is_stale: bool,
 }
 
@@ -67,7 +68,7 @@ impl PrintedState {
 }
 
 fn format_row(name: &str, row: &Row) -> String {
-    // `activity` is the request in progress, if there is one.
+    // `activity` describes the request in progress, such as "starting". It is empty if there is none.
     let state = if row.activity.is_empty() { &row.status } else { &row.activity }.to_uppercase();
     let location = if row.location == "none" { "" } else { &row.location };
     let details: Vec<&str> = row.addresses.iter().chain([&row.error]).map(String::as_str).collect();
@@ -81,15 +82,15 @@ mod tests {
     #[test]
     fn only_visible_changes_are_printed() {
         let web = Row { id: "1".into(), name: "web".into(), status: "Stopped".into(), ..Row::default() };
-        let mut shown = PrintedState::default();
-        let mut words = |rows: Vec<Row>, removed: Vec<String>| {
+        let mut state = PrintedState::default();
+        let mut output_for = |rows: Vec<Row>, removed: Vec<String>| {
             let lines =
-                shown.update(Message { time: "2026-11-23T01:02:03Z".into(), rows, removed, ..Message::default() });
+                state.update(Message { time: "2026-11-23T01:02:03Z".into(), rows, removed, ..Message::default() });
             lines.join(" ").split_whitespace().collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(words(vec![web.clone()], vec![]), "01:02:03 web STOPPED");
-        assert_eq!(words(vec![Row { snapshots: 1, ..web.clone() }], vec![]), "");
-        assert_eq!(words(vec![Row { activity: "starting".into(), ..web }], vec![]), "01:02:03 web STARTING");
-        assert_eq!(words(vec![], vec!["1".into()]), "01:02:03 web REMOVED");
+        assert_eq!(output_for(vec![web.clone()], vec![]), "01:02:03 web STOPPED");
+        assert_eq!(output_for(vec![Row { snapshots: 1, ..web.clone() }], vec![]), "");
+        assert_eq!(output_for(vec![Row { activity: "starting".into(), ..web }], vec![]), "01:02:03 web STARTING");
+        assert_eq!(output_for(vec![], vec!["1".into()]), "01:02:03 web REMOVED");
     }
 }

@@ -33,6 +33,7 @@ pub(crate) async fn web(context: &Context, args: Web) -> Result<()> {
 /// Prints a login link, and its expiry and certificate fingerprint on standard error.
 pub(super) fn print_link(context: &Context, client: &Client, link: &Link, purpose: &str) -> Result<()> {
     let endpoint = client.endpoint();
+    // The server omits the fingerprint if the link uses the cluster's public URL (`core.web_url`).
     let has_public_certificate = link.fingerprint.is_empty();
     if !context.is_quiet() {
         output::eprint_line(format!("{purpose}. It works once, until {}.", output::format_date_time(&link.expires_at)));
@@ -51,14 +52,16 @@ pub(super) fn print_link(context: &Context, client: &Client, link: &Link, purpos
 
 async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
     let server = client.server().await?.value.environment.context("not authorized: see `basalt login`")?;
-    // Never the unix socket, which would make every local user an administrator.
+    // Always tunnel to an HTTPS address. Requests on the unix socket have full rights, so a tunnel to that socket would
+    // make every local user an administrator.
     let address = Some(client.endpoint()).filter(|endpoint| endpoint.starts_with("https://"));
     let address = address.or(server.addresses.into_iter().next()).context("this member has no address")?;
     let tunnel = Tunnel::open(&address, &server.certificate_fingerprint).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let listener = listener.with_context(|| format!("cannot listen on port {port}: choose another with --port"))?;
     let port = listener.local_addr()?.port();
-    // Browsers try ::1 first, where another program could otherwise receive the link.
+    // Also listen on ::1, which browsers try first for `localhost`. Otherwise another program could listen there, and
+    // obtain the secret in the link.
     let ipv6_listener = match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             return Err(error).with_context(|| format!("cannot listen on [::1]:{port}: choose another with --port"));
@@ -80,8 +83,8 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
         }
     };
     tokio::select! {
-            serve_result = tunnel.serve(listener) => Ok(serve_result?),
-    serve_result = serve_ipv6 => Ok(serve_result?),
-            signal_result = terminal::termination_signal() => signal_result,
-        }
+        serve_result = tunnel.serve(listener) => Ok(serve_result?),
+        serve_result = serve_ipv6 => Ok(serve_result?),
+        signal_result = terminal::termination_signal() => signal_result,
+    }
 }

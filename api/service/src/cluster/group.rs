@@ -40,7 +40,8 @@ fn to_wire(call: &Call, group: &Group) -> wire::Group {
     }
 }
 
-/// Returns a group to update. The first update of the default group stores it.
+/// Returns the group to update. For the implicit default group, returns a new record, which the update then stores in
+/// the replicated state.
 pub(super) fn find_to_update(call: &Call, name: &str) -> Result<Group, Error> {
     if !call.view.is_implicit_default_group(name) {
         return find(call, name);
@@ -91,6 +92,7 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
     if let Some(unknown_member) = initial_members.iter().find(|m| call.view.member_named(m).is_none()) {
         return Err(Error::invalid("members", format!("there is no member {unknown_member:?}")));
     }
+    // Patching an empty configuration removes the keys whose values are empty.
     let config = spec::config_after_patch(&Map::new(), body.config.unwrap_or_default());
     spec::check_config(&call.view, keys::group::TABLE, &config)?;
     let group = Group { name: name.clone(), description: body.description.clone(), config };

@@ -1,4 +1,7 @@
 //! Images that a request covers, and which of them the caller may see.
+//!
+//! A project either has its own images, or shares those of the default project. Its image project is the project that
+//! holds its images: the project itself, or the default project.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +38,9 @@ impl Call {
         Ok(ImageOptions { tenant_project: tenant, ..ImageOptions::for_project(self.image_project()?) })
     }
 
-    /// Whether the caller may only cache downloads, because its project shares the images of the default project. Other
-    /// tenants would trust any other image that the caller added there.
+    /// Whether the caller may add only unmodified downloads from image servers. That is the case if its project shares
+    /// the images of the default project, and it lacks the necessary right there. Such a caller must not add images of
+    /// its own, because other tenants trust the images of the default project.
     pub(crate) fn may_only_cache_images(&self) -> Result<bool, Error> {
         Ok(!self.caller.is_allowed_in(&self.image_project()?))
     }

@@ -23,6 +23,7 @@ pub(super) async fn check(call: &Call, network: &Network) -> Result<(), Error> {
             "{RAW_DNSMASQ} gives access to the host: ask an administrator to set it"
         )));
     }
+    // `telemetry` is the port through which the API queries its own member.
     call.ports.telemetry.check_dnsmasq(network).await.map_err(|error| {
         if let PortError::Invalid(why) = error {
             Error::invalid(format!("config.{RAW_DNSMASQ}"), why)

@@ -1,4 +1,5 @@
-//! Network zones. A project has its own, or shares those of the default project.
+//! Requests about network zones, which are DNS zones with the names of instances. A project has its own zones, or
+//! shares those of the default project.
 
 pub mod record;
 
@@ -28,7 +29,8 @@ fn to_wire(call: &Call, zone: &Zone) -> wire::Zone {
     }
 }
 
-/// Returns the configuration of a zone. The secrets of DNS peers are included only for callers that may set them.
+/// Returns the configuration of a zone. The secrets of DNS peers (`peers.NAME.key`) are included only for callers that
+/// may set them. That takes `Need::Cluster`, the right to change objects that belong to no project.
 fn visible_config(call: &Call, zone: &Zone) -> Map {
     let mut config = zone.config.clone();
     if !call.caller.rights.has_on_server(Need::Cluster) {

@@ -3,8 +3,9 @@
 use basalt_model::instance::Spec;
 use basalt_model::{ClusterState, ProjectName};
 
-/// Returns a warning if an instance is missing interfaces that it, or the instance that it is copied from, has in
-/// another project. A user may have replaced one with a device of the same name.
+/// Returns a warning if a moved or copied instance (`spec` in `project`) lacks network interfaces that the original
+/// (`old_spec` in `old_project`) has. An interface does not count as lost if the instance has a device of its own with
+/// that name, because the user has then replaced the interface deliberately.
 pub fn warning(
     state: &ClusterState,
     old_project: &ProjectName,
@@ -44,10 +45,10 @@ mod tests {
         let spec = testing::instance("c1").spec;
         let reported = |project: &ProjectName, after: &Spec| warning(&state, &here, &spec, project, after);
         assert!(reported(&there, &spec).unwrap().starts_with("the instance is missing interface eth0, which "));
-        let without = Spec { profiles: Vec::new(), ..spec.clone() };
-        assert_eq!(reported(&here, &without), None, "its user chose other profiles");
-        for own in [nic(), map(&[("type", "none")])] {
-            let devices = [("eth0".to_owned(), own)].into();
+        let without_profiles = Spec { profiles: Vec::new(), ..spec.clone() };
+        assert_eq!(reported(&here, &without_profiles), None, "its user chose other profiles");
+        for own_device in [nic(), map(&[("type", "none")])] {
+            let devices = [("eth0".to_owned(), own_device)].into();
             assert_eq!(reported(&there, &Spec { devices, ..spec.clone() }), None);
         }
     }

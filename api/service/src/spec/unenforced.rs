@@ -1,9 +1,9 @@
 //! Detects limits that the pool of a container's disk cannot enforce: a root `size` in a `dir` pool, and I/O limits on
 //! ZFS.
 //!
-//! A request that introduces such a limit is refused. A profile may have these limits, as they work for VMs. An
-//! instance that already has one keeps it, also in its copies and backups: it takes effect after a move to another
-//! pool.
+//! A request that introduces such a limit is refused. A profile may have these limits, because they are enforced for
+//! VMs. A container that already has such a limit keeps it, as do its copies and backups, and the limit takes effect
+//! when the container moves to a pool that can enforce it.
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
@@ -13,6 +13,7 @@ use basalt_model::{ClusterState, PoolName, ProjectName};
 
 use crate::error::Error;
 
+/// A limit that is set on a disk device, and that the device's pool cannot enforce.
 #[derive(Debug, PartialEq, Eq)]
 struct Limit {
     device: String,
@@ -22,6 +23,7 @@ struct Limit {
 }
 
 impl Limit {
+    /// Returns the path of the request field that sets the limit, for error messages.
     fn field(&self) -> String {
         format!("devices.{}.{}", self.device, self.key)
     }
@@ -71,7 +73,7 @@ fn first_new_limit(old_limits: &[Limit], new_limits: Vec<Limit>) -> Option<Limit
 /// Checks an instance that is new, or that is a change or a copy of `previous_instance`.
 ///
 /// # Errors
-/// Names a limit that `previous_instance` does not have.
+/// The instance has an unenforceable limit that `previous_instance` does not have. The error names the limit.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
@@ -92,7 +94,7 @@ pub(super) fn check(
 /// whether the caller may see the containers of a project.
 ///
 /// # Errors
-/// Names a limit, and the first container that would newly have it.
+/// The change would give a container an unenforceable limit. The error names the limit and the first such container.
 pub fn check_profile_users(
     state: &ClusterState,
     new_profile: &Profile,
@@ -100,12 +102,12 @@ pub fn check_profile_users(
 ) -> Result<(), Error> {
     let mut new_state = state.clone();
     new_state.profiles.insert((new_profile.project.clone(), new_profile.name.clone()), new_profile.clone());
-    for user in state.profile_users(&new_profile.project, &new_profile.name) {
-        let old_limits = find_unenforced_limits(state, &user.project, &user.spec);
-        if let Some(limit) = first_new_limit(&old_limits, find_unenforced_limits(&new_state, &user.project, &user.spec))
-        {
-            let container_label = if can_see_project(&user.project) {
-                format!("container {}", user.name)
+    for instance in state.profile_users(&new_profile.project, &new_profile.name) {
+        let old_limits = find_unenforced_limits(state, &instance.project, &instance.spec);
+        let new_limits = find_unenforced_limits(&new_state, &instance.project, &instance.spec);
+        if let Some(limit) = first_new_limit(&old_limits, new_limits) {
+            let container_label = if can_see_project(&instance.project) {
+                format!("container {}", instance.name)
             } else {
                 "a container".to_owned()
             };
@@ -117,7 +119,7 @@ pub fn check_profile_users(
     Ok(())
 }
 
-/// Returns a warning for a copy or a restored instance that has brought such a limit along.
+/// Returns a warning if a copied or restored instance has inherited a limit that its pool cannot enforce.
 pub(super) fn warning(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<String> {
     let limit = find_unenforced_limits(state, project, spec).into_iter().next()?;
     Some(format!("{} is kept, but not enforced, because {}", limit.field(), limit.reason()))

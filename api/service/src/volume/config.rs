@@ -9,14 +9,15 @@ use basalt_types::Map;
 use crate::error::Error;
 use crate::spec;
 
-/// Keys that only the creation of a file system reads.
+/// Keys that take effect only when a file system volume is created.
 const INITIAL_KEYS: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.name(), volume::INITIAL_UID.name()];
 
 /// Keys about the ownership of files, which do not apply to block volumes.
 const OWNERSHIP_KEYS: [&str; 2] = [volume::SECURITY_SHIFTED.name(), volume::SECURITY_UNMAPPED.name()];
 
-/// Keys that users cannot set: Basalt's own volatile keys, and the ID maps that LXD and Incus store, which clients send
-/// along with the configuration of a volume that they copy.
+/// Keys that are silently removed from requests. `VOLATILE_RESTORES` and `VOLATILE_VERIFIES` are set only by Basalt, to
+/// mark a volume that belongs to a restore in progress or to a trial restore of a backup. The other two are the ID maps
+/// that LXD and Incus store. Clients send these keys along with the configuration of a volume that they copy.
 const IGNORED_KEYS: [&str; 4] = [
     volume::VOLATILE_RESTORES.name(),
     volume::VOLATILE_IDMAP_LAST.name(),
@@ -39,10 +40,10 @@ pub(crate) fn for_new_volume(
     Ok(config)
 }
 
-/// Whether a default of the pool means something for a volume with this content.
+/// Whether the pool's default for `key` applies to a volume of this content type.
 fn default_applies_to(content: Content, key: &str) -> bool {
     match content {
-        // Only root disks can have qcow2 layers.
+        // `volume.block.type` selects whether a disk consists of qcow2 layers, which only root disks support.
         _ if pool::VOLUME_BLOCK_TYPE.name().strip_prefix("volume.") == Some(key) => false,
         Content::Files => key != volume::SECURITY_SHARED.name(),
         Content::Block => !INITIAL_KEYS.contains(&key) && !OWNERSHIP_KEYS.contains(&key),
@@ -74,8 +75,8 @@ fn check_keys(state: &ClusterState, mut config: Map, current_config: &Map) -> Re
     Ok(config)
 }
 
-/// Returns the configuration of a copy: what the request says, or else that of the source. A copied disk is not smaller
-/// than its source.
+/// Returns the configuration for a copy of a volume: the requested configuration, or the source's if none is requested.
+/// The copy of a disk must not be smaller than its source.
 pub(crate) fn for_copy(state: &ClusterState, source: &CustomVolume, requested_config: Map) -> Result<Map, Error> {
     let requested_config = if requested_config.is_empty() { source.config.clone() } else { requested_config };
     let mut config = check_keys(state, requested_config, &source.config)?;
@@ -110,10 +111,10 @@ mod tests {
         let config = [("volume.size", "5GiB"), ("volume.initial.mode", "755"), ("volume.security.shared", "true")];
         let pool = Pool { config: map(&config), ..testing::pool("default") };
         let state = state();
-        let made = |content, given: &[(&str, &str)]| for_new_volume(&state, &pool, content, map(given)).unwrap();
-        assert_eq!(made(Content::Files, &[("size", "1GiB")]), map(&[("size", "1GiB"), ("initial.mode", "755")]));
-        assert_eq!(made(Content::Block, &[]), map(&[("size", "5GiB"), ("security.shared", "true")]));
-        assert_eq!(made(Content::Iso, &[]), Map::new());
+        let new_config = |content, given: &[(&str, &str)]| for_new_volume(&state, &pool, content, map(given)).unwrap();
+        assert_eq!(new_config(Content::Files, &[("size", "1GiB")]), map(&[("size", "1GiB"), ("initial.mode", "755")]));
+        assert_eq!(new_config(Content::Block, &[]), map(&[("size", "5GiB"), ("security.shared", "true")]));
+        assert_eq!(new_config(Content::Iso, &[]), Map::new());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Reports the progress of a volume transfer, mainly in the operation that waits for the transfer. A round is one pass
-//! of the precopy, which sends the changes since the previous pass.
+//! Reports the progress of a volume transfer, mainly in the operation that waits for the transfer. The precopy of a move
+//! runs in rounds, each of which sends the changes since the previous round.
 
 use std::time::Duration;
 
@@ -57,6 +57,8 @@ pub async fn transfer_progress(tasks: &TaskContext, volume: VolumeId) -> Option<
         }
     };
     let (transfer, rounds) = tokio::join!(tasks.transfers.progress(node, volume), rounds);
+    // If the target receives no volume during the precopy, the source may be sending the memory of a VM. The source
+    // publishes that progress under the id of the root volume.
     if transfer.is_none()
         && let Some(current_move) = current_move.filter(|current_move| current_move.stage() == Some(LiveStage::Copying))
         && let Some(memory_transfer) = tasks.transfers.progress(current_move.from, volume).await
@@ -77,7 +79,7 @@ fn format_progress(label: &str, transfer: Option<Transfer>, rounds: Option<Round
             None => text,
         }
     });
-    // The first round copies everything, so it gives no information about the changes.
+    // The first round copies the whole volume, so its duration does not predict how long the last changes will take.
     let Some(Rounds { count, last_duration }) = rounds.filter(|rounds| rounds.count > 1) else { return transfer_text };
     let transfer_text = transfer_text.unwrap_or_else(|| label.to_owned());
     let last_round_secs = last_duration.as_secs_f64();
@@ -104,7 +106,7 @@ fn receiving_member(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     }
 }
 
-/// Whether the instance gets its content from another one, or from a backup.
+/// Whether the instance is waiting for content from another instance, or from an external source such as a backup.
 fn is_incoming(instance: &Instance) -> bool {
     let is_copy_or_import = matches!(instance.spec.origin, Origin::Copy(_) | Origin::External);
     instance.pending.refresh.is_some() || is_copy_or_import && !instance.has_root_volume()

@@ -27,6 +27,7 @@ pub(super) async fn receive(
     let (outcome_sender, outcome) = oneshot::channel();
     // Commit or discard in a separate task: this future is dropped if the client disconnects.
     let shutdown = spawner.shutdown().clone();
+    // A shutdown does not cancel a task from `spawn_to_end`, so the task watches for the shutdown itself.
     spawner.spawn_to_end("api upload", async move {
         match shutdown.run_until_cancelled(body_end_receiver).await {
             Some(Ok(())) => drop(outcome_sender.send(upload.commit(new_attributes).await.map(drop))),

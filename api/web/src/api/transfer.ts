@@ -3,7 +3,7 @@ import { type Answer, ApiError, fetchRaw, headersOf, send, unwrap } from "./clie
 
 import { type ApiRequest, request } from "./request";
 
-/** Sends a file. Only XMLHttpRequest reports progress over HTTP/1.1. */
+/** Sends a file. Uses XMLHttpRequest, because `fetch` cannot report the progress of an upload over HTTP/1.1. */
 export async function upload<T>(
   request: ApiRequest<T>,
   onProgress?: (text: string) => void,
@@ -23,17 +23,19 @@ export async function upload<T>(
   }).finally(() => window.removeEventListener("beforeunload", confirmUnload));
   if (transfer.status === 0)
     throw new ApiError(signal?.aborted ? "The upload was cancelled" : "The upload was interrupted: try again");
+  // `unwrap` parses the API's response envelope, and throws if the envelope reports an error.
   return unwrap(transfer.status, transfer.responseText);
 }
 
 /**
  * Lets the browser save the response as a file. A browser download cannot send the login's authentication header, so
- * the URL carries a ticket instead.
+ * the URL carries a ticket instead: a secret that the server issues to authorize a request for this URL.
  */
 export async function download({ url }: ApiRequest) {
   const target = new URL(url, location.origin);
   const { data } = await send(request("post", "/1.0/auth/tickets", {}, { url: target.pathname + target.search }));
-  // With an empty name, the browser uses the file name from the server, or else the end of the path.
+  // The `path` parameter names a file in a guest. Without it, the name is empty, and the browser uses the file name
+  // from the server, or else the end of the URL's path.
   const name = target.searchParams.get("path")?.replace(/.*\//s, "") ?? "";
   Object.assign(document.createElement("a"), { href: data.url, download: name }).click();
 }

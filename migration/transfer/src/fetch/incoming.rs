@@ -1,5 +1,12 @@
 //! Builds a volume from the states (snapshots and current content) that a sender transfers, which may take several
-//! sessions. A refresh updates an existing volume instead of creating one.
+//! sessions (connections). A refresh updates an existing volume instead of creating one.
+//!
+//! In each session, the receiver sends a `Request`, and the sender answers with an `Offer`, followed by the states. The
+//! states arrive as native streams, such as those of `zfs send`, or as changes between directory trees. The first state
+//! can be sent as changes from a base. The base is either a snapshot that both ends have, or existing content that the
+//! receiver describes to the sender by checksums. A `Guid` identifies the content of a snapshot on all members.
+//!
+//! The pool receives the states into a build, a volume under construction. `Attached` is a usable volume.
 
 mod check;
 mod describe;
@@ -48,7 +55,7 @@ pub(super) struct IncomingVolume<'a> {
     received_count: usize,
     /// Snapshots of the volume that is refreshed.
     existing_snapshots: Vec<(SnapshotId, Guid)>,
-    /// States of the existing copy that this volume replaces.
+    /// The snapshots of an existing replica, such as a standby copy, that the new volume replaces.
     replaced_states: Vec<Guid>,
     builder: Builder,
     refresh_base: Option<RefreshBase>,
@@ -113,7 +120,8 @@ impl<'a> IncomingVolume<'a> {
             Response::Refused(refusal) => return Err(Error::Refused(refusal)),
         };
         check(&offer, &request)?;
-        // `request.last_state_snapshot` is the id here of the snapshot that the sender keeps as a base.
+        // A move without `target_epoch` is a precopy round. If the sender keeps the last state as the base for the next
+        // round, this member keeps it too, as a snapshot with the id `request.last_state_snapshot`.
         self.round_snapshot = (offer.keeps_last_state && self.is_move() && self.options.target_epoch.is_none())
             .then_some(request.last_state_snapshot);
         self.is_native = offer.native_format.is_some();
@@ -127,7 +135,8 @@ impl<'a> IncomingVolume<'a> {
         if let Builder::Complete(_) = self.builder {
             return Ok(());
         }
-        progress.set_total(progress.done_and_total().0 + offer.estimated_bytes);
+        let (done_bytes, _total_bytes) = progress.done_and_total();
+        progress.set_total(done_bytes + offer.estimated_bytes);
         let send_description = async {
             let result = describe(content_to_describe, output).await;
             if result.is_err() {
@@ -145,6 +154,7 @@ impl<'a> IncomingVolume<'a> {
         match &mut self.builder {
             Builder::Files(build) => {
                 self.is_changed = true;
+                // Reopen the build with its content (`true`), and with its present disk size (`None`).
                 let attached = build.begin_state(true, None).await?;
                 Ok(Some(ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await?))
             }
@@ -227,8 +237,8 @@ impl<'a> IncomingVolume<'a> {
     /// Starts the build, and returns the content that must be described to the sender.
     async fn prepare(&mut self, offer: &Offer) -> Result<ContentToDescribe, Error> {
         let Target { store, new_volume: to, .. } = self.target;
-        // `may_refresh_in_place` allows a refresh to change the volume in place. If it were interrupted, it would leave
-        // snapshots without their volume.
+        // An interrupted in-place refresh loses the volume. It is therefore allowed only if the volume has no snapshots
+        // and gets none for the next precopy round, because those snapshots would be left without their volume.
         let to = &NewVolume {
             may_refresh_in_place: to.may_refresh_in_place
                 && self.existing_snapshots.is_empty()
@@ -262,10 +272,11 @@ impl<'a> IncomingVolume<'a> {
         let mut content_to_describe = ContentToDescribe::Nothing;
         if let Some(RefreshBase::CurrentContent) = self.refresh_base {
             self.refresh_checksums().await;
-            // Only a pool without cheap snapshots returns a build here. In the others, a temporary snapshot is the
-            // base.
+            // Only a pool without cheap snapshots returns a build here. In other pools, a temporary snapshot of the
+            // current content is taken below, and serves as the base.
             if let Some(mut build) = store.streams.begin_refresh(to).await? {
                 if to.may_refresh_in_place {
+                    // Open the build with its content (`true`), and with its present disk size (`None`).
                     let attached = build.begin_state(true, None).await?;
                     self.builder = Builder::Files(build);
                     return ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await;
@@ -297,6 +308,7 @@ impl<'a> IncomingVolume<'a> {
         for number in 0..offer.state_count {
             let header: StateHeader = input.read_message().await?;
             let expected_snapshot = self.snapshots.get(self.received_count).map(|(_, local_id)| *local_id);
+            // The section is the part of the stream that holds the data of this state.
             let mut section = input.section();
             match &mut self.builder {
                 Builder::Native(build) => {
@@ -312,12 +324,14 @@ impl<'a> IncomingVolume<'a> {
                         return Err(invalid_frame_error("contains a state that was not requested").into());
                     }
                     if !section.is_empty().await? {
-                        let is_first = number == 0 && offer.base == Base::Nothing;
-                        let attached = build.begin_state(!is_first, header.disk_size).await?;
+                        let starts_empty = number == 0 && offer.base == Base::Nothing;
+                        let keeps_content = !starts_empty;
+                        let attached = build.begin_state(keeps_content, header.disk_size).await?;
                         delta::receive_changes(self.target.error_context, &attached, &mut section, progress).await?;
                         self.is_changed = true;
                     }
-                    // Finish the section first: if the session is lost here, the snapshot is requested again.
+                    // Finish the section before taking the snapshot. If the session is lost here, the next session
+                    // requests this snapshot again, so it must not exist yet.
                     section.finish().await?;
                     if let Some(snapshot) = expected_snapshot.or(self.round_snapshot) {
                         build.snapshot(snapshot, header.guid).await?;
@@ -390,7 +404,7 @@ impl<'a> IncomingVolume<'a> {
     }
 }
 
-/// Returns the states of the existing copy, if all of it will be resent.
+/// Returns the snapshots of an existing replica, if the transfer replaces that replica instead of refreshing it.
 async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
     let Target { store, new_volume: to, is_refresh: refresh, .. } = target;
     if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|volume| !volume.is_complete) {

@@ -25,6 +25,7 @@ pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<
     let (code_sender, code) = watch::channel(None);
     std::thread::spawn(move || {
         let mut program = Program { streams, signal_pipe: OwnedFd::from(signal_reader).into() };
+        // As in a shell, a program that is killed by a signal has the exit code 128 plus the signal number.
         let code = program.run(&request.command).unwrap_or_else(|Signalled(signal)| 128 + signal);
         // The program's streams close before its exit is reported, so that the caller can then read to the end of file.
         drop(program);
@@ -33,7 +34,8 @@ pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<
     Ok((io, Box::new(FakeProcess { id, signal_pipe: OwnedFd::from(signal_writer).into(), exit_code: code })))
 }
 
-/// Dropping it closes `signal_pipe`, which ends the program. A signal is sent as one byte on that pipe.
+/// The caller's handle to a running program. A signal is sent to the program as one byte on `signal_pipe`. Dropping the
+/// handle closes that pipe, which ends the program.
 #[derive(Debug)]
 struct FakeProcess {
     id: InstanceId,
@@ -44,6 +46,7 @@ struct FakeProcess {
 #[async_trait]
 impl GuestProcess for FakeProcess {
     fn signal(&self, signal: i32) -> Result<(), Error> {
+        // The highest signal number on Linux is 64.
         let byte = u8::try_from(signal).ok().filter(|signal| *signal < 65);
         let byte = byte.ok_or_else(|| Error::Unsupported(format!("signal {signal}")))?;
         match (&self.signal_pipe).write_all(&[byte]) {
@@ -125,6 +128,7 @@ impl Program {
             "cat" => self.cat(),
             "sleep" => match args.first().and_then(|secs| secs.parse().ok()).and_then(seconds) {
                 Some(time) => self.sleep(time),
+                // The exit code is 1, whether or not the message can be written.
                 None => Ok(exit_code(writeln!(self.streams.stderr, "sleep: invalid time")) | 1),
             },
             unknown_program => {
@@ -138,7 +142,8 @@ impl Program {
     fn cat(&mut self) -> Result<i32, Signalled> {
         let mut buffer = vec![0u8; 64 * 1024];
         loop {
-            self.wait(true, None)?;
+            let watches_stdin = true;
+            self.wait(watches_stdin, None)?;
             match self.streams.stdin.read(&mut buffer) {
                 Ok(0) => return Ok(0),
                 Ok(n) => {
@@ -155,8 +160,9 @@ impl Program {
 
     fn sleep(&mut self, time: Duration) -> Result<i32, Signalled> {
         let end = Instant::now() + time;
+        let watches_stdin = false;
         while Instant::now() < end {
-            self.wait(false, Some(end))?;
+            self.wait(watches_stdin, Some(end))?;
         }
         Ok(0)
     }
@@ -186,6 +192,7 @@ impl Program {
         }
     }
 
+    /// Reads one signal from the pipe. Returns an error unless a process ignores that signal by default.
     fn take_signal(&mut self) -> Result<(), Signalled> {
         let mut byte = [0u8];
         match self.signal_pipe.read(&mut byte) {
@@ -193,7 +200,7 @@ impl Program {
                 0 | nix::libc::SIGCHLD | nix::libc::SIGCONT | nix::libc::SIGWINCH | nix::libc::SIGURG => Ok(()),
                 fatal_signal => Err(Signalled(fatal_signal)),
             },
-            // The handle was dropped.
+            // The `FakeProcess` was dropped.
             Ok(_) | Err(_) => Err(Signalled(nix::libc::SIGKILL)),
         }
     }

@@ -1,4 +1,5 @@
-//! Changes to a running VM. It keeps its processors and devices until it stops.
+//! Applies configuration changes to a running microVM. Its processors and its set of devices cannot change until it
+//! stops.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -37,7 +38,8 @@ fn change_error(id: InstanceId, detail: String) -> Error {
 }
 
 impl MicroDriver {
-    /// Applies the possible changes to a running guest, each limit independently. Returns the errors of the rest.
+    /// Applies the changes that are possible while the guest runs. The failure of one change does not prevent the
+    /// others. Returns an error for each change that was not applied.
     pub(super) async fn change_guest(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let vm = guest.vm()?;
@@ -49,7 +51,7 @@ impl MicroDriver {
                 Ok(settings) => cgroup
                     .apply_each(&settings)
                     .into_iter()
-                    .map(|(_, reason)| step_error(id, LIVE_UPDATE_STEP)(reason))
+                    .map(|(_setting, reason)| step_error(id, LIVE_UPDATE_STEP)(reason))
                     .collect(),
                 Err(error) => vec![Error::Host(error.to_string())],
             };
@@ -58,8 +60,8 @@ impl MicroDriver {
         }
         match self.check_and_build_hardware(guest).await {
             Ok(desired_hardware) => errors.extend(self.change_hardware(id, &record.hardware, &desired_hardware).await),
-            // A configuration without `microvm` is no longer that of a microVM. The VM will next start in QEMU, which
-            // supports it.
+            // The instance has been reconfigured as an ordinary VM, and its next start will use QEMU. A setting that
+            // microVMs do not support therefore fails only this live update, and does not prevent that start.
             Err(error) if vm.microvm.is_none() => errors.push(change_error(id, error.user_message())),
             Err(error) => errors.push(error),
         }
@@ -106,7 +108,8 @@ impl MicroDriver {
         errors
     }
 
-    /// Asks the guest to use this many bytes, and waits until it does.
+    /// Sets the balloon so that the guest has `target_bytes` of memory, and waits until the guest has released any
+    /// excess.
     async fn balloon_to(&self, id: InstanceId, target_bytes: u64) -> Result<(), Error> {
         let monitor = self.host.monitor(id);
         let mut lowest_bytes = u64::MAX;
@@ -134,8 +137,9 @@ impl MicroDriver {
         }
     }
 
-    /// Enables or disables the guest API: in the guest agent, and in the share, the directory from which that agent
-    /// starts.
+    /// Enables or disables the guest API, through which programs in the guest call their host (`/dev/lxd/sock`). The
+    /// setting is sent to the running guest agent. It is also written to the share, the host directory from which the
+    /// guest starts its guest agent.
     async fn update_guest_api_access(&self, guest: &GuestSpec, record: &VmRecord) -> Result<(), Error> {
         let id = guest.id;
         let config_share = record.state_directory.join("config");

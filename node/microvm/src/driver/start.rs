@@ -4,7 +4,9 @@
 //!   starting.json -> cgroup -> monitor -> kernel loaded, interfaces attached -> resume -> run.json
 //!   '-------------- recovery removes the VM --------------------------------'  '-- recovery adopts the VM
 //! ```
-//! A VM with saved memory loads that instead of a kernel. From then on, recovery also adopts the VM, and resumes it.
+//! `starting.json` and `run.json`, in the VM's runtime directory, record that a start has begun and that it has
+//! completed. `discover` performs the recovery. A VM with saved memory loads that memory instead of a kernel. Once the
+//! memory is loaded, recovery adopts the VM and resumes it.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -55,27 +57,29 @@ pub(super) enum MemorySource {
 pub(super) struct StartPlan {
     pub(super) hardware: Hardware,
     pub(super) memory_source: MemorySource,
-    /// Whether the memory comes from another instance, so that the guest needs a new identity.
+    /// Whether the memory comes from another instance, so that the guest needs a new identity: its own host name,
+    /// machine ID and network addresses.
     pub(super) is_copy: bool,
 }
 
 impl MicroDriver {
-    /// Writes the runtime directory, after checking the epoch and that the guest could start. Applies the possible
-    /// changes to a running guest.
+    /// Checks the epoch, and writes the guest's stamp into its runtime directory. For a stopped guest, first checks
+    /// that it could start. For a running guest, first applies the configuration changes that need no restart.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let old_stamp = self.host.read_stamp(id)?;
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
             return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
-        // `discover` returns the record of the last start, and the monitor process if it is alive.
+        // `discover` returns the record of the last start, and the monitor process if it is alive. With `true`, it
+        // first recovers from an interrupted start.
         let failure = match old_stamp.is_some() && self.discover(id, true).await?.1.is_some() {
             // Apply the changes before writing the stamp, so that an interrupted change is repeated.
             true => Error::from_failed_changes(self.change_guest(guest).await?),
             false => self.check_and_build_hardware(guest).await.map(|_| None)?,
         };
         let host_names = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
-        // A partly applied configuration is recorded without a generation.
+        // If a change failed, record the default generation, so that the configuration does not count as applied.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
         let stamp = Stamp { id, epoch: guest.epoch, generation, host_interface_names: host_names };
         if old_stamp.as_ref() != Some(&stamp) {
@@ -108,6 +112,7 @@ impl MicroDriver {
             return Err(Error::Host(format!("limits.memory is {requested_mib} MiB, and this host has {host_mib} MiB")));
         }
         if vm.agent_cd_device.is_some() {
+            // Check that the host has the programs to build the CD image from which a guest installs its guest agent.
             cd::check().map_err(Error::Host)?;
         }
         let files = vm.microvm.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
@@ -174,6 +179,8 @@ impl MicroDriver {
         let id = guest.id;
         let directory = self.host.directory(guest.id);
         self.host.remove_cgroups(id).await?;
+        // Fill the share, the directory from which the guest starts its guest agent. The empty list means that the
+        // guest agent has no host directories to mount.
         share::prepare(&*self.host.runner, guest, Vec::new()).await?;
         let starting = Starting { start_number: guest.start_number, boot_id: self.boot_id.clone() };
         directory.write_starting(previous_start.clone(), starting).map_err(step_error(id, "write the record"))?;
@@ -200,7 +207,7 @@ impl MicroDriver {
         self.discover(id, true).await.map(drop)
     }
 
-    /// Starts the monitor of an empty VM.
+    /// Starts the monitor. Its VM is empty at first: neither a kernel nor saved memory is loaded.
     async fn launch_monitor(&self, guest: &GuestSpec, plan: &StartPlan) -> Result<(), Error> {
         let id = guest.id;
         let vm = guest.vm()?;
@@ -235,10 +242,11 @@ impl MicroDriver {
             UnixListener::bind(directory.file(CONTROL_SOCKET))
         };
         let socket = prepare_directory().map_err(step_error(id, "write the runtime directory"))?.into();
+        // Programs in the guest call their host through this socket.
         self.open_guest_api_socket(id)?;
-        // The first part of the probe's result is the path of `basalt-vmm`.
-        let arguments =
-            [self.probe_vmm_once().await?.0.clone(), "run".into(), directory.file(CONFIG_FILE), directory.file("pid")];
+        let (vmm_path, _host_capabilities) = self.probe_vmm_once().await?;
+        let arguments = [vmm_path.clone(), "run".into(), directory.file(CONFIG_FILE), directory.file("pid")];
+        // A shell runs the monitor, and writes its exit status to the file `status`.
         let command = with_status_file(
             &directory.file("status"),
             arguments.map(|word| word.to_string_lossy().into_owned()).into(),
@@ -257,8 +265,8 @@ impl MicroDriver {
         let process = process_from_pid_file(&monitor.directory).ok_or(Error::NotRunning { id })?;
         for card in &plan.hardware.network_cards {
             match plan.memory_source {
-                // Register early, while the guest still runs on the source: the network needs a moment to learn of the
-                // port.
+                // Register the tap with its userspace switch, if it has one, but leave it down. This is done while the
+                // guest still runs on the source, because the network needs a moment to learn of a new switch port.
                 MemorySource::Migration => card.tap.register(runner).await,
                 MemorySource::KernelBoot | MemorySource::SavedFile(_) => {
                     card.tap.attach(runner).await.map_err(command_error(id, "attach to the network"))?

@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends a DHCPRELEASE for each IPv4 lease of these clients, and waits until dnsmasq has removed them from its file.
-/// Returns whether none of their leases is left: IPv6 leases cannot be released this way.
+/// Returns `true` if none of their leases is left. A client with an IPv6 lease yields `false`, because such a lease
+/// cannot be released this way.
 pub(super) async fn release(
     state: &StateDirectory,
     server: Option<Ipv4Addr>,
@@ -65,18 +66,25 @@ async fn send(server: Ipv4Addr, leases: &[(HwAddr, Ipv4Addr)]) -> io::Result<()>
 
 /// A DHCPRELEASE (RFC 2131, section 4.4.6).
 fn release_message(server: Ipv4Addr, mac: HwAddr, address: Ipv4Addr) -> Vec<u8> {
+    // The `op` field.
     const REQUEST: u8 = 1;
+    // The `htype` and `hlen` fields: the type and length of the hardware address.
     const ETHERNET: [u8; 2] = [1, 6];
+    // The magic cookie that precedes the options.
     const MAGIC: [u8; 4] = [99, 130, 83, 99];
+    // Each option consists of a code, a length and a value.
     const MESSAGE_TYPE_RELEASE: [u8; 3] = [53, 1, 7];
     const SERVER_ID: [u8; 2] = [54, 4];
     const END: u8 = 255;
+    // The fixed-size header, which the options follow.
     let mut message = vec![0; 236];
     message[0] = REQUEST;
     message[1..3].copy_from_slice(&ETHERNET);
     // Transaction id: any value, because there is no reply.
     message[4..8].copy_from_slice(&mac.0[2..]);
+    // `ciaddr`: the address to release.
     message[12..16].copy_from_slice(&address.octets());
+    // `chaddr`: the client's hardware address.
     message[28..34].copy_from_slice(&mac.0);
     message.extend([&MAGIC[..], &MESSAGE_TYPE_RELEASE, &SERVER_ID, &server.octets(), &[END]].concat());
     message

@@ -1,8 +1,9 @@
 //! Pausing VMs.
 //!
-//! vhost-device-vsock stops serving its guest if a connection is opened, written to or closed during a pause. This
-//! driver calls the guest agent of each VM every few seconds, so a pause waits for those calls to end. If a user's
-//! connection has traffic during a pause, the module `contact` replaces the guest's vsock device.
+//! Some VMs get their vsock device from a helper program, vhost-device-vsock. The helper stops serving its guest if a
+//! connection is opened, written to or closed during a pause. This driver calls the guest agent of each VM over vsock
+//! every few seconds, so a pause waits for those calls to end. A user's connection can still have traffic during a
+//! pause. The task that monitors the guest agent (module `contact`) then finds the vsock device dead, and replaces it.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::vsock;
 
 /// How long a pause waits for calls to the guest agent. It exceeds the time limit of such a call.
 const AGENT_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for the vsock helper and the guest to close the last connection, which cannot be observed.
+/// Time for the vsock helper and the guest to close the last connection. The delay is fixed, because the driver cannot
+/// observe when they have finished.
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 /// Tracks the running periodic calls to guest agents.
@@ -36,6 +38,7 @@ impl QemuDriver {
     pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.require_running(id).await?;
         if self.is_paused_by_migration(id, "pause").await? {
+            // Abort the migration, and leave the VM paused.
             return self.abort_migration_paused(id).await;
         }
         // A VM that was migrated while paused needs active disks for snapshots. Since version 10.0, QEMU by itself

@@ -27,7 +27,10 @@ impl QemuDriver {
         if cgroup.exists() {
             cgroup.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
-        passthrough::return_to_host(id, &[]).await.map_err(step_error(id, "return passthrough devices to the host"))?;
+        let devices_in_use = &[];
+        passthrough::return_to_host(id, devices_in_use)
+            .await
+            .map_err(step_error(id, "return passthrough devices to the host"))?;
         if let Some(devices) = self.host.read_vm_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
                 let result = interface.tap().remove(&*self.host.runner).await;
@@ -37,13 +40,15 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// Kills the VM, also one whose start was interrupted.
+    /// Kills the VM, even if a crash of the agent interrupted its start.
     pub(super) async fn kill_guest(&self, stamp: &Stamp) -> Result<(), Error> {
         let id = stamp.id;
-        // `false`: do not resolve an interrupted start.
+        // `discover` finds the QEMU process of the last completed start. With `false`, it neither adopts nor removes
+        // the process of an interrupted start. That process is found through its pid file instead.
         let process = self.discover(stamp, false).await?.process;
         if let Some(process) = process.or_else(|| process_from_pid_file(&self.directory(id))) {
-            // A QEMU that is killed keeps the lock of a remote root disk, so first let it close that disk.
+            // If the root disk is on a storage server, a killed QEMU would leave its lock on that disk behind. So first
+            // ask QEMU to terminate, which closes the disk.
             self.terminate_if_remote_root(id, process).await;
             kill(id, process).await?;
         }
@@ -99,8 +104,9 @@ mod tests {
         let process = Process::find(child.id()).unwrap();
         assert!(!wait_if_exiting(&QmpError::Refused { command: "cont", text: String::new() }, process).await);
         let reset = QmpError::Io(ErrorKind::ConnectionReset.into());
-        let (exits, ()) = tokio::join!(biased; wait_if_exiting(&reset, process), async { drop(child.stdin.take()) });
-        assert!(exits);
+        let (has_exited, ()) =
+            tokio::join!(biased; wait_if_exiting(&reset, process), async { drop(child.stdin.take()) });
+        assert!(has_exited);
         child.wait().unwrap();
     }
 }

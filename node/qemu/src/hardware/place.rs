@@ -18,14 +18,18 @@ use super::{Device, Drive, FileSystem, Headroom, Interface, PluggedDevice};
 const FIRST_INTERFACE_PORT: usize = 4;
 /// Number of spare PCIe ports for hot-plugging.
 const SPARE_PORTS: usize = 4;
-/// Highest valid port or LUN. Recorded positions are checked against it, because the record may have been imported.
+/// Highest valid port or LUN. Recorded positions are checked against this limit, because they may have been imported
+/// with the instance.
 const MAX_POSITION: usize = 127;
-/// Revision of the default hardware. A VM keeps the revision of its first start. From 1 on, images whose names end in
-/// `.iso` are CDs, interfaces have a queue for each processor, and the clock of Windows uses the host's time zone. From
-/// 2 on, emulated VMs have [`Devices::standard_vga`].
+/// Revision of the default hardware. A VM keeps the revision of its first start.
+///
+/// - From revision 1, disk images whose names end in `.iso` are attached as CDs, network interfaces have a queue for
+///   each processor, and the hardware clock of a Windows guest uses the host's time zone.
+/// - From revision 2, VMs that run without KVM have a standard VGA card ([`Devices::standard_vga`]).
 const HARDWARE_REVISION: u32 = 2;
 
-/// Where a VM has its devices. They keep their positions from one start to the next.
+/// The positions of a VM's devices. They are recorded, so that each device keeps its position from one start to the
+/// next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DevicePositions {
     /// Number of PCIe ports.
@@ -53,7 +57,7 @@ pub(crate) struct Devices {
     pub(crate) pcie_port_count: usize,
     /// The devices that the VM has, each with its position.
     pub(crate) plugged: Vec<PluggedDevice>,
-    /// Replacement devices that QEMU refused to hot-plug, each with the error.
+    /// Devices that QEMU refused to hot-plug in place of an existing device, each with the error message.
     #[serde(default)]
     #[serde(rename = "refused")]
     pub(crate) refused_replacements: Vec<(Device, String)>,
@@ -78,8 +82,9 @@ pub(crate) struct Devices {
     /// virtiofsd needs shared memory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) merges_memory: bool,
-    /// Whether the VM's memory is private even without merging, which also excludes directories. Shared memory gets no
-    /// transparent huge pages by default, and a migration allocates all of it, on both hosts, by reading it.
+    /// Whether the VM's memory is a private mapping even if `merges_memory` is false. Such a VM cannot mount host
+    /// directories either. Private memory avoids two costs of shared memory: shared memory gets no transparent huge
+    /// pages by default, and a migration reads every page, which allocates all shared memory on both hosts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) private_memory: bool,
     /// The number of queues of the VM's disks: one for each processor at its start. `None` if an earlier release
@@ -87,8 +92,9 @@ pub(crate) struct Devices {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "queues")]
     pub(crate) disk_queue_count: Option<u32>,
-    /// Whether it has a standard VGA card instead of virtio-vga, which can deadlock QEMU 10.0 without KVM: the vCPU that resets
-    /// the card waits for the main loop, while a display refresh in the main loop waits for that vCPU.
+    /// Whether the VM has a standard VGA card instead of virtio-vga. Without KVM, virtio-vga can deadlock QEMU 10.0:
+    /// the vCPU that resets the card waits for the main loop, while a display refresh in the main loop waits for that
+    /// vCPU.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) standard_vga: bool,
 }
@@ -117,7 +123,7 @@ impl DevicePositions {
     }
 }
 
-/// The controller that such a device is on without any settings.
+/// Returns the controller that a device of this type uses unless its configuration selects another bus.
 fn default_controller(device: &Device) -> Controller {
     match device {
         Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Pcie,
@@ -168,7 +174,8 @@ impl Devices {
             .into_iter()
             .map(|device| (previous_positions.position_of(&device), device))
             .partition(|(position, _)| position.is_some());
-        // Place disks last: guests name interfaces by their ports, which must not depend on the buses of disks.
+        // Place PCIe disks last. Guests derive the names of network interfaces from their PCIe ports, so those ports
+        // must not depend on how many disks are on the PCIe bus.
         unplaced_devices
             .sort_by_key(|(_, device)| device.controller() == Controller::Pcie && matches!(device, Device::Drive(_)));
         for (position, device) in placed_devices.into_iter().chain(unplaced_devices) {
@@ -208,7 +215,7 @@ impl Devices {
         mut configured_devices: Vec<Device>,
     ) -> Result<Self, Error> {
         let mut plugged = Vec::new();
-        for PluggedDevice { position: place, device } in &source_devices.plugged {
+        for PluggedDevice { position, device } in &source_devices.plugged {
             let is_same_device = |candidate: &Device| {
                 candidate.name() == device.name() && discriminant(candidate) == discriminant(device)
             };
@@ -217,7 +224,7 @@ impl Devices {
                 return Err(Error::Unsupported(reason));
             };
             plugged.push(PluggedDevice {
-                position: *place,
+                position: *position,
                 device: configured_devices.remove(index).with_guest_visible_settings(device),
             });
         }
@@ -233,7 +240,8 @@ impl Devices {
         }
     }
 
-    /// The first free position for a device. The VM may not have the port: see [`Devices::has_position`].
+    /// Returns the first free position for a device. The position may be beyond the ports that the VM has;
+    /// [`Devices::has_position`] checks for that.
     pub(crate) fn first_free_position(&self, device: &Device) -> usize {
         let mut position = *possible_positions(device).start();
         while !self.is_free(position, device) {
@@ -267,8 +275,9 @@ impl Devices {
         )))
     }
 
-    /// Sets the disk queue count, if any, of a device that QEMU will create. By default QEMU uses the processor count,
-    /// which may have changed since the start of a VM that resumes on another host or from saved memory.
+    /// Adds `disk_queue_count` to `device`, the JSON arguments of a QEMU device, if that is a virtio disk or SCSI
+    /// controller. A VM that resumes on another host or from saved memory needs the same number of queues as before.
+    /// QEMU's default is the processor count, which may have changed since the VM was started.
     pub(crate) fn apply_disk_queue_count(&self, device: &mut Value) {
         let Some(queues) = self.disk_queue_count else { return };
         match device["driver"].as_str() {
@@ -278,7 +287,7 @@ impl Devices {
         }
     }
 
-    /// Whether helper programs can map the VM's memory.
+    /// Whether other processes, such as virtiofsd, can map the VM's memory.
     pub(crate) fn shares_memory(&self) -> bool {
         !self.merges_memory && !self.private_memory
     }
@@ -289,7 +298,8 @@ impl Devices {
         self.plugged.iter().find_map(|plugged| plugged.device.migration_blocker()).or(tpm)
     }
 
-    /// Returns a message if the `desired_tpm` TPM differs from the VM's, a change that waits for the next start.
+    /// Returns a message if the configuration adds or removes the TPM, which takes effect only at the next start.
+    /// `desired_tpm` is the name of the configured TPM device, if there is one.
     pub(crate) fn deferred_tpm_change(&self, desired_tpm: Option<&String>) -> Option<String> {
         match (&self.tpm_device, desired_tpm) {
             (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),
@@ -313,7 +323,7 @@ impl Devices {
         interfaces.collect()
     }
 
-    /// The directories of the host, each with its port.
+    /// Returns the host directories that are shared with the VM, each with its PCIe port.
     pub(crate) fn file_systems(&self) -> Vec<(usize, &FileSystem)> {
         let directories = self.plugged.iter().filter_map(|plugged| match &plugged.device {
             Device::FileSystem(directory) => Some((plugged.position, directory)),

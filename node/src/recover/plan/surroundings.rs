@@ -1,4 +1,7 @@
 //! Plans the recovery of the objects that volumes and instances depend on: projects, networks, pools and profiles.
+//!
+//! Their definitions come from the recovery records that are stored in the volumes. The planner tries each command on
+//! its own copy of the cluster state (`self.state`), and adds the command to the plan if it is accepted.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,7 @@ impl Planner {
             let description = format!("project {name}");
             let config = self.without_invalid_keys(&description, keys::project::TABLE, &project.config);
             let mut project = Project { config, ..project.clone() };
-            // Sets the limits on numbers of objects, such as snapshots, that the recorded project lacks.
+            // The recorded project may lack quotas on the number of objects, such as snapshots. Add the missing quotas.
             quota::add_count_limits(&self.state, &mut project);
             let command = Command::Project(ProjectCommand::Add(project));
             match self.try_add_command(command) {
@@ -114,7 +117,8 @@ impl Planner {
                 {
                     continue;
                 }
-                // The existing profile has not been configured yet, so it can be overwritten.
+                // The existing profile is empty, or was created with a project that this plan adds. No user has
+                // configured it, so it can be overwritten.
                 Some(existing_profile)
                     if self.new_projects.contains(project)
                         || existing_profile.config.is_empty() && existing_profile.devices.is_empty() =>
@@ -134,6 +138,7 @@ impl Planner {
                 }
             };
             if self.plan_object(&label, project, Command::Profile(command)) == Verdict::MissingPrerequisite {
+                // The profile can be recovered only after the operator has created an object that it refers to.
                 self.waiting_profiles.insert(name.to_string());
             }
         }

@@ -1,11 +1,11 @@
 //! Restores of instances: their content and their configuration become those of a snapshot.
 //!
 //! ```text
-//!   Restore: new configuration --> its owner replaces the content --> the guest starts again if it ran
-//!                                        '--- it cannot -----------> former configuration --^
+//!   `begin` sets the new configuration --> the owner replaces the content --> a guest that was running starts again
+//!                                              '-- on failure --> `end` reverts the configuration --^
 //! ```
-//! The owner reports completion as for every request. Below feature level 9, an instance keeps the new configuration
-//! after a failed restore, and stays stopped.
+//! The owner's report includes the number of the last request that it has handled, which shows when the restore is
+//! over. Below feature level 9, an instance keeps the new configuration after a failed restore, and stays stopped.
 
 use super::lookup::{find_active_instance, find_instance_mut};
 use super::spec::replace_spec;
@@ -15,8 +15,9 @@ use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId};
 
-/// Starts the restore that the user requested. An instance that should be running is started afterwards by a separate
-/// request, so that a completed restore is never repeated under a running guest.
+/// Starts the restore that the user requested. If the instance should be running, its start is recorded as a second
+/// request with a higher number. The owner thus completes the restore request before it starts the guest, and never
+/// repeats the restore under a running guest.
 pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
@@ -41,14 +42,16 @@ pub(super) fn begin(
     if !old_instance.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
+    // `None` selects the whole volume, rather than one of its snapshots.
     super::copy_source::check_not_being_copied(state, id, None)?;
+    // The root disk must not shrink, even if the snapshot's configuration has a smaller size.
     let spec = state.with_root_size_kept(&old_instance, spec.clone());
     replace_spec(state, &old_instance, &spec)?;
     // Members of earlier releases do not keep the former configuration.
     let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(old_instance.spec));
     let instance = &mut *find_instance_mut(state, id)?;
     let run = &mut instance.desired_run;
-    // `run.request_number` counts the user's requests, and `run.start_number` those that need a fresh guest.
+    // `run.request_number` counts the user's requests, and `run.start_number` those that start the guest anew.
     run.request_number += 1;
     run.stop_mode = stop;
     // The default handling of a VM's memory: a stop discards it, and a start resumes from saved memory.
@@ -70,12 +73,13 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str
     let mut instance = find_instance_mut(state, id)?;
     let (Some(old_spec), Some(failure)) = (instance.pending.spec_before_restore.take(), failure) else { return Ok(()) };
     if let Some(report) = instance.report.as_mut().filter(|report| report.phase != Phase::Failed) {
-        // Nothing is wrong with the instance itself.
+        // The reason describes the failed restore, which is recorded below. The instance itself has no problem.
         report.reason = None;
     }
     let mut restored_instance = instance.clone();
     drop(instance);
-    // Otherwise the reverted configuration could keep the image keys of the snapshot.
+    // Remove the keys that describe the snapshot's image. `replace_spec` carries volatile keys over, so the reverted
+    // configuration could otherwise inherit `volatile.base_image` from the snapshot.
     restored_instance.spec.set_image_config(Config::new());
     let failure = match replace_spec(state, &restored_instance, &old_spec) {
         Ok(()) => failure.to_owned(),

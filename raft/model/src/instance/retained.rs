@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The largest memory and CPU limits that a guest has had since its start. Only the guest can release memory and CPUs,
-/// and it can reclaim the memory, so quotas count these amounts until the guest has stopped. The scheduler counts the
-/// memory too: a live migration allocates all of it, on both members.
+/// The largest memory and CPU limits that a guest has had since its start.
+///
+/// Lowering a limit only asks the guest to release memory or CPUs. The guest can refuse, and it can take released
+/// memory back later. Project quotas therefore count these amounts until the guest has stopped. The scheduler also
+/// counts this amount of memory, because a live migration allocates all of it on both members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retained {
     /// In bytes.

@@ -1,4 +1,5 @@
-//! Addresses that a project uses on an uplink.
+//! Counts the addresses that a project uses on an uplink, the external network through which logical networks reach
+//! the outside. The project's quota limits this number.
 
 use ipnet::IpNet;
 
@@ -8,9 +9,11 @@ use crate::keys::uplink::PARENT;
 use crate::network::Network;
 use crate::{ClusterState, NetworkKey, NetworkName, ProjectName};
 
-/// Counts the addresses of one IP family that a project uses on the uplink `name`. Routers and interfaces count before
-/// their addresses are allocated, so that the leader's allocation is never refused.
+/// Counts the addresses of one IP family that a project uses on the uplink `name`. The routers of logical networks and
+/// the interfaces of instances count as soon as they are configured. The leader allocates their addresses later, and
+/// that allocation therefore never exceeds the quota.
 pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, is_ipv4: bool) -> u64 {
+    // Uplinks belong to the default project.
     let id = NetworkKey::in_default(name.clone());
     let Some(uplink) = state.networks.get(&id) else { return 0 };
     // Each router or interface on the uplink takes one address, if the uplink has a subnet of this family.
@@ -18,6 +21,7 @@ pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name:
     let uses_uplink = |network: &&Network| network.uplink().as_ref() == Some(&id);
     let mut used = 0;
     for network in state.networks.values().filter(|network| network.project == *project).filter(uses_uplink) {
+        // Count the network's router, and the listen addresses of its forwards and load balancers.
         used += count_per_attachment + network.listen_addresses().filter(|ip| ip.is_ipv4() == is_ipv4).count() as u64;
     }
     let devices = instances(state, project).flat_map(|instance| state.parsed_devices(project, &instance.spec));
@@ -36,7 +40,7 @@ pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name:
     used
 }
 
-/// Whether an interface is attached to the uplink, or to the members' interface that the uplink uses.
+/// Whether an instance's interface is attached to the uplink, or to the host interface that is the uplink's `parent`.
 fn is_on_uplink(state: &ClusterState, project: &ProjectName, nic: &Nic, uplink: &Network) -> bool {
     let parent = match &nic.parent {
         Parent::Network(_) => {

@@ -1,4 +1,9 @@
-//! Keys of backup targets.
+//! Configuration keys of backup targets.
+//!
+//! Each entry gives the key's constant and type, its name, the check of its values, its default and its description.
+//! `live` means that a change takes effect without a restart, and `since` is the feature level that the key requires.
+//! The check `LINE` accepts one line of text, and `TIMES` a cron schedule. A `Family` is a set of keys with a common
+//! prefix.
 
 use super::check::{BOOL, LINE, TEXT, TIMES, number};
 use super::{Family, Key, OptionalKey, table};

@@ -1,4 +1,8 @@
-//! Keys of network forwards. On a bridge network, a forward is active on each member that has the listen address.
+//! Configuration keys of network forwards. On a bridge network, a forward is active on each member that has the listen
+//! address.
+//!
+//! Each entry gives the key's constant and type, its name, the check of its values, its default and its description.
+//! `live` means that a change takes effect without a restart. A `Family` is a set of keys with a common prefix.
 
 use std::net::IpAddr;
 

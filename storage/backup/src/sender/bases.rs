@@ -1,6 +1,6 @@
 //! Keeps the snapshot of each disk's last backup (the base) in pools that need it to find changed blocks, for as long
 //! as this member backs the volume up. No error here fails a backup: without a base, the whole disk is read. A series
-//! is the backups of one volume on one target.
+//! is the backups of one volume in one backup target. The id of a series has the type `VolumeId`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use basalt_runtime::error_chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
-// `BASE_DELAY` is the sender's unit for delays. It is unrelated to the bases of backups.
+// `BASE_DELAY` is one second. A `SeriesKey` is a volume id with the name of a backup target.
 use super::{BASE_DELAY, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 
-/// Interval between unconditional checks of the pools, which find a base that was kept just as it became useless.
+/// Interval at which all pools are checked for unneeded bases, even if nothing has changed. This catches a base that a
+/// finishing backup kept just after the check that would have released it.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Sender {
@@ -48,6 +49,7 @@ impl Sender {
         // Each attached volume has a series of its own, whose id is derived from the instance's series.
         let volumes =
             pending_backup.volumes.iter().map(|backup| (*backup, volume_series(pending_backup.series, backup.volume)));
+        // Only a disk that is backed up to this target regularly will have a next backup that can use the base.
         let regular_disks = backed_up_disks(&view, local_member, key, pending_backup.series);
         let backups_with_series: Vec<_> = volumes.chain([(pending_backup.backup, pending_backup.series)]).collect();
         for (backup, series) in backups_with_series {
@@ -63,7 +65,8 @@ impl Sender {
 
     /// Releases the bases that no backup will use, including those from before a restart.
     pub(super) async fn release_bases(&self) {
-        // After a restart, the local view may lack series.
+        // Wait until the local view is up to date. After a restart it may lack some series, whose bases would then be
+        // released by mistake.
         while self.cluster.linearizable().await.is_err() {
             tokio::time::sleep(BASE_DELAY).await;
         }
@@ -79,7 +82,8 @@ impl Sender {
                 .iter()
                 .flat_map(|(key, series)| backed_up_disks(&view, local_member, key, series.id))
                 .collect();
-            // This visits all series, so it is limited to 1 % of the time.
+            // Computing `needed_bases` visits all series. Pause 100 times as long as that took, so that this loop runs
+            // for at most 1 % of the time.
             let pause = (100 * started_at.elapsed()).max(BASE_DELAY);
             if !previous_bases.is_subset(&needed_bases) || last_full_check.elapsed() >= RECHECK_INTERVAL {
                 checked_pools = BTreeSet::new();
@@ -95,7 +99,8 @@ impl Sender {
             }
             previous_bases = needed_bases;
             tokio::time::sleep(pause).await;
-            // A pool may be opened without a change of the view.
+            // Wait for a change of the view, but only for a limited time: a newly opened pool must be checked too, and
+            // opening a pool may not change the view.
             let _ = tokio::time::timeout(60 * BASE_DELAY, self.cluster.changed_since(view.version)).await;
         }
     }

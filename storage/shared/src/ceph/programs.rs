@@ -7,9 +7,10 @@ use basalt_storage::Error;
 
 use super::{Ceph, Settings};
 
-/// Seconds that a monitor or an OSD may take for one request.
+/// Seconds that a Ceph monitor or an OSD may take for one request.
 const REQUEST_TIMEOUT_SECS: u32 = 15;
-/// Deadline for a command that makes only a few requests. It may have to wait until a dead client's lock expires.
+/// Deadline for a command that makes only a few requests. It is much longer than the timeout of a request, because the
+/// command may have to wait until a dead client's lock expires.
 const SHORT_DEADLINE: Duration = Duration::from_secs(90);
 const ETIMEDOUT: i32 = 110;
 
@@ -83,11 +84,13 @@ fn is_timeout(error: &ExecError) -> bool {
     matches!(error, ExecError::Deadline { .. }) || error.exit_code() == Some(ETIMEDOUT) || stderr.contains("timed out")
 }
 
-/// Whether a program could not connect to the cluster. A missing keyring also produces "No such file or directory".
+/// Whether a program could not connect to the Ceph cluster. `is_missing` must exclude this case, because a missing
+/// keyring produces the same "No such file or directory" as a missing object.
 fn is_connection_failure(stderr: &str) -> bool {
     ["connect to", "connecting to", "config file", "mon config", "conf_read_file"].iter().any(|s| stderr.contains(s))
 }
 
+/// Whether a program failed because an image, snapshot, object or key does not exist.
 fn is_missing(stderr: &str) -> bool {
     let mut program_lines = stderr.lines().filter(|line| !line.is_empty() && !is_log_line(line));
     let is_absent = program_lines.clone().any(|line| line.starts_with("No such key"))
@@ -97,12 +100,14 @@ fn is_missing(stderr: &str) -> bool {
 
 /// Whether a line begins with a timestamp. Ceph's libraries may log such lines even after the program's own message.
 fn is_log_line(line: &str) -> bool {
+    // A timestamp begins with `YYYY-MM-DDT`.
     line.split_once('T')
         .is_some_and(|(date, _)| date.len() == 10 && date.bytes().all(|b| b.is_ascii_digit() || b == b'-'))
 }
 
 /// Whether the OSD pool does not exist.
 pub(super) fn is_missing_osd_pool(stderr: &str) -> bool {
+    // Ceph prints the errno in parentheses, and 2 is ENOENT.
     stderr.lines().any(|line| line.contains("error opening pool") && line.contains("(2) "))
 }
 

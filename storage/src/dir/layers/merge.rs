@@ -1,8 +1,8 @@
 //! Merges frozen (read-only) qcow2 layers, to free the space of deleted snapshots and to keep backing chains short.
 //!
-//! A merge writes a new file, which then replaces the merged layers in the layer list of the volume and of each
-//! snapshot. Committing into a lower layer would write less, but a running QEMU caches the metadata and length of that
-//! file, and would read wrong data.
+//! The volume and each of its snapshots have their own directory, with a file that lists the layers of their chain. A
+//! merge writes a new layer, which then replaces the merged layers in each of these lists. Committing into a lower
+//! layer would write less, but a running QEMU caches the metadata and length of that layer, and would read wrong data.
 //!
 //! **Failure.** The old and the new layers hold the same data, so a crash between the updates of two lists only wastes
 //! space.
@@ -19,6 +19,7 @@ use crate::dir::Inner;
 use crate::image::reserve;
 use crate::{Error, Point};
 
+// `Inner` is the shared state of an open `dir` pool.
 impl Inner {
     /// Merges the layers of a volume as far as that is worthwhile. After a failure, the next call tries again.
     pub(in crate::dir) fn merge_layers(&self, id: VolumeId) {
@@ -33,7 +34,8 @@ impl Inner {
         }
     }
 
-    /// Merges layers only if the volume has too many, because a merge takes time and the guest may be paused.
+    /// Merges layers only if the volume's chain has reached `MAX_LAYERS`. The guest may be paused during this call, and
+    /// a merge would prolong the pause.
     pub(super) fn shorten_chain(&self, id: VolumeId) -> Result<(), Error> {
         if self.read_chain(&self.volume_path(id))?.layers().len() >= MAX_LAYERS {
             self.merge_layers(id);
@@ -48,15 +50,16 @@ impl Inner {
         }
         let io_error = |error| self.io_error("merge layers", error);
         let guard = self.chain_locks.lock(id);
-        // Switches a running guest to the chain as it is listed, and removes files that are no longer listed.
+        // Make a running guest use the layers in the volume's list, and remove the layer files that are not listed.
         self.switch_guest(id, &self.read_chain(&self.volume_path(id))?)?;
         let chains = self.read_chains(id)?;
         let measured_chains = VolumeChains::measure(&chains).map_err(io_error)?;
-        let Some((index, range)) = measured_chains.next_merge() else { return Ok(false) };
-        let directory = &chains[index].directory;
-        let layers = chains[index].layers();
+        // `range` selects the layers to merge, counted from the bottom of the chain.
+        let Some((chain_index, range)) = measured_chains.next_merge() else { return Ok(false) };
+        let directory = &chains[chain_index].directory;
+        let layers = chains[chain_index].layers();
         let old_layers = &layers[..range.end];
-        // Filling the pool would pause running guests.
+        // Do not merge without enough free space: QEMU pauses a guest whose write fails because the pool is full.
         if reserve::bytes_above_reserve_blocking(&self.pool_directory).map_err(io_error)?
             < measured_chains.allocated_bytes(&old_layers[range.start..])
         {
@@ -68,7 +71,9 @@ impl Inner {
             Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.virtual_size);
         let merge_chain = Chain { directory: temp.path.clone(), lower_layers: old_layers.to_vec(), top: merged_layer };
         if merged_layer.format == Format::Raw {
-            let export = self.export_chain(&source, false)?;
+            // Open the layers as a single raw file, and copy that file.
+            let writable = false;
+            let export = self.export_chain(&source, writable)?;
             drop(guard);
             copy_file(&export.file, &merge_chain.path(&merged_layer), merged_layer.virtual_size).map_err(io_error)?;
         } else {
@@ -122,6 +127,7 @@ impl Inner {
     /// The chain of a volume, followed by those of its snapshots that have one.
     fn read_chains(&self, id: VolumeId) -> Result<Vec<Chain>, Error> {
         let snapshots = self.list_snapshot_stamps(id)?.into_iter().filter(|stamp| stamp.is_layered);
+        // A `Point` selects a volume's current content (`Now`), or one of its snapshots.
         let points = [Point::Now].into_iter().chain(snapshots.map(|stamp| Point::Snapshot(stamp.snapshot)));
         points.map(|point| self.read_chain(&self.find_state_directory(id, point)?.directory)).collect()
     }

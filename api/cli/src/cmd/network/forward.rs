@@ -28,6 +28,8 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most objects have, such as `show`, `edit` and `delete`. `ListenerArgs` identifies a forward
+    // by its network and its listen address.
     #[command(flatten)]
     Object(object::Command<resource::ListenerArgs>),
     /// Manage the ports of a forward

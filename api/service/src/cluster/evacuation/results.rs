@@ -1,4 +1,5 @@
-//! What the evacuation of a member, or its restore afterwards, has done to each instance.
+//! Reports what the evacuation of a member has done to each instance. Also reports on the restore of an evacuated
+//! member, which brings its instances back.
 
 use basalt_model::StateView;
 use basalt_model::instance::Phase;
@@ -7,16 +8,18 @@ use basalt_types::migration::{Guest, Plan};
 
 use crate::render;
 
-/// Compares the instances of a `forecast` before and after the evacuation or restore, and returns the results in the
-/// same form as a plan. Instances that were deleted meanwhile are left out.
+/// Compares each instance before (`old_view`) and after (`new_view`) the evacuation or restore. `forecast` is the
+/// scheduler's prediction for each affected instance. The results use `Plan`, the API type that also describes the
+/// predicted effect on an instance. Instances that were deleted meanwhile are left out.
 pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, new_view: &StateView) -> Vec<Plan> {
     let compare_instance = |forecast: Forecast| {
         let old_instance = old_view.instances.get(&forecast.id)?;
         let new_instance = new_view.instances.get(&forecast.id)?;
-        let (source, _) = old_instance.placement.owner()?;
-        let (target, _) = new_instance.placement.owner()?;
+        let (source, _epoch) = old_instance.placement.owner()?;
+        let (target, _epoch) = new_instance.placement.owner()?;
         let guest_effect = match (old_instance.is_running_or_frozen(), new_instance.is_running_or_frozen()) {
-            // `desired_run.start_number` counts the requests that need a fresh guest.
+            // `desired_run.start_number` counts the requests to start the guest. If it is unchanged, the guest was not
+            // restarted.
             (true, true) if old_instance.desired_run.start_number == new_instance.desired_run.start_number => {
                 Guest::Runs
             }
@@ -25,7 +28,8 @@ pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, n
             (false, false) => Guest::Down,
         };
         let failure = new_instance.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failure.clone());
-        // The state records no reason for an instance that stays as planned, so the reason is taken from the forecast.
+        // If an instance was predicted to stay on its member and has stayed there, stopped, the replicated state has no
+        // failure that explains why. Use the reason from the forecast.
         let forecast_reason = if forecast.to.is_none() && source == target && !new_instance.is_running_or_frozen() {
             forecast.why
         } else {

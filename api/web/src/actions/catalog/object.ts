@@ -40,7 +40,10 @@ export function changedKeys(
   return Object.fromEntries(keys.map((key) => [key, newConfig[key] ?? ""]));
 }
 
-/** Whether the `set` subcommand can make the change. It cannot set the value `-`, which stands for standard input. */
+/**
+ * Whether the `set` subcommand of `basalt` can make the change. It is used only if configuration keys get new values
+ * and nothing else changes. It cannot set the value `-`, which stands for standard input.
+ */
 function canUseSet({ before, after, settable }: Edit): boolean {
   const values = Object.values(changedKeys(before, after));
   const isRestUnchanged = toYaml({ ...before, config: {} }) === toYaml({ ...after, config: {} });
@@ -52,12 +55,15 @@ export const saveObject = actionsOn<Edit>()({
   label: "Save",
   need: "nothing",
   request: ({ url, after, etag }) => ({ method: "put", url, body: after, headers: etag ? { "If-Match": etag } : {} }),
+  // The equivalent `basalt` command line, and its standard input.
   command: (edit) =>
     canUseSet(edit)
       ? [...edit.noun, "set", ...edit.words, ...keyValueArgs(changedKeys(edit.before, edit.after))]
       : [...edit.noun, "edit", ...edit.words],
   stdin: (edit) => (canUseSet(edit) ? undefined : toYaml(edit.after)),
+  // The message that is shown after success.
   done: ({ name }) => `Saved ${name}`,
+  // Sample input for the test that compares the action's request with its command line.
   example: {
     target: {
       name: "base",

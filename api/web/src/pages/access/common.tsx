@@ -40,7 +40,10 @@ export function scopeLabelOf(permission: Schema<"Permission">): string {
 export const describePermission = (permission: Schema<"Permission">) =>
   `${permission.entitlement} on ${scopeLabelOf(permission)}`;
 
-/** Returns the status label of an identity. An API token also depends on the state of its creator (`maker`). */
+/**
+ * Returns the status label of an identity. An API token is also refused if the user who created it (its `maker`) is
+ * disabled, or must log in again at the identity provider.
+ */
 export function stateOf({ disabled, maker_disabled, maker_logged_out, has_password, type, expires_at }: Identity) {
   const expiry = Date.parse(expires_at ?? "");
   if (disabled || maker_disabled) return "Disabled";
@@ -49,6 +52,7 @@ export function stateOf({ disabled, maker_disabled, maker_logged_out, has_passwo
   return has_password === false || type.includes("pending") ? "Invited" : "Active";
 }
 
+/** The color scheme in which each status is shown. */
 const TONES = {
   Active: "good",
   Invited: "busy",

@@ -27,6 +27,7 @@ export default function InstancesPage() {
       rows: rows?.filter(test),
     }));
   }, [instances, allProjects, project]);
+  // The first group is "All".
   const hasNoInstances = groups[0]?.rows?.length === 0;
   const readOnlyReason = useReadOnly();
   const createButton = useAccess().can("edit", project) && (
@@ -34,7 +35,9 @@ export default function InstancesPage() {
       Create instance
     </Button>
   );
+  // The toggle buttons (`Segments`) that select a state. `count` formats a number with digit grouping.
   const options = groups.map(({ label, value, rows }) => ({ value, label: `${label} ${count(rows?.length ?? 0)}` }));
+  // `shell` formats a `basalt` command line, and `Command` displays it.
   const emptyNotice = hasNoInstances ? (
     <Empty
       icon={Box}
@@ -64,6 +67,7 @@ export default function InstancesPage() {
       }
     >
       <InstanceTable
+        // The table takes the remaining height of the page.
         fill
         rows={(groups.find(({ value }) => value === state) ?? groups[0])?.rows}
         empty={emptyNotice}

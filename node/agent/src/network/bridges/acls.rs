@@ -1,7 +1,7 @@
 //! Keeps the ACLs of the bridges current.
 //!
-//! One load of the firewall rules applies a change to all interfaces of a bridge. A guest waits for it only if its own
-//! rules have changed.
+//! The ACLs of a bridge are loaded into the firewall at once, for all interfaces on the bridge. The task that manages
+//! an instance waits for such a load only if the rules of that instance's interfaces have changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::network::filter::{self, Interface};
 
 #[derive(Debug, Default)]
 pub(super) struct Acls {
-    /// Locked from reading the state until the host matches it, so that the latest rules win.
+    /// Held from reading the replicated state until the firewall matches that state, so that older rules cannot
+    /// overwrite newer ones.
     load_lock: tokio::sync::Mutex<()>,
     /// The ACLs that were last loaded for each bridge.
     pub(super) applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
@@ -28,7 +29,8 @@ pub(super) struct Acls {
 }
 
 /// The policies (the rules that the ACLs of a network or an interface amount to) that were resolved since the last
-/// load. Each guest checks its policy several times, and parsing a thousand rules takes a millisecond.
+/// load. They are cached because the policy of each instance is checked several times, and parsing a thousand rules
+/// takes a millisecond.
 #[derive(Debug, Default)]
 struct Cache {
     view: StateView,
@@ -36,6 +38,8 @@ struct Cache {
 }
 
 impl Acls {
+    /// Runs `work` with the policies of a network. Cached policies are reused unless the state that they depend on has
+    /// changed.
     fn with_policies<T>(&self, view: &StateView, network: &Network, work: impl FnOnce(&mut Policies<'_>) -> T) -> T {
         let mut cache = self.cache.lock();
         let old_view = std::mem::replace(&mut cache.view, view.clone());
@@ -104,7 +108,8 @@ impl Networks {
                 continue;
             }
             let _guard = self.acls.load_lock.lock().await;
-            // After a profile change, all its instances arrive here at once, and the first loads the rules for all.
+            // Check again with the lock held. After a change of a profile, the tasks of all its instances get here at
+            // the same time, and the first task loads the rules for all of them.
             if !self.acls.are_current_for(view, network, &interfaces) {
                 self.load_acls(ctx, network).await.map_err(|error| format!("network {}: {error}", network.name))?;
             }
@@ -126,7 +131,7 @@ impl Networks {
                 continue;
             }
             let _guard = self.acls.load_lock.lock().await;
-            // A guest or a pass may have loaded them meanwhile.
+            // Another task may have loaded the ACLs while this one waited for the lock.
             if !self.acls.are_applied(network, &desired_acls) {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.load_acls(ctx, network).await;

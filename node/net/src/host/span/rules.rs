@@ -2,13 +2,13 @@
 //! leave the tunnel.
 //!
 //! ```text
-//! inet   prerouting   packets for the tunnel's port: only from a member's address, and by the route back to it
-//! bridge prerouting   the same packets: never from a guest's interface, which may be on the members' own LAN
-//!        input        the gateway gets nothing from the tunnel
-//!        postrouting  the gateway's frames, DHCP and router discovery stay on this host
-//!        forward      isolated interfaces
+//! inet   prerouting   accepts tunnel packets only from a member's address, and only if they pass a reverse path check
+//! bridge prerouting   drops tunnel packets from a guest's interface, which may be on the members' own LAN
+//!        input        drops frames from the tunnel to the gateway (the bridge's own interface on this host)
+//!        postrouting  keeps the gateway's frames, DHCP and router discovery out of the tunnel
+//!        forward      drops frames between isolated guest interfaces on different members
 //! ```
-//! The first rule comes before source NAT, which would give the packets of guests a member's address.
+//! The `inet` rules run before source NAT, because afterwards the packets of guests would have a member's address.
 
 use basalt_model::network::span::PORT;
 use basalt_runtime::CommandRunner;
@@ -58,8 +58,9 @@ pub(super) fn packet_chains(ends: &TunnelEnds) -> Vec<String> {
     let tunnel_rules = [
         format!("{from_member} {to_member} fib saddr . iif oif exists accept"),
         format!("{to_member} drop"),
-        // The kernel accepts tunnel packets on all addresses, including broadcast and multicast ones, but other members
-        // block their guests only from the address that they know.
+        // The kernel accepts tunnel packets for any address of this host, including broadcast and multicast addresses.
+        // The other members stop their guests only from sending to this member's tunnel address, so packets for the
+        // remaining addresses are dropped here. In `fib`, `unicast` means an address of another host.
         "fib daddr type != unicast drop".to_owned(),
     ];
     let entry_chain =
@@ -78,11 +79,12 @@ fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<St
         member_condition("daddr", ends)
     );
     let mut keep_local_rules = vec![
+        // The UDP ports of DHCP and DHCPv6.
         format!("{to_tunnel} udp dport {{ 67, 68, 546, 547 }} drop"),
         format!("{to_tunnel} icmpv6 type {{ nd-router-solicit, nd-router-advert }} drop"),
     ];
-    if let Some(gateway) = spec.mac {
-        keep_local_rules.extend(["saddr", "daddr"].map(|side| format!("{to_tunnel} ether {side} {gateway} drop")));
+    if let Some(gateway_mac) = spec.mac {
+        keep_local_rules.extend(["saddr", "daddr"].map(|side| format!("{to_tunnel} ether {side} {gateway_mac} drop")));
     }
     let mut isolation_rules = Vec::new();
     let (local_isolated_ports, isolated_macs) = &span.isolated_ports_and_macs;

@@ -21,7 +21,8 @@ impl Description {
     ) -> Result<(GuestSpec, Hardware), Error> {
         let source_record = &self.vm_record;
         let configured_vm = guest.vm()?;
-        // The hardware record was copied with the disk, unless an earlier release started the VM.
+        // The hardware record is a file in the VM's state directory, with the machine type, processor and hardware
+        // version. It was copied here with the disk. A VM that an earlier release started has no such file.
         let last_hardware_record = HardwareRecord::read_any_version(&configured_vm.state_directory)
             .map_err(step_error(guest.id, READ_HARDWARE_STEP))?
             .unwrap_or_else(|| HardwareRecord::new(None));
@@ -30,7 +31,8 @@ impl Description {
             firmware: source_record.firmware.unwrap_or(configured_vm.firmware),
             huge_pages: source_record.huge_pages,
             merges_memory: devices.merges_memory,
-            // A copy of an instance with saved memory has its own vsock address.
+            // A migrated VM keeps its vsock address. A VM that resumes from a file uses the configured address, because
+            // it may be a copy of the instance that saved the memory, and a copy has an address of its own.
             vsock_id: if memory_directory.is_some() { configured_vm.vsock_id } else { source_record.vsock_id },
             hardware_version: last_hardware_record.version.clone(),
             ..configured_vm.clone()
@@ -62,9 +64,9 @@ mod tests {
     use crate::driver::vm_record::VmRecord;
 
     #[test]
-    fn a_vm_goes_on_as_it_was_started() {
+    fn a_vm_resumes_with_the_hardware_that_it_was_started_with() {
         let state = tempfile::tempdir().unwrap();
-        let now = Vm {
+        let configured_vm = Vm {
             state_directory: state.path().to_owned(),
             vcpu_count: 8,
             firmware: FirmwareKind::Bios,
@@ -72,8 +74,11 @@ mod tests {
             hardware_version: Some("2".into()),
             ..Vm::default()
         };
-        let spec =
-            basalt_driver::testing::spec("12345678-0000-4000-8000-000000000001".parse().unwrap(), "v1", Guest::Vm(now));
+        let spec = basalt_driver::testing::spec(
+            "12345678-0000-4000-8000-000000000001".parse().unwrap(),
+            "v1",
+            Guest::Vm(configured_vm),
+        );
         let guest = GuestSpec { limits: Limits { memory_bytes: Some(8 << 30), ..Limits::default() }, ..spec };
         let firmware = Some(FirmwareKind::Uefi);
         let cpu = Some(CpuModel { features: ["hv-time".to_owned()].into(), ..CpuModel::default() });
@@ -85,21 +90,23 @@ mod tests {
             vsock_id: 3,
             ..VmRecord::default()
         };
-        let board = "pc-q35-9.1".to_owned();
-        let vsock = "kernel".to_owned();
-        let there = Description {
-            machine_type: board,
+        let description = Description {
+            machine_type: "pc-q35-9.1".to_owned(),
             qemu_version: (9, 1),
             processor: None,
-            vsock_provider: vsock,
+            vsock_provider: "kernel".to_owned(),
             vm_record: vm,
         };
         let devices = Devices::at_start(Vec::new());
-        for (memory, vsock_id) in [(None, 3), (Some("/state".into()), 5)] {
-            let (spec, hardware) = there.spec_and_hardware_to_resume(&guest, devices.clone(), memory).unwrap();
-            let made = spec.vm().unwrap();
-            assert_eq!((spec.limits.memory_bytes, made.vcpu_count, made.vsock_id), (Some(1 << 30), 2, vsock_id));
-            assert_eq!((made.firmware, &made.hardware_version), (FirmwareKind::Uefi, &None));
+        for (memory_directory, vsock_id) in [(None, 3), (Some("/state".into()), 5)] {
+            let (spec, hardware) =
+                description.spec_and_hardware_to_resume(&guest, devices.clone(), memory_directory).unwrap();
+            let resumed_vm = spec.vm().unwrap();
+            assert_eq!(
+                (spec.limits.memory_bytes, resumed_vm.vcpu_count, resumed_vm.vsock_id),
+                (Some(1 << 30), 2, vsock_id)
+            );
+            assert_eq!((resumed_vm.firmware, &resumed_vm.hardware_version), (FirmwareKind::Uefi, &None));
             assert_eq!((hardware.recorded.machine_type.as_str(), hardware.resumes_from_memory), ("pc-q35-9.1", true));
             assert_eq!(hardware.cpu, cpu);
         }

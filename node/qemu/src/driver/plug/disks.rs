@@ -9,9 +9,9 @@ use super::{DeferredToNextStart, DeviceChanger, Failures};
 use crate::hardware::{Device, Devices, Drive, Interface, PluggedDevice};
 use crate::qmp::{BlockResize, BlockSetIoThrottle, DeviceAdd, Qmp, QmpError, QomSet};
 
-/// Returns a device as it is hot-plugged. A disk has no limits yet: they are recorded only after they are applied, so
-/// that a crash in between cannot lose them. An interface has one queue, because QEMU lacks the privileges to open
-/// more.
+/// Returns the settings that a device has right after it is hot-plugged. A disk has no I/O limits yet. They are
+/// recorded only after they are applied, so that a crash cannot leave limits that are recorded but not in effect. A
+/// network interface has one queue, because a running QEMU lacks the privileges to open more.
 pub(super) fn as_hot_plugged(device: &Device) -> Device {
     match device {
         Device::Drive(drive) => Device::Drive(Drive { limits: DiskLimits::default(), ..drive.clone() }),
@@ -20,7 +20,7 @@ pub(super) fn as_hot_plugged(device: &Device) -> Device {
     }
 }
 
-/// Limits a disk that a VM starts with. Does nothing for other devices.
+/// Applies the I/O limits of a disk that a VM starts with. Does nothing for other devices.
 pub(in crate::driver) async fn apply_initial_limits(qmp: &mut Qmp, plugged: &PluggedDevice) -> Result<(), QmpError> {
     match &plugged.device {
         Device::Drive(drive) if !drive.limits.is_unlimited() => {
@@ -30,8 +30,9 @@ pub(in crate::driver) async fn apply_initial_limits(qmp: &mut Qmp, plugged: &Plu
     }
 }
 
-/// Adds the device that the guest sees to a VM with these `devices`.
+/// Adds the frontend of `plugged`, the device that the guest sees, to a running VM. `devices` describes that VM.
 pub(super) async fn add_frontend(qmp: &mut Qmp, plugged: &PluggedDevice, devices: &Devices) -> Result<(), QmpError> {
+    // A USB disk needs an adapter device, which is given by its QEMU id and its arguments.
     let adapter = plugged.usb_adapter();
     if let Some((_, device)) = &adapter {
         qmp.run(&DeviceAdd { device: device.clone() }).await?;
@@ -39,9 +40,9 @@ pub(super) async fn add_frontend(qmp: &mut Qmp, plugged: &PluggedDevice, devices
     let mut device = plugged.frontend_arguments();
     devices.apply_disk_queue_count(&mut device);
     qmp.run(&DeviceAdd { device }).await?;
-    if let Some((adapter, _)) = adapter {
+    if let Some((adapter_id, _)) = adapter {
         // Attach the adapter only now, so that the guest finds it with its disk.
-        let path = format!("/machine/peripheral/{adapter}");
+        let path = format!("/machine/peripheral/{adapter_id}");
         qmp.run(&QomSet { path, property: "attached", value: true.into() }).await?;
     }
     Ok(())
@@ -89,7 +90,7 @@ impl DeviceChanger<'_> {
                 }
             }
             if desired_drive.io != drive.io {
-                // Defer the change, because it would briefly unplug the disk.
+                // The bus or the cache mode has changed. Defer that change, because it would briefly unplug the disk.
                 let deferral = DeferredToNextStart(format!("{IO_BUS} and {IO_CACHE} change at its next start"));
                 failures.entry(desired_drive.name.clone()).or_insert_with(|| deferral.into());
             }

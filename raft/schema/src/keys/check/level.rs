@@ -1,5 +1,8 @@
-//! Checks of values whose validity depends on the feature level of the cluster. A span is a calendar duration, as in
-//! `snapshots.expiry`.
+//! Checks of configuration values whose validity depends on the feature level of the cluster.
+//!
+//! A `Check` names the syntax of a key's values. `Span` is a calendar duration such as `1w 3d`, as in
+//! `snapshots.expiry`. `Schedule` is a cron schedule, and `Times` is a schedule that must contain at least one time and
+//! may not contain `@startup`.
 
 use super::Check;
 use crate::keys::parse::{Span, parse_span};
@@ -14,7 +17,7 @@ impl Check {
             return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));
         }
         // A leader of an earlier release takes no snapshots at all if it cannot parse the schedule. `Schedule::since`
-        // is the lowest level that can parse it. The unit `S` of a span needs level 9.
+        // returns the lowest feature level that can parse it. The unit `S` (seconds) of a span needs level 9.
         let needs_higher_level = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
             || self == Check::Span && level < LEVEL_9 && value.contains('S');
         if needs_higher_level {
