@@ -1,5 +1,5 @@
-//! Reports the progress of a volume transfer, mainly in the operation that waits for the transfer. The precopy of a move
-//! runs in rounds, each of which sends the changes since the previous round.
+//! Reports the progress of a volume transfer, mainly in the operation that waits for the transfer. The precopy of a
+//! move runs in rounds, each of which sends the changes since the previous round.
 
 use std::time::Duration;
 

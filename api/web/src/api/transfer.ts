@@ -29,7 +29,7 @@ export async function upload<T>(
 
 /**
  * Lets the browser save the response as a file. A browser download cannot send the login's authentication header, so
- * the URL carries a ticket instead: a secret that the server issues to authorize a request for this URL.
+ * the URL carries a ticket instead: a signature from the server that authorizes this URL for a limited time.
  */
 export async function download({ url }: ApiRequest) {
   const target = new URL(url, location.origin);
