@@ -1,15 +1,15 @@
 //! Records requests in the audit log: one layer around all routes, so that no handler can forget it.
 //!
 //! ```text
-//!  request -> record ---------------------------------------------------> response -> Log
-//!               '-> router::admit (identified) -> throttle -> handler -'
+//!  request -> record_request ------------------------------------------------> response -> audit log
+//!               '-> router::admit (calls set_caller) -> throttle -> handler -'
 //! ```
-//! Only the member that the client is connected to records a request. If the request is forwarded, the receiving member
-//! records the end of its operation.
+//! Only the member that the client is connected to records a request. If the request is forwarded and starts an
+//! operation on another member, that other member records only the end of the operation.
 
 // What is known about a request while it runs.
 mod attempt;
-// Reads an object as the client saw it before the request.
+// Reads an object as the client saw it before the request, so that the audit record can list the changed keys.
 mod before;
 mod body;
 mod describe;
@@ -36,7 +36,7 @@ use describe::Outcome;
 /// The identity and result of a login attempt.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LoginOutcome {
-    /// `METHOD/ID`; empty if unknown.
+    /// The identity that tried to log in, as `METHOD/ID`; empty if unknown.
     pub(crate) identity: String,
     pub(crate) method: &'static str,
     /// Reason for the failure, if the status of the response does not indicate one.
@@ -71,13 +71,15 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn new(api: &Arc<Api>, table: &[Route]) -> Arc<Self> {
+        // A path is that of a collection if another route appends a parameter to it, as in `/1.0/images/{fingerprint}`.
         let collections: Vec<&str> =
             table.iter().filter_map(|route| Some(route.path.strip_suffix('}')?.rsplit_once("/{")?.0)).collect();
         let mut routes = BTreeMap::<String, BTreeMap<Verb, RouteFacts>>::new();
         for route in table {
             let verb = route.description.verb;
             let need = route.rules.need;
-            // A POST that only computes a plan needs only read access, and is not a change.
+            // `View` and `Inspect` are the rights to read. A POST that needs only one of them, for example to compute a
+            // plan, is not a change.
             let is_change = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
             let facts = RouteFacts {
                 // Reading is recorded too if it needs access to a guest's console or data, or the right to change the
@@ -143,37 +145,41 @@ pub(crate) async fn record_request(
     next: Next,
 ) -> Response {
     let facts = recorder.route_facts(&request).unwrap_or_default();
-    let attempt = Arc::new(AuditedRequest::from_request(&request, facts));
-    request.extensions_mut().insert(attempt.clone());
+    let audited_request = Arc::new(AuditedRequest::from_request(&request, facts));
+    request.extensions_mut().insert(audited_request.clone());
     if facts.is_recorded && facts.takes_json && !(facts.takes_files && has_file_body(request.headers())) {
-        request = request.map(|original_body| body::copy_while_reading(original_body, attempt.clone()));
+        request = request.map(|original_body| body::copy_while_reading(original_body, audited_request.clone()));
     }
     let state_before = Some(recorder.api.latest_view());
-    let mut pending_request = PendingRequest { api: &recorder.api, audited_request: attempt, state_before };
+    let mut pending_request = PendingRequest { api: &recorder.api, audited_request, state_before };
     let mut response = next.run(request).await;
     let login = response.extensions_mut().remove::<LoginOutcome>();
     let status = response.status();
     let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS);
+    // A request that another member has forwarded matters here only if it has started an operation (202 Accepted).
     let is_recorded_here = !pending_request.audited_request.is_forwarded || status == StatusCode::ACCEPTED;
     if !(is_recorded_here && (facts.is_recorded || is_refused || login.is_some())) {
         pending_request.state_before = None;
         return response;
     }
+    // The envelope is the JSON body of the response, which contains the error or the operation.
     let (response, envelope) = body::peek_envelope(response).await;
     pending_request.write(&Outcome::from_response(&response, envelope, login));
     response
 }
 
-/// Notes the caller of a request, before it can be refused.
+/// Stores the caller of a request for its audit record. The router calls this before it checks the caller's access, so
+/// that the record of a refused request names the caller too.
 pub(crate) fn set_caller(request: &Request, caller: &Identity) {
-    if let Some(attempt) = request.extensions().get::<Arc<AuditedRequest>>() {
-        attempt.caller.get_or_init(|| caller.clone());
+    if let Some(audited_request) = request.extensions().get::<Arc<AuditedRequest>>() {
+        audited_request.caller.get_or_init(|| caller.clone());
     }
 }
 
-/// Delays the request of a tenant that adds records too quickly. Returns the response if it is refused.
+/// Delays or refuses the request of a tenant that causes audit records too quickly. Returns the error response if the
+/// request is refused.
 pub(crate) fn throttle(api: &Api, request: &Request) -> impl Future<Output = Option<Response>> + use<> {
-    let tenant = request.extensions().get::<Arc<AuditedRequest>>().and_then(|attempt| attempt.rate_limit_key());
+    let tenant = request.extensions().get::<Arc<AuditedRequest>>().and_then(|audited| audited.rate_limit_key());
     let admission = tenant.map(|tenant| api.audit.admit(&tenant));
     async move {
         match admission? {

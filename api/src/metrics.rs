@@ -1,6 +1,7 @@
-//! The Prometheus metrics page. Metrics of instances can have the names that LXD or Incus use; metrics from the
-//! registry always have Basalt's names.
+//! The Prometheus metrics page. Metrics of instances can have the names that LXD or Incus use (`NamingScheme`). The
+//! metrics that Basalt's components register in the `prometheus::Registry` always have Basalt's names.
 
+// Metrics for the run state of instances, and for the health of their failover, standby copies and backups.
 pub(crate) mod protection;
 mod text;
 
@@ -21,7 +22,8 @@ pub(crate) struct ApiMetrics {
 }
 
 impl ApiMetrics {
-    /// Registers the metrics. If the registry already has them, it keeps the existing ones.
+    /// Registers the metrics. If that fails, for example because the registry already has them, the error is logged
+    /// and the returned value records nothing.
     pub(crate) fn register(registry: &Registry) -> Self {
         let options = HistogramOpts::new(
             REQUEST_DURATION_METRIC,

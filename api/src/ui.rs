@@ -47,7 +47,8 @@ async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next)
         None if is_read && (path == "/ui" || path == "/" && is_browser(request.headers())) => {
             Redirect::temporary(ROOT).into_response()
         }
-        // Browsers request it automatically, and the API would record each such request as a refusal.
+        // Browsers request this path automatically. If the API handled it, the audit log would record each such request
+        // as a refusal.
         None if path == "/favicon.ico" => StatusCode::NOT_FOUND.into_response(),
         None => return next.run(request).await,
     };
@@ -67,7 +68,8 @@ async fn respond_with_page(directory: &Path, name: &str, use_gzip: bool) -> Resp
     };
     let name = match manifest.files.iter().find(|listed_name| *listed_name == name) {
         Some(listed_name) => Some(listed_name.as_str()),
-        // A page of the previous release requests this asset. The 404 makes that page offer a reload.
+        // An unknown asset is requested by a browser tab that loaded the console before an upgrade. The status 404
+        // makes the console in that tab offer a reload.
         None if name.starts_with(HASHED_DIRECTORY) => None,
         None if Path::new(name).starts_with("manual") => Some(MANUAL_INDEX),
         None => Some(INDEX),

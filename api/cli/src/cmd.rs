@@ -13,6 +13,7 @@ mod doctor;
 pub(crate) mod exec;
 pub(crate) mod export;
 pub(crate) mod file;
+// Moves an instance or volume between Basalt and LXD or Incus as a backup file.
 mod file_transfer;
 mod history;
 pub(crate) mod image;
@@ -44,11 +45,13 @@ pub(crate) mod recover;
 // `copy` and `move`.
 pub(crate) mod relocate;
 pub(crate) mod remote;
+// Copies and moves between clusters.
 pub(crate) mod remote_copy;
 pub(crate) mod snapshot;
 // Starts, stops, pauses, deletes and renames instances.
 pub(crate) mod state;
 pub(crate) mod storage;
+// Unused join tokens and trust tokens.
 mod token;
 pub(crate) mod top;
 pub(crate) mod trust;
@@ -121,8 +124,9 @@ pub(crate) enum Command {
     Snapshot(snapshot::Command),
     /// Manage scheduled, encrypted backups to external storage
     ///
-    /// A target is a directory of any member, such as a mounted disk, or a bucket of an S3 store.
-    /// Instances and storage volumes go to the one that their key backups.target names. The first backup of each month is full; the others are incremental.
+    /// A backup target is a directory of any member, such as a mounted disk, or a bucket of an S3 store.
+    /// Instances and storage volumes are backed up to the target named in their key backups.target. The first backup of
+    /// each month is full; the others are incremental.
     ///
     /// To begin, create a key, and copy that file to all members and to a safe place. Without it, the backups cannot be restored:
     ///
@@ -219,7 +223,8 @@ pub(crate) enum Command {
     Version(version::Version),
 }
 
-/// Runs a command and returns the exit code. `build_command_tree` describes the whole command line.
+/// Runs a command and returns the exit code. `build_command_tree` returns clap's description of all commands, from
+/// which the manual pages are generated.
 pub(crate) async fn run(context: &Context, command: Command, build_command_tree: fn() -> clap::Command) -> Result<u8> {
     match command {
         Command::Exec(args) => return Box::pin(exec::exec(context, args)).await,
@@ -231,6 +236,7 @@ pub(crate) async fn run(context: &Context, command: Command, build_command_tree:
         Command::Cluster(command) => Box::pin(cluster::run(context, command)).await,
         Command::Recover(args) => Box::pin(recover::recover(context, args)).await,
         Command::List(args) => list::list(context, &args).await,
+        // The last argument says whether to start the new instance.
         Command::Launch(args) => Box::pin(create::create(context, args, true)).await,
         Command::Create(args) => Box::pin(create::create(context, args, false)).await,
         Command::Start(args) => Box::pin(state::start(context, args)).await,

@@ -35,7 +35,7 @@ pub fn link_destination(link: &Path, target: &Path) -> PathBuf {
 pub enum Tree {
     /// The file system as this guest sees it.
     Instance(InstanceId),
-    /// A storage volume with a file system. Files have the same owners as in the containers that mount it.
+    /// A storage volume with a file system. Files have the same user and group ids as in containers that mount it.
     Volume(VolumeId),
     /// A snapshot of such a volume, or of a container's root volume. Read-only.
     Snapshot(VolumeId, SnapshotId),
@@ -98,7 +98,7 @@ pub struct FileAttributes {
     pub kind: FileKind,
     /// Permission bits with set-uid, set-gid and sticky.
     pub mode: u32,
-    /// Owner and group ids inside the guest; 65534 for ids unknown to it.
+    /// The user and group ids of the file inside the guest. An id that is not mapped into the guest appears as 65534.
     pub uid: u32,
     pub gid: u32,
     pub size: u64,
@@ -165,10 +165,11 @@ pub trait OpenDir: Send + Sync {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError>;
 }
 
-/// Files of this member's guests and volumes. The API calls it only on their owner.
+/// Files of this member's guests and volumes. The API calls this trait only on the member that owns the guest or
+/// volume.
 ///
-/// Paths without a leading `/` also start at the top. Links in the middle of a path are resolved as inside the guest. A
-/// link in the last component is followed only by `open`, `open_dir`, `set_attributes`, and `stat` with
+/// Paths without a leading `/` also start at the top of the tree. Links in the middle of a path are resolved as inside
+/// the guest. A link in the last component is followed only by `open`, `open_dir`, `set_attributes`, and `stat` with
 /// `follow_symlinks`.
 #[async_trait]
 pub trait Files: Send + Sync {
@@ -190,15 +191,15 @@ pub trait Files: Send + Sync {
     async fn hard_link(&self, tree: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError>;
     /// Returns the target of a link.
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError>;
-    /// Prepares to rename the file `replacement` over the file `existing`: the guest makes `replacement` durable, and
-    /// gives it the extended attributes of `existing`. Returns whether the rename would then change only the content,
-    /// which is not the case for a file with hard links.
+    /// Prepares to rename the file at `_replacement_path` over the file at `_existing_path`: the guest makes the
+    /// replacement durable, and gives it the extended attributes of the existing file. Returns whether the rename would
+    /// then change only the file's content, which is not the case if the existing file has other hard links.
     async fn prepare_replacement(&self, _tree: Tree, _existing_path: &Path, _replacement_path: &Path) -> bool {
         false
     }
 }
 
-/// Connections to the SFTP servers inside guests; see `basalt_sftp::client::ServedFiles`.
+/// Connections to the SFTP servers inside guests. `basalt_sftp::client::ServedFiles` implements [`Files`] over them.
 #[async_trait]
 pub trait FileServers: Send + Sync {
     /// Opens a new stream to the server that has these files.

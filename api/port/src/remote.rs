@@ -1,5 +1,5 @@
-//! Images on other servers: look-up, download, upload. Implemented by the node, the only component that opens
-//! connections.
+//! The port through which the API looks up, downloads and uploads images on other servers. The crate `node` implements
+//! it, because the API opens no connections itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,9 @@ use crate::image::ImageFacts;
 /// An image on another server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteImage {
+    /// The server, its protocol and certificate, and the alias under which later updates of the image are looked up.
     pub source: UpdateSource,
-    /// Name to look up: the alias of the source, or a fingerprint; may be empty with a URL.
+    /// Name to look up: `source.alias`, or a fingerprint. It may be empty if `source` is the URL of the image itself.
     pub name: String,
     /// One-time secret for an image that is not public.
     pub secret: String,
@@ -25,14 +26,15 @@ pub struct RemoteImage {
 /// The servers that a project may connect to. The default adds no restriction to those of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerPolicy {
-    /// The only servers that a download may name, as `HOST` or `HOST:PORT`; `None` for all. They may redirect to others.
+    /// The only servers that a download may name, as `HOST` or `HOST:PORT`; `None` allows all servers. An allowed
+    /// server may redirect to a server that is not listed.
     pub allowed_servers: Option<BTreeSet<String>>,
-    /// Whether servers that are not listed must have public addresses.
+    /// Whether servers that are not in `allowed_servers` must have public addresses.
     pub requires_public_addresses: bool,
 }
 
 impl ServerPolicy {
-    /// Returns the policy of a project. `is_chosen_by_tenant` is true if a restricted client has chosen the server.
+    /// Returns the policy of a project. `is_chosen_by_tenant` is true if a tenant has chosen the server.
     pub fn of_project(state: &ClusterState, project: &ProjectName, is_chosen_by_tenant: bool) -> Self {
         match state.projects.get(project).filter(|project| restriction::is_restricted(project)) {
             Some(project) => ServerPolicy {
@@ -58,7 +60,8 @@ pub struct OfferedFile {
 pub struct Offer {
     /// `None` if the server does not state it; it is then known only after the download.
     pub fingerprint: Option<Fingerprint>,
-    /// One unified file, or metadata and root file system. A single file may also hold both parts as multipart.
+    /// One file for a unified image, or two for a split image: the metadata and the root file system. A server may also
+    /// send both parts of a split image as one multipart response, which counts as one file.
     pub files: Vec<OfferedFile>,
     /// Properties stated by the server, in addition to those in the image itself.
     pub properties: BTreeMap<String, String>,
@@ -104,7 +107,8 @@ pub trait Remotes: Send + Sync {
     async fn look_up(&self, image: &RemoteImage) -> Result<Offer, PortError>;
     /// Lists the newest images of a simplestreams server, for the architectures of the members.
     async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError>;
-    /// Downloads an offered image into this member's store and verifies it. Cancelling removes the data written so far.
+    /// Downloads an offered image into this member's image store, verifies it, and returns its fingerprint, size and
+    /// metadata. Cancelling removes the data written so far.
     async fn pull(
         &self,
         image: &RemoteImage,

@@ -3,8 +3,12 @@
 //! ```text
 //!  start -> Pending -> Running -> Success | Failure | Cancelled -> visible for RETENTION, then forgotten
 //! ```
-//! The id is a UUIDv8 that contains the number of its member, so that any member knows which one to ask. Every change
-//! is published as an event, in order. Facts that must survive a crash belong in the replicated state, never here.
+//! The id of an operation is a UUIDv8 that contains the `NodeId` of the member that runs it, so that every member knows
+//! where to forward a request about the operation. Every change is published as an event, in order. Facts that must
+//! survive a crash belong in the replicated state, never here.
+//!
+//! An operation can have streams, such as a program's input and output. A client attaches a socket to a stream by
+//! presenting the stream's secret.
 
 mod sockets;
 
@@ -46,7 +50,7 @@ pub fn new_id(member: NodeId) -> Uuid {
     Uuid::new_v8(bytes)
 }
 
-/// Returns the member that created an id, or `None` if the id is not a UUIDv8, as all operation ids are.
+/// Returns the member that created an id, or `None` if the id is not a UUIDv8 and therefore not an operation's id.
 pub fn member_of_id(id: Uuid) -> Option<NodeId> {
     if id.get_version_num() != 8 {
         return None;
@@ -68,7 +72,7 @@ pub struct OperationSpec {
     pub may_cancel: bool,
     /// A secret that lets an untrusted caller wait for the end of the operation.
     pub wait_secret: Option<String>,
-    /// Only caller that may attach streams; `None` if knowing a stream's secret is enough.
+    /// The only caller that may attach streams; `None` if knowing a stream's secret is enough.
     pub stream_owner: Option<Requestor>,
     /// The caller that started the operation. It may follow and cancel the operation whatever its role.
     pub requestor: Option<Requestor>,
@@ -84,7 +88,7 @@ struct OperationEntry {
     wait_secret: Option<String>,
     stream_owner: Option<Requestor>,
     requestor: Option<Requestor>,
-    /// Metadata that only the response to the request contains.
+    /// Metadata that appears only in the response to the request that started the operation.
     private_metadata: Mutex<Map<String, Value>>,
     sockets: Sockets,
 }
@@ -241,7 +245,7 @@ impl OperationHandle {
         final_state.unwrap_or_else(|_| self.current_state())
     }
 
-    /// Sets a progress text. Keys must end in `_progress` and values must be text: clients show only those.
+    /// Sets a progress text. `key` must end in `_progress`, because clients show only such keys as progress.
     pub fn set_progress(&self, key: &str, text: impl Into<String>) {
         self.set_metadata(key, Value::String(text.into()));
     }

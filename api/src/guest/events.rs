@@ -1,4 +1,5 @@
-//! Notifications for a listening guest: changes to its keys and devices.
+//! Notifies programs in a guest of changes to the instance's configuration keys and devices. The events are part of the
+//! guest API, which a guest reaches at `/dev/lxd/sock`.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -28,7 +29,7 @@ use crate::stream::socket::PING_INTERVAL;
 
 /// Minimum interval between two comparisons of the state. The cluster may change more often.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Largest message from a guest in bytes. None is expected.
+/// Largest websocket message that is accepted from a guest, in bytes. Guests are not expected to send any messages.
 const MAX_MESSAGE_BYTES: usize = 4 * 1024;
 
 /// What a guest can see of its instance.
@@ -94,7 +95,7 @@ struct Subscription {
     r#type: Option<String>,
 }
 
-/// Sends the events on a websocket or, to simple clients, as lines.
+/// Sends the events on a websocket. If the client does not ask for a websocket, streams them as one line of JSON each.
 pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Response, Error> {
     let Query(subscription) =
         Query::<Subscription>::try_from_uri(request.uri()).map_err(|e| Error::invalid("type", e.body_text()))?;
@@ -129,7 +130,8 @@ pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Respon
 struct Listener {
     api: Arc<Api>,
     id: InstanceId,
-    /// The state that was last reported. A shared view avoids a copy of possibly long values for each connection.
+    /// The view up to which events have been generated. A view is stored instead of a `VisibleState`, because a view is
+    /// shared, whereas a `VisibleState` would copy configuration values, which can be long, for each connection.
     reported_view: StateView,
     kinds: Vec<String>,
     queued_events: VecDeque<Value>,

@@ -1,5 +1,9 @@
 //! Routes for trusted certificates, and the tokens for adding one. `Need::Inspect` and `Need::Cluster` are the rights
 //! to read and to change objects that belong to no project. Any authenticated identity satisfies `Need::Nothing`.
+//!
+//! `Access` says which callers reach a handler: `Admin` admits clients whose rights are not limited to projects,
+//! `Projects` admits all trusted clients, and `AdminOrToken` is `Admin` plus untrusted callers that have a token.
+//! `serialized_on_leader` runs the requests on the leader, one at a time, under the lock with the given name.
 
 use basalt_service::certificate::{create, delete, get, list, update};
 use basalt_types::certificate as wire;
@@ -21,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::Post>()
         .creates_object()
         .starts_operation(),
-        // Restricted clients see and renew only their own certificate.
+        // A client whose rights are limited to projects can see and renew only its own certificate.
         Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A certificate.")
             .returns_editable::<wire::Certificate>(),
         Route::put(

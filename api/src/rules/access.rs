@@ -1,4 +1,5 @@
-//! Authorization of routes: which kinds of callers may use a route.
+//! Authorization of routes: which kinds of callers may use a route. A trusted caller has a credential that the cluster
+//! accepts. A metrics certificate is a credential that allows only reading `/1.0/metrics`.
 
 use basalt_model::access::Need;
 use basalt_service::identity::{Identity, Trust};
@@ -31,8 +32,8 @@ pub(crate) enum Access {
     /// Unrestricted clients, and restricted ones whose project owns objects of this kind instead of sharing those of
     /// the default project.
     ProjectWithOwn(ProjectFeature),
-    /// Unrestricted clients. If the route needs `Need::Tenancy`, also project managers, whom the handler limits to
-    /// their projects.
+    /// Unrestricted clients. If the route needs `Need::Tenancy`, the right to manage restricted projects, also clients
+    /// that have this right in some projects. The handler limits them to those projects.
     Admin,
     /// [`Access::Admin`], and untrusted callers with a token, which the handler checks.
     AdminOrToken,
@@ -42,7 +43,8 @@ impl Access {
     /// Whether a caller reaches the handler. [`Access::ProjectWithOwn`] also depends on the request's project, which
     /// [`crate::call::HttpCall`] checks.
     pub(crate) fn permits(self, identity: &Identity, are_metrics_public: bool) -> bool {
-        // The caller's trust is the scope in which it has the route's required right.
+        // `trust` says where the caller has the right that the route requires: everywhere (`Full`), in some projects
+        // (`Projects`), only for the metrics (`Metrics`), or nowhere (`Untrusted`).
         match (&identity.principal.trust, self) {
             (Trust::Full, _) | (_, Access::Public) => true,
             (Trust::Projects(_), Access::Metrics) if identity.rights.can_view_metrics || are_metrics_public => true,

@@ -1,6 +1,6 @@
-//! TLS configuration of the public listener and of the listener for browsers. Clients of the public listener may
-//! present any certificate, even a self-signed one. The handshake proves that they hold its key; [`crate::auth`]
-//! decides by its fingerprint whether to trust it.
+//! TLS configuration of the public listener, which serves the API, and of the separate listener for browsers. A client
+//! of the public listener may present any certificate, even a self-signed one. The handshake proves that the client
+//! holds the certificate's key, and [`crate::auth`] decides by the fingerprint whether to trust the certificate.
 
 use std::sync::Arc;
 
@@ -124,7 +124,8 @@ pub fn web_config(
     let site_certificate = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(Error::Config)?);
     let challenge = challenge.map(|(certificate, key)| {
         let (chain, key) = parse_pem(certificate, key)?;
-        // Not `from_der`: its check that the key matches the certificate rejects ACME's critical extension.
+        // `CertifiedKey::from_der` cannot be used here. It parses the certificate to compare it with the key, and the
+        // parser rejects the critical X.509 extension that an ACME challenge certificate contains.
         Ok(Arc::new(CertifiedKey::new(chain, provider.key_provider.load_private_key(key).map_err(Error::Config)?)))
     });
     let challenge = challenge.transpose()?;

@@ -1,4 +1,5 @@
-//! Logins, one-time links, the accounts of local users, and API tokens.
+//! Logins, one-time links, the accounts of local users, and API tokens. A link is a URL with a secret, which starts one
+//! login. A local user is an identity whose password the cluster itself stores.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ wire_structs! {
     /// A login of a browser or of `basalt login`.
     Login {
         id: String,
-        /// `METHOD/ID`.
+        /// The identity that is logged in, as `METHOD/ID`.
         identity: String,
         name: String,
         /// `link`, `password` or `oidc`.
@@ -32,23 +33,23 @@ wire_structs! {
         current: bool,
     }
 
-    /// `POST /1.0/auth/logins`: a link, or the name of a local user.
+    /// `POST /1.0/auth/logins`: starts a login with a link, or with the name and password of a local user.
     LoginPost {
         /// Secret of a link.
         link: String,
         name: String,
-        /// The user's password; with an invitation or a reset link, the new one.
+        /// The user's password. With a link that invites a user or resets a password, the new password.
         password: String,
         /// A TOTP code or a recovery code.
         code: String,
-        /// The secret from the previous response, to enrol it.
+        /// The TOTP secret from the previous response, to enrol it as the user's second factor.
         totp_secret: String,
     }
 
     /// Result of `POST /1.0/auth/logins`.
     LoginResult {
-        /// Empty if the login has started. `code`: repeat the request with a code. `enrol`: repeat it with the secret in
-        /// `totp` and a code for that secret.
+        /// What the client must do next. Empty if the login has started. `code`: repeat the request with a TOTP code or
+        /// a recovery code. `enrol`: repeat the request with the secret in `totp` and a TOTP code for that secret.
         next: String,
         /// To be sent with the cookie in every request, as `X-Basalt-Proof`.
         proof: String,
@@ -62,7 +63,7 @@ wire_structs! {
     TotpSecret {
         /// Base32.
         secret: String,
-        /// The same as an `otpauth:` URI.
+        /// The secret in the form of an `otpauth:` URI.
         uri: String,
     }
 
@@ -84,16 +85,16 @@ wire_structs! {
 
     /// What a link is for.
     LinkInfo {
-        /// `login`, or `password` if its user must choose one.
+        /// `login`, or `password` if the user of the link must choose a password.
         purpose: String,
-        /// `METHOD/ID`.
+        /// The identity that the link logs in, as `METHOD/ID`.
         identity: String,
         name: String,
         expires_at: String,
     }
 
-    /// A path with its query. In the response, the query includes a ticket, which replaces the `X-Basalt-Proof` header
-    /// for 60 seconds.
+    /// Request and response of `POST /1.0/auth/tickets`: a URL path with its query. The response adds a ticket to the
+    /// query, with which the URL can be downloaded without the `X-Basalt-Proof` header for 60 seconds.
     Ticket {
         url: String,
     }
@@ -129,7 +130,7 @@ wire_structs! {
     /// Enables or disables TOTP.
     TotpPost {
         password: String,
-        /// Empty to get a secret; then that secret, with a code for it.
+        /// To enable TOTP, leave this empty to get a new secret. Then send that secret here, with a `code` for it.
         totp_secret: String,
         code: String,
     }

@@ -6,6 +6,9 @@
 //!  deliver, fill      the agent builds the volume: each snapshot, then the current content
 //!  report_result      send the verdict (success or failure)
 //! ```
+//! The offer lists the source's snapshots and transfer features, and the answer selects from them. There are two
+//! websockets: `control` for these messages, and `files` for the index and the data. A state is the content of the
+//! volume at one snapshot, or its current content. `Form` says whether the content is sent as files or as a disk.
 
 mod tree;
 
@@ -42,13 +45,13 @@ use crate::{NodeMigrations, Rsync, add_to_meter, connection_error, index, transf
 
 /// How long the other side may take for its offer, and for the index.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the other side may take to close the connection after the end.
+/// How long the other side may take to close the connection after the transfer has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the buffer between the socket and a Basalt transfer session, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
 /// How error messages name the destination of a volume.
 const DESTINATION_NAME: &str = "the storage pool";
-/// Disk sizes are rounded up to a multiple of this.
+/// Disk sizes are rounded up to a multiple of this many bytes, so a disk may exceed its requested size by that much.
 const DISK_ALIGNMENT: u64 = 8192;
 
 /// Waits for an offer.
@@ -63,6 +66,7 @@ pub(super) async fn open(
     Ok(Box::new(Transfer {
         sockets: Arc::new(sockets.into()),
         payload_kind,
+        // A placeholder, without snapshots and without a refresh, until `request_snapshots` builds the real answer.
         answer: offer.answer(transfer_form(payload_kind), &[], false),
         offer,
         snapshots,
@@ -76,6 +80,7 @@ pub(super) async fn open(
 
 /// Returns the snapshots of an offer, with their creation times where the offer includes them.
 fn offered_snapshots(offer: &Header, payload_kind: PayloadKind) -> Vec<OfferedSnapshot> {
+    // The protocol states creation times in seconds for instances, and in nanoseconds for storage volumes.
     let to_micros = |created: i64| match payload_kind {
         PayloadKind::Container | PayloadKind::Vm => created.saturating_mul(1_000_000),
         PayloadKind::Files | PayloadKind::Disk => created / 1000,
@@ -166,7 +171,8 @@ impl Transfer {
         control.close().await;
     }
 
-    /// The id maps by which the source has shifted file owners: one for the volume, and one for each snapshot.
+    /// Returns the id maps by which the source has shifted the user and group ids of the files: one map for the volume,
+    /// and one for each snapshot.
     fn id_mappings(&self) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortError> {
         owners::id_maps(&Index {
             snapshots: self.answer.names.clone(),
@@ -222,18 +228,20 @@ impl Fill for IncomingContent {
 impl IncomingContent {
     async fn receive(&self, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
-        let scratch = self.transfer.temporary_snapshots.clone();
+        let temporary_snapshots = self.transfer.temporary_snapshots.clone();
+        // The destination of the data in this member's pool.
         let target = Target {
             store,
             error_context: DESTINATION_NAME,
             new_volume,
             is_refresh: refresh,
-            temporary_snapshots: &scratch,
+            temporary_snapshots: &temporary_snapshots,
             format: StreamFormat::Any,
         };
         if let Some(session) = self.transfer.answer.session.clone() {
             return self.receive_in_session(target, &session).await;
         }
+        // `begin` starts to build the volume in the pool. It returns `None` if the volume is already complete.
         let Some(StartedBuild { mut build, temporary_snapshot }) = begin(target).await? else {
             return Ok(());
         };
@@ -244,7 +252,7 @@ impl IncomingContent {
         };
         let result = result.await;
         if let Some(temporary_snapshot) = temporary_snapshot {
-            scratch.remove_snapshot(store, new_volume.id, temporary_snapshot).await;
+            temporary_snapshots.remove_snapshot(store, new_volume.id, temporary_snapshot).await;
         }
         result
     }
@@ -257,6 +265,8 @@ impl IncomingContent {
         let source_snapshots = requested_snapshots
             .map(|(_, id)| id.parse().map_err(invalid_offer_error))
             .collect::<Result<Vec<SnapshotId>, StepError>>()?;
+        // `offer.point` is the id of the snapshot that is sent as the volume's content, or empty for the current
+        // content.
         let point = match offer.point.as_str() {
             "" => Point::Now,
             id => Point::Snapshot(id.parse().map_err(invalid_offer_error)?),
@@ -284,23 +294,24 @@ impl IncomingContent {
         let mut relay = std::pin::pin!(relay);
         let mut fetch_future = std::pin::pin!(fetch(&link, target, &options, &self.transfer.progress));
         let reason = tokio::select! {
-        fetch_result = &mut fetch_future => {
-        fetch_result?;
-                        // Signal the end of the stream to the source, if it is still connected. The volume is complete anyway.
-                        drop(link.open().await);
-                        let _ = tokio::time::timeout(CLOSE_TIMEOUT, relay).await;
-                        return Ok(());
-                    }
-                    relay_result = &mut relay => match relay_result {
-                        // The source has sent everything.
-                        Ok(()) => return Ok(fetch_future.await.map(drop)?),
-                        Err(error) => error.to_string(),
-                    },
-                    verdict = header::receive_verdict(control) => match verdict {
-                        Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
-                        Err(error) => error.to_string(),
-                    },
-                };
+            fetch_result = &mut fetch_future => {
+                fetch_result?;
+                // Close the link's connection if `fetch` has not taken it, so that the source sees the end of the
+                // stream. Errors are ignored, because the volume is complete.
+                drop(link.open().await);
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, relay).await;
+                return Ok(());
+            }
+            relay_result = &mut relay => match relay_result {
+                // The source has sent everything.
+                Ok(()) => return Ok(fetch_future.await.map(drop)?),
+                Err(error) => error.to_string(),
+            },
+            verdict = header::receive_verdict(control) => match verdict {
+                Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
+                Err(error) => error.to_string(),
+            },
+        };
         Err(StepError::PeerGone(format!("the other cluster stopped sending the volume: {reason}")))
     }
 
@@ -319,21 +330,24 @@ impl IncomingContent {
         let mut keep_content = refresh;
         for (snapshot, id_map) in self.snapshots.clone().into_iter().zip(snapshot_id_maps) {
             self.receive_state(build, new_volume, keep_content, &id_map, 1).await?;
+            // The second argument is the GUID that identifies this state across pools.
             build.snapshot(snapshot, snapshot.into()).await?;
             keep_content = true;
         }
-        let pass_count = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
-        self.receive_state(build, new_volume, keep_content, &volume_id_map, pass_count).await
+        // The source sends the files of a running container a second time, to include the changes made meanwhile.
+        let rsync_run_count = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
+        self.receive_state(build, new_volume, keep_content, &volume_id_map, rsync_run_count).await
     }
 
-    /// Receives one snapshot or the current content, with `pass_count` runs of rsync.
+    /// Receives one snapshot or the current content, with `rsync_run_count` runs of rsync. With `keep_content`, the
+    /// data is written on top of the previous state, and not into an empty volume.
     async fn receive_state(
         &self,
         build: &mut dyn Build,
         new_volume: &NewVolume,
         keep_content: bool,
         id_map: &ForeignIdMap,
-        pass_count: usize,
+        rsync_run_count: usize,
     ) -> Result<(), StepError> {
         let form = transfer_form(self.transfer.payload_kind);
         let size = (form == Form::Disk).then(|| self.transfer.disk_size(new_volume));
@@ -352,7 +366,7 @@ impl IncomingContent {
         let meter = Mutex::new(Meter::new("files", None, &*self.on_progress));
         let count_bytes = |bytes| add_to_meter(&meter, bytes);
         if self.transfer.payload_kind != PayloadKind::Disk {
-            for _ in 0..pass_count {
+            for _ in 0..rsync_run_count {
                 tree::receive(
                     &self.transfer.rsync,
                     files,
@@ -365,6 +379,7 @@ impl IncomingContent {
             }
         }
         match &attached {
+            // Translate the files' user and group ids from the source's id map to the guest's own ids.
             Attached::Directory(root) => Ok(basalt_storage::shift::translate(&root.path, id_map).await?),
             Attached::Device { disk, size, .. } => {
                 let disk_error = |error: io::Error| match error.kind() {

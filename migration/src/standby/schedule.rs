@@ -23,7 +23,8 @@ const TICK: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_ROUNDS: usize = 3;
 /// Shortest pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Shortest pause if the pool is full, because each attempt takes the remaining space from the pool's guests.
+/// Shortest pause after a round has failed because the pool is full. It is long, because each attempt temporarily uses
+/// up the remaining space, which the guests in the pool need.
 const FULL_POOL_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// A copy that failed for lack of space is retried early once 1/`FREED_SPACE_DIVISOR` of the pool has been freed.
 const FREED_SPACE_DIVISOR: u64 = 100;
@@ -64,10 +65,11 @@ struct StartedRound {
 /// Scheduling state of one standby copy.
 #[derive(Debug)]
 struct CopySchedule {
-    /// When this agent learned that it must keep the copy.
+    /// When this agent learned that its member must hold the copy.
     known_since: Instant,
-    /// Start of the last round; `None` if the next one is due.
+    /// Start of the last round; `None` if the next round is due immediately.
     last_started_at: Option<Instant>,
+    /// Whether a round for this copy is in progress.
     is_running: bool,
     /// Reachability of the owner during the running round.
     owner_contact: Option<Arc<Contact>>,
@@ -128,6 +130,7 @@ impl CopySchedule {
         let duration = self.last_started_at.map_or(Duration::ZERO, |started_at| now.duration_since(started_at));
         let outage_time = self.owner_contact.take().map_or(Duration::ZERO, |contact| contact.outage_time());
         self.is_running = false;
+        // Pause for as long as the round took, not counting the time for which it waited for an unreachable owner.
         self.min_interval = duration + duration.saturating_sub(outage_time);
         match result {
             Ok(()) => self.last_error = None,
@@ -156,6 +159,7 @@ impl Scheduler {
             let is_of_current_disk = || {
                 view.instances
                     .get(&id)
+                    // A copy has a recovery point (the time of its data) only if it is of the current disk.
                     .is_some_and(|instance| ctx.pools.standby_copies.recovery_point(instance).is_some())
             };
             let new_schedule = || match ages.get(&id) {
@@ -166,7 +170,7 @@ impl Scheduler {
             copy.set_exists(ages.contains_key(&id));
             self.0.insert(id, copy);
         }
-        // A round that is still running ends soon.
+        // Keep the schedule of a copy that is not wanted any more until its running round has ended, which is soon.
         self.0.extend(previous_schedules.into_iter().filter(|(_, copy)| copy.is_running));
         ctx.pools.standby_copies.retain(|id| self.0.contains_key(&id));
     }
@@ -272,12 +276,13 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
+    /// Returns the schedule of a copy whose round has been running since `begun`.
     fn copy(begun: Instant) -> CopySchedule {
         CopySchedule { is_running: true, ..CopySchedule::new(begun, Some(begun)) }
     }
 
     #[test]
-    fn a_copy_follows_in_its_interval_and_rests_as_long_as_it_takes() {
+    fn the_next_round_waits_for_the_interval_and_for_a_pause_as_long_as_the_last_round() {
         let begun = Instant::now();
         for times in [[1, 5, 5], [4, 5, 8], [90, 60, 180]] {
             let [took, interval, pause] = times.map(Duration::from_secs);
@@ -304,16 +309,18 @@ mod tests {
     #[test]
     fn a_full_pool_gets_another_copy_as_soon_as_there_is_space() {
         let begun = Instant::now();
-        for (why, more) in [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)] {
+        for (why, is_retried_early) in
+            [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)]
+        {
             let mut copy = CopySchedule { free_bytes_before: 50, ..copy(begun) };
             assert!(!copy.has_more_space(|| (1000, 1000)), "it runs");
             copy.finish_round(begun, Err(why));
-            assert_eq!([0, 60, 61].map(|free| copy.has_more_space(|| (free, 1000))), [false, false, more]);
+            assert_eq!([0, 60, 61].map(|free| copy.has_more_space(|| (free, 1000))), [false, false, is_retried_early]);
         }
     }
 
     #[test]
-    fn first_copies_leave_a_place_to_the_others() {
+    fn initial_copies_leave_one_slot_free() {
         let now = Instant::now();
         let ids = [1, 2, 3, 4, 5].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
         let mut scheduler = Scheduler(ids.map(|id| (id, CopySchedule::new(now, None))).into());
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_that_waits_for_its_owner_takes_no_place_and_no_rest() {
+    async fn waiting_for_the_owner_occupies_no_slot_and_does_not_lengthen_the_pause() {
         let now = Instant::now();
         let ids = [1, 2, 3, 4].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
         let mut scheduler = Scheduler(
@@ -339,6 +346,7 @@ mod tests {
             .map(|id| scheduler.try_start_round(*id, cut_off, now, || 0).unwrap())
             .collect();
         assert!(scheduler.try_start_round(ids[3], healthy, now, || 0).is_none());
+        // The first argument says whether the owner has answered the probe.
         rounds[0].owner_contact.record_probe(false, tokio::time::Instant::now());
         assert!(scheduler.try_start_round(ids[3], cut_off, now, || 0).is_none());
         assert!(scheduler.try_start_round(ids[3], healthy, now, || 0).is_some());
@@ -351,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_failed_does_not_wait_for_the_next_day() {
+    fn a_failed_round_is_retried_before_the_interval_has_passed() {
         let begun = Instant::now();
         let day = MINUTE * 60 * 24;
         for (why, pause) in [

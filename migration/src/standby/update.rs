@@ -1,5 +1,9 @@
-//! Updates one standby copy during a round, which is one update of the copies of an instance group. The state of a
-//! round is the snapshot that the owner takes for it.
+//! Updates one standby copy during a round, which is one update of the copies of an instance group.
+//!
+//! The original is the owner's volume. A state is an internal snapshot that holds the data of one round, unlike a user
+//! snapshot, which is recorded in the cluster state. The data arrives either as a native stream, the incremental format
+//! of the pool's file system, or as the differences between files. The disk generation of a volume changes with each
+//! rebuild, restore or refresh.
 
 use std::collections::BTreeSet;
 
@@ -28,9 +32,9 @@ pub(super) struct Update<'a> {
     id: VolumeId,
     store: Store,
     existing_copy: Option<FoundVolume>,
-    /// The snapshots that the copy had before, oldest first.
+    /// The snapshots that the copy had before this round, oldest first.
     old_snapshots: Vec<SnapshotId>,
-    /// The snapshots that the copy should have afterwards.
+    /// The snapshots that the copy should have after this round.
     kept_snapshots: BTreeSet<SnapshotId>,
     /// The record of the last complete round.
     previous_record: Option<CopiedVolume>,
@@ -61,11 +65,15 @@ impl<'a> Update<'a> {
             .standby_copies
             .last_copied(original.id)
             .filter(|previous_record| previous_record.disk_generation == original.disk_generation);
-        let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_snapshot_id);
-        // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
+        let round_snapshot = (is_atomic && original.content != Content::Iso).then(RoundState::new_snapshot_id);
+        // The original's snapshot history starts anew with each change of owner, rebuild and restore. A copy of another
+        // history is normally replaced, but is continued in two cases. The first is a copy that holds the last complete
+        // round, which a new copy would discard. This does not apply to ZFS, which can receive native streams again
+        // only into a new copy.
         let holds_complete_round =
-            state.is_some() && previous_record.is_some() && !original.pool_kind.streams_need_linear_history();
-        // Files can be compared with those of any earlier state.
+            round_snapshot.is_some() && previous_record.is_some() && !original.pool_kind.streams_need_linear_history();
+        // The second is a pool without instant clones. Its copies are updated by comparing files, which works from any
+        // earlier content.
         let can_continue = holds_complete_round || !original.pool_kind.has_instant_clones();
         let existing_copy = existing_copy
             .filter(|existing_copy| can_continue || is_same_history(existing_copy.epoch, original.history_epoch()));
@@ -77,12 +85,12 @@ impl<'a> Update<'a> {
         let old_snapshots = store.snapshots.list(id).await?;
         let next_record = CopiedVolume {
             disk_generation: original.disk_generation,
-            consistent_snapshot: state,
+            consistent_snapshot: round_snapshot,
             native_stream_failure: stream_failure,
         };
         let kept_snapshots = BTreeSet::new();
         let moment = Moment::now(&ctx.clock);
-        // An earlier release would keep the guests paused for the whole copy.
+        // Below feature level 11, the owner may run a release that keeps the guests paused while it copies all files.
         let owner_copies = !original.pool_kind.has_atomic_file_snapshots()
             && original.content == Content::Files
             && ctx.cluster.view().feature_level >= LEVEL_11;
@@ -100,12 +108,13 @@ impl<'a> Update<'a> {
             owner_copies_files: owner_copies,
             _lock,
         };
-        if state.is_some() {
+        if round_snapshot.is_some() {
             update.drop_unfinished().await?;
         }
         Ok(update)
     }
 
+    /// Returns the state of the last complete round.
     fn previous_state(&self) -> Option<SnapshotId> {
         self.previous_record.as_ref()?.consistent_snapshot
     }
@@ -146,6 +155,8 @@ impl<'a> Update<'a> {
         let original = self.original;
         let selection = self.select(view)?;
         let root = view.instances.get(&InstanceId(original.id.0));
+        // Nothing is missing from an ISO image that was copied once, or from a copy whose recovery point (the time of
+        // its data) is the time that this round would capture. A root volume has the same id as its instance.
         let is_current = original.content == Content::Iso && self.previous_record.is_some()
             || self.next_record.consistent_snapshot.is_none()
                 && root.and_then(|root| ctx.pools.standby_copies.recovery_point(root))
@@ -175,7 +186,8 @@ impl<'a> Update<'a> {
             wanted_snapshots: &self.kept_snapshots,
         };
         let result = incoming.receive(ctx, self.next_record.native_stream_failure.clone()).await;
-        // ZFS drops snapshots when a copy is rolled back or resent in full.
+        // ZFS drops snapshots when a copy is rolled back or resent in full. If the state of the last complete round was
+        // dropped, the record of that round is invalid.
         if self.next_record.consistent_snapshot.is_some()
             && let Some(previous_state) = self.previous_state()
             && !self.store.snapshots.list(self.id).await?.contains(&previous_state)
@@ -198,8 +210,9 @@ impl<'a> Update<'a> {
         let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, self.original.id);
         let root = view.instances.get(&InstanceId(self.original.id.0));
         if self.original.pool_kind.has_instant_clones() {
-            // The owner takes this snapshot for this copy, and the next copy is based on it.
+            // The owner takes this snapshot for this round, and the next round sends the changes since then.
             let state = self.next_record.consistent_snapshot.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
+            // Each pair holds the id of a snapshot on the owner, and its id in the copy.
             snapshots.push((state, state));
         } else if self.owner_copies_files
             && let Some(state) = self.next_record.consistent_snapshot
@@ -222,8 +235,8 @@ impl<'a> Update<'a> {
 
     /// Removes earlier states, once the round is complete.
     pub(super) async fn prune(&self) -> Result<(), StepError> {
-        // A snapshot that the copy lacks may predate the copy's current state, and a file system can receive it only on
-        // top of an earlier state. So the previous state is kept, too.
+        // A user snapshot that the copy still lacks may be older than the state of this round, and a file system can
+        // receive that snapshot only on top of a state that is older still. So the previous state is kept, too.
         let lacks_any = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id)
             .any(|id| !self.kept_snapshots.contains(&id));
         let previous_snapshot =

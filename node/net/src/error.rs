@@ -9,18 +9,18 @@ use crate::IfName;
 /// Why the host could not be configured or inspected.
 #[derive(thiserror::Error, Debug)]
 pub enum Error {
-    /// The specification is invalid.
+    /// The requested configuration of the bridge is invalid.
     #[error("bridge {bridge}: {mistake}")]
     Invalid {
         bridge: IfName,
         /// What is wrong.
         mistake: String,
     },
-    /// The bridge works, but not as the specification says.
+    /// The bridge works, but a part of its requested configuration is not in effect.
     #[error("bridge {bridge}: {mistake}")]
     PartlyApplied {
         bridge: IfName,
-        /// What is not applied, and why.
+        /// Which part is not in effect, and why.
         mistake: String,
     },
     /// An interface that Basalt does not manage has the requested name.
@@ -52,7 +52,8 @@ pub enum Error {
         /// How nft failed.
         source: ExecError,
     },
-    /// The guard tables, which survive a flush of the nftables ruleset, could not be loaded or removed.
+    /// The nftables tables named `basalt__guard` could not be loaded or removed. Unlike Basalt's other tables, they
+    /// survive when another program flushes the ruleset.
     #[error(
         "cannot load or remove the firewall tables basalt__guard; check that `nft --interactive` works, that the kernel \
          is Linux 5.12 or later, and that no other program has created tables of that name"

@@ -1,14 +1,16 @@
 //! Network forwards of a bridge: traffic to an address of this host is sent to guests.
 //!
-//! The rules only match while the address is one of this host's. So every host can load the same rules; they take
-//! effect where the address is, and move with it. [`crate::Relay`] carries the traffic to guests of other hosts, and
-//! [`crate::Hairpin`] lets a guest reach itself.
+//! The nftables rules of a forward match only while its listen address is assigned to this host. So every host can load
+//! the same rules, and they take effect on whichever host has the address. [`crate::Relay`], a VXLAN link between all
+//! members, carries the traffic to guests of other hosts. [`crate::Hairpin`] lets a guest reach itself through a
+//! forward.
 
 use std::net::IpAddr;
 
 use crate::{BridgeSpec, Forward};
 
-/// The interface of [`crate::Relay`]. The tunnels of networks are named `bsxN`, and no network has the number 0.
+/// The interface of [`crate::Relay`]. The tunnel interface of the network with the number N is named `bsxN`. No network
+/// has the number 0, so this name cannot collide with those.
 pub(crate) const RELAY_INTERFACE: &str = "bsx0";
 
 /// Destination NAT rules, for incoming packets and for those of the host itself.
@@ -16,12 +18,14 @@ pub(crate) fn rules(spec: &BridgeSpec) -> Vec<String> {
     in_match_order(&spec.forwards).map(rule).collect()
 }
 
-/// Forwards with ports come before those that take all other ports.
+/// Orders forwards as their rules must be evaluated: forwards of specific ports come before the forwards without ports,
+/// which take all remaining traffic to their address.
 pub(crate) fn in_match_order(forwards: &[Forward]) -> impl Iterator<Item = &Forward> {
     let with_ports = forwards.iter().filter(|forward| forward.ports.is_some());
     with_ports.chain(forwards.iter().filter(|forward| forward.ports.is_none()))
 }
 
+/// Returns the DNAT rule of a forward, which matches only while the listen address is local to this host.
 pub(crate) fn rule(forward: &Forward) -> String {
     rule_with_condition(forward, "fib daddr type local ")
 }

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Whether each feature is on, by its name.
 pub(crate) type Features = BTreeMap<String, bool>;
 
-/// A QEMU program with one of its accelerators.
+/// Queries CPU models with one QEMU program and one accelerator, such as KVM.
 #[derive(Clone, Copy)]
 pub(crate) struct CpuModelExpander<'a> {
     pub(crate) runner: &'a dyn CommandRunner,

@@ -14,7 +14,7 @@ use crate::accelerator::Accelerator;
 use crate::firmware::{self, Firmware};
 use crate::vsock::{self, Vsock};
 
-/// The guests' architecture is the host's.
+/// Guests have the same architecture as the host, so only this QEMU program is needed.
 const QEMU_PROGRAM: &str = "qemu-system-x86_64";
 
 /// QEMU's version: major, minor and micro.
@@ -50,7 +50,7 @@ pub(crate) async fn query_machine_types(
     Ok(parse_machine_types(&run_qemu(runner, qemu, &["-machine", "help"]).await?))
 }
 
-/// Whether QEMU can serve the screens of VMs, with SPICE. That may be a package of its own.
+/// Whether QEMU can serve the screens of VMs, with SPICE. Distributions may ship SPICE support as a separate package.
 pub(crate) async fn has_spice(runner: &dyn CommandRunner, qemu: &Path) -> bool {
     match run_qemu(runner, qemu, &["-spice", "help"]).await {
         Ok(_) => true,
@@ -111,9 +111,10 @@ fn no_vsock_message() -> String {
 pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) -> Probe {
     let exists = |path: &str| fs::exists(path);
     let has_vsock = Vsock::of_host() != Vsock::Absent;
-    let has_agent = agent::find_agent_program().is_ok();
-    // With secure boot, and without it.
-    let has_firmware = [true, false].map(Firmware::is_installed);
+    let has_guest_agent = agent::find_agent_program().is_ok();
+    // The boolean argument of `is_installed` and `missing_message` selects the firmware with secure boot.
+    let has_secure_boot_firmware = Firmware::is_installed(true);
+    let has_ordinary_firmware = Firmware::is_installed(false);
     let has_tap = exists("/dev/net/tun");
     let has_kvm = accelerator == Accelerator::Kvm;
     let mut problems = Vec::new();
@@ -128,17 +129,17 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
                  and load kvm_intel or kvm_amd"
         },
     );
-    require(has_firmware[0], &firmware::missing_message(true));
-    require(has_firmware[1], &firmware::missing_message(false));
+    require(has_secure_boot_firmware, &firmware::missing_message(true));
+    require(has_ordinary_firmware, &firmware::missing_message(false));
     require(
-        has_agent,
+        has_guest_agent,
         "no agent for virtual machines, so exec and file access are unavailable: apt-get install lxd-agent",
     );
     require(has_vsock, &no_vsock_message());
     require(has_tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
     require(nix::unistd::geteuid().is_root(), "basaltd does not run as root: virtual machines cannot be started");
     let version = match version {
-        Ok(version) if has_firmware.contains(&true) => Some(version.to_string()),
+        Ok(version) if has_secure_boot_firmware || has_ordinary_firmware => Some(version.to_string()),
         Ok(_) => None,
         Err(reason) => {
             problems.insert(0, reason);
@@ -147,9 +148,9 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     };
     let features = [
         ("kvm", has_kvm),
-        ("secure_boot", has_firmware[0]),
+        ("secure_boot", has_secure_boot_firmware),
         ("vsock", has_vsock),
-        ("agent", has_agent),
+        ("agent", has_guest_agent),
         ("tap", has_tap),
     ];
     Probe {

@@ -1,6 +1,7 @@
-//! Carries a VM's UEFI variables over to the file of another firmware build, as after an import from LXD or Incus.
+//! Copies a VM's UEFI variables into the variables file of another firmware build. This is needed, for example, after
+//! an import from LXD or Incus.
 //!
-//! Builds of OVMF differ in the name and the size of that file, but not in the format of the variables:
+//! Builds of OVMF differ in the name and the size of the variables file, but not in the format of the variables:
 //!
 //! ```text
 //!  firmware volume header | store header: GUID, size, state | variables | 0xff up to the size | spare area
@@ -13,18 +14,19 @@ use std::path::Path;
 
 use basalt_model::instance::is_uefi_variables;
 
-/// Offset of the length of the firmware volume header.
+/// Offset of the field that holds the length of the firmware volume header.
 const HEADER_LENGTH_OFFSET: usize = 0x30;
 const GUID_BYTES: usize = 16;
 const STORE_HEADER_BYTES: usize = 28;
-/// Unused flash memory.
+/// The value of an unused byte of flash memory.
 const ERASED: u8 = 0xff;
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// The name of the key exchange key, in UTF-16. Secure boot is off without one.
 const KEK_NAME: &[u8] = b"K\0E\0K\0\0\0";
 
 /// Returns `template` with the variables of the newest compatible variables file in `state_directory`, if there is one.
-/// For secure boot, that file must contain keys.
+/// `template` is the content of the initial variables file of this host's firmware. With `has_secure_boot`, only files
+/// that contain a key exchange key are considered.
 pub(crate) fn inherit_from_other_build(
     state_directory: &Path,
     template: &[u8],
@@ -83,8 +85,10 @@ fn with_variables_of(other_image: &[u8], template: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
+    /// Offset of the variable store, which is the length of the firmware volume header.
     const START: usize = 0x48;
 
+    /// Builds a variables file with a store of `size` bytes, an arbitrary GUID, and a spare area of 64 bytes.
     fn file(size: u32, variables: &[u8]) -> Vec<u8> {
         let mut file = vec![ERASED; START + size as usize + 64];
         file[HEADER_LENGTH_OFFSET..][..2].copy_from_slice(&0x48u16.to_le_bytes());

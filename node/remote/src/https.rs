@@ -18,7 +18,7 @@ use tokio_rustls::client::TlsStream;
 /// Bytes that are read from the socket at once. Without a buffer, rustls makes a system call for every 4 KiB.
 const READ_BUFFER_SIZE: usize = 128 << 10;
 
-/// Drives a connection; no data is sent or received unless this is polled.
+/// The future that performs the I/O of a connection. No data is sent or received unless the caller polls it.
 pub(crate) type Driver = http1::Connection<TokioIo<TlsStream<BufReader<TcpStream>>>, Body>;
 
 /// Reasons why a connection failed.
@@ -32,7 +32,8 @@ pub enum Error {
     Http(#[from] hyper::Error),
 }
 
-/// Connects to `address`, which must present a certificate for `name`. All handshakes together take at most `timeout`.
+/// Connects to `address`, which must present a certificate for `name`. The TCP, TLS and HTTP handshakes together take
+/// at most `timeout`.
 ///
 /// # Errors
 /// The server does not answer, or its certificate is not trusted.

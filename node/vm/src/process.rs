@@ -1,4 +1,6 @@
-//! The process of a VM's engine: its user, how it is found again, and how it is ended.
+//! Functions for the process of a VM's engine: they choose its user id, find it again after a restart of the agent, and
+//! kill it. The engine runs as the child of a shell, which records its exit status. A `Directory` holds the runtime
+//! files of one guest.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,34 +15,38 @@ use basalt_runtime::fs;
 /// How long a killed process may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The user that runs the guest's engine: an id of its own, from a range that nothing else uses.
+/// Returns the user id under which the guest's engine runs. It is derived from the instance's id, and lies in the range
+/// 0x7000_0000 to 0x7FFF_FFFF, which nothing else uses.
 pub fn engine_uid(id: InstanceId) -> u32 {
     // Use the last bytes: IDs begin with a timestamp, which is similar for instances created together.
     let [.., a, b, c, d] = id.0.into_bytes();
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
 }
 
-/// The process that wrote its pid into the directory, unless the pid has been reused.
+/// Returns the process that wrote the pid file in `directory`. `None` if that process has ended. A process that has
+/// reused the pid is recognised, because it does not have the path of the pid file among its arguments.
 pub fn process_from_pid_file(directory: &Directory) -> Option<Process> {
     let path = directory.file("pid");
     let process = Process::find(fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
     has_argument(process, &path).then_some(process)
 }
 
-/// Whether `path` is one of the process's arguments, as it is for the engine and its parent shell.
+/// Whether `path` is one of the process's arguments. The engine and its parent shell both have the path of the pid file
+/// as an argument.
 fn has_argument(process: Process, path: &Path) -> bool {
     let line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
     let path = path.to_string_lossy();
     line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
 }
 
-/// The record of start number `start`, which has just succeeded. `boot` is the host's boot id. The engine's process is
-/// recorded as `init`, and its parent shell as `monitor`.
-pub fn start_record(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
+/// Returns the record of a start of the guest that has just succeeded. `start_number` identifies the start request, and
+/// `boot_id` is the host's boot id. Containers use the same record, so the engine's process is stored in the field
+/// `init`, and its parent shell in the field `monitor`.
+pub fn start_record(directory: &Directory, start_number: u64, boot_id: &str, process: Process) -> Started {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let started_at = Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX));
     let monitor = process.parent().filter(|parent| has_argument(*parent, &directory.file("pid")));
-    Started { start_number: start, boot_id: boot.to_owned(), monitor, init: Some(process), started_at }
+    Started { start_number, boot_id: boot_id.to_owned(), monitor, init: Some(process), started_at }
 }
 
 /// Kills the engine of a guest, and waits for its end.
@@ -58,8 +64,9 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
 pub fn steal_time_ns(threads: &Path) -> u64 {
     let vcpu_wait_ns = |thread: std::fs::DirEntry| {
         let read_file = |name| fs::read_to_string(thread.path().join(name)).ok();
-        // As in `CPU 0/KVM`.
+        // The thread of a vCPU has a name such as `CPU 0/KVM`.
         read_file("comm").filter(|name| name.starts_with("CPU "))?;
+        // The second field of `schedstat` is the time that the thread has spent waiting on a run queue.
         read_file("schedstat")?.split_whitespace().nth(1)?.parse::<u64>().ok()
     };
     fs::read_dir(threads).into_iter().flatten().flatten().filter_map(vcpu_wait_ns).sum()

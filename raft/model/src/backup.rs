@@ -3,8 +3,11 @@
 //! ```text
 //!  user Create -> Pending -owner-> Ready --user Delete--> Deleting -owner--> gone
 //!                    |                                      ^
-//!                    +--owner--> Failed ----user Delete-----+      the volume moves away, or is replaced: Deleting
+//!                    +--owner--> Failed ----user Delete-----+
 //! ```
+//! Each arrow names who causes the change: a user's command, or a report of the volume's owner. A backup also enters
+//! the stage `Deleting` if its volume moves away or is replaced.
+//!
 //! A backup consists of this record and a hidden snapshot of the volume with the same id. The backup file is generated
 //! from both during the download, so it takes no space on any member.
 
@@ -16,7 +19,7 @@ use crate::instance::{Config, Spec};
 use crate::snapshot::Stage;
 use crate::{BackupName, ClusterState, SnapshotId, Timestamp, VolumeId};
 
-/// One backup. Its stages are those of snapshots, except `Receiving` and `Former`, which snapshots have while a
+/// One backup. Its stages are those of snapshots, except `Receiving` and `Obsolete`, which snapshots have while a
 /// volume's content is copied or replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
@@ -43,8 +46,8 @@ pub struct Options {
     /// Use the native stream format of the pool's file system, if it has one.
     #[serde(rename = "optimized")]
     pub uses_native_stream: bool,
-    /// Read the volume itself during the download, without a snapshot. Used for pools on which a snapshot is a full
-    /// copy, if nothing writes to the volume.
+    /// Read the volume itself during the download, without a snapshot. This is used if a snapshot in the volume's pool
+    /// would be a full copy, and nothing writes to the volume.
     #[serde(rename = "in_place")]
     pub reads_without_snapshot: bool,
     pub compression: Compression,

@@ -1,12 +1,13 @@
-//! PEM text as users supply it. Many ACME clients write the private key and the chain into one file.
+//! Separates the certificates from the private keys in PEM text that users supply. The text may contain both, because
+//! many ACME clients write the private key and the certificate chain into one file.
 
 const BEGIN_MARKER: &str = "-----BEGIN CERTIFICATE-----";
 const END_MARKER: &str = "-----END CERTIFICATE-----";
-/// End of the markers of PKCS #1, PKCS #8, SEC 1 and encrypted keys.
+/// The common suffix of the BEGIN and END lines of all kinds of private keys: PKCS #1, PKCS #8, SEC 1 and encrypted.
 const PRIVATE_KEY_MARKER_END: &str = "PRIVATE KEY-----";
 
-/// Returns the certificates in `text`, in their order, and nothing else. Markers need not have lines of their own, as
-/// files without a final line break are often concatenated.
+/// Returns the certificates in `text`, in their order, and nothing else. A marker need not be on a line of its own,
+/// because users often concatenate files that lack a final line break.
 pub fn certificates(text: &str) -> String {
     let mut certificates = String::new();
     for block in text.split(BEGIN_MARKER).skip(1) {

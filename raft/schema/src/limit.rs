@@ -84,6 +84,9 @@ pub enum Cpu {
     Set(Vec<u32>),
 }
 
+/// The number of host CPUs that a limit can refer to. CPUs are numbered from 0.
+const MAX_HOST_CPUS: u32 = 4096;
+
 /// Parses `limits.cpu`: `2`, `0-3`, `0,2,4-5`. A single number is a count; pin one CPU with `3-3`.
 pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
     let invalid = || format!("{text:?} is neither a count nor a set of CPUs such as 0-3 or 0,2");
@@ -98,7 +101,7 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let first: u32 = first.parse().map_err(|_| invalid())?;
         let last: u32 = last.parse().map_err(|_| invalid())?;
-        if first > last || last > 4095 {
+        if first > last || last >= MAX_HOST_CPUS {
             return Err(invalid());
         }
         set.extend(first..=last);
@@ -106,8 +109,8 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
     Ok(Cpu::Set(set.into_iter().collect()))
 }
 
-/// Maximum CPUs of a VM per CPU of its member. A VM's CPUs wait for each other: with hundreds on a few host CPUs, the
-/// guest OS does not finish booting.
+/// Maximum number of vCPUs of a VM per CPU of its member. The vCPUs of a VM wait for each other, so with hundreds of
+/// vCPUs on a few host CPUs, the guest OS does not finish booting.
 const PROCESSORS_PER_CPU: u32 = 4;
 
 /// Returns the maximum number of vCPUs with which a VM can start on a member that has `host_cpus` CPUs.
@@ -138,7 +141,7 @@ pub fn parse_allowance(text: &str) -> Result<Allowance, String> {
     let quota_ms = parse_ms(quota_ms)?;
     let period_ms = parse_ms(period_ms)?;
     // The kernel accepts periods from 1 ms to 1 s, and quotas of at least 1 ms.
-    if quota_ms >= 1 && (1..=1000).contains(&period_ms) && quota_ms <= period_ms * 4096 {
+    if quota_ms >= 1 && (1..=1000).contains(&period_ms) && quota_ms <= period_ms * u64::from(MAX_HOST_CPUS) {
         Ok(Allowance::Quota(quota_ms * 1000, period_ms * 1000))
     } else {
         Err(invalid())

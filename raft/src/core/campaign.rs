@@ -1,9 +1,11 @@
-//! Starts an election as soon as the Raft leader lease of a silent leader has ended.
+//! Starts an election as soon as the Raft leader lease of a silent leader has ended. The leader lease is the time after
+//! a message from the leader during which a voter refuses to vote for another member.
 //!
-//! The consensus engine waits for that lease to end, and then for a random time of about the same length, so that
-//! voters do not campaign simultaneously. Time slots in the order of the voters' ids achieve the same in a tenth of the
-//! time. Each voter has one slot; if none wins, the engine's own timer takes over. A slot begins with a pre-vote, which
-//! members that are still in contact with the leader reject.
+//! The Raft library, openraft, waits for the leader lease to end, and then for a random time of about the same length,
+//! so that voters do not campaign simultaneously. This module instead gives each voter one time slot, in the order of
+//! the voters' ids, which keeps the campaigns apart with a tenth of that random wait. If no voter wins in its slot,
+//! openraft's own timer starts the next election. A slot begins with a pre-vote, which members that are still in
+//! contact with the leader reject.
 
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ const DELAY_PER_RANK: Duration = Duration::from_millis(40);
 impl Core {
     /// Starts an election in this member's slot whenever the leader is silent. Runs until it is dropped.
     pub(super) async fn campaign(&self) {
+        // A contact is the time at which this member last heard from a leader. This member campaigns at most once for
+        // each contact, and `handled_contact` is the contact for which it last did so.
         let mut handled_contact = None;
         loop {
             let contact = self.leader_contact();
@@ -39,7 +43,8 @@ impl Core {
             }
             if self.leader_contact() == contact && self.campaign_rank().is_some() {
                 handled_contact = contact;
-                // If the engine has stopped, `Core::run_background_tasks` reports it.
+                // `true` requests a pre-vote. An error means that openraft has stopped, which
+                // `Core::run_background_tasks` reports.
                 let _ = self.raft.trigger().elect(true).await;
             }
         }

@@ -1,4 +1,8 @@
-//! Finds volumes whose cluster was lost, and takes them over.
+//! Finds the volumes that a lost cluster has left in a shared pool, so that a new cluster can take them over.
+//!
+//! In this file, an image is an RBD image or a file that holds a volume's data. Each volume has a register: a set of
+//! keys in the shared storage, each with an epoch. The keys record which member has claimed the volume for writing, and
+//! the volume's manifest, which lists its images and snapshots.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +16,8 @@ use crate::SharedPool;
 pub struct StoredVolume {
     /// The epoch that is stamped on the volume.
     pub epoch: Epoch,
-    /// The lowest epoch under which a new owner fences all earlier owners and clients of the volume.
+    /// The lowest epoch that is higher than all epochs in the register. A new owner that claims the volume under this
+    /// epoch locks out all earlier owners and storage clients.
     pub next_epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
     /// The volume's current content, opened for reading.
@@ -20,7 +25,7 @@ pub struct StoredVolume {
 }
 
 impl SharedPool {
-    /// Returns the ids of all volumes that have images, whichever member holds them.
+    /// Returns the ids of all volumes that have images, whichever member has claimed them.
     pub async fn stored_ids(&self) -> Result<BTreeSet<VolumeId>, Error> {
         let parse_volume_id = |image: &String| image.strip_prefix("vol.")?.split_once('.')?.0.parse().ok();
         Ok(self.backend.list_images().await?.iter().filter_map(parse_volume_id).collect())
@@ -34,13 +39,15 @@ impl SharedPool {
 
     /// Opens a volume for reading. `None` if it was never complete.
     pub async fn open_stored(&self, id: VolumeId) -> Result<Option<StoredVolume>, Error> {
-        // Close the temporary exports of earlier views first, whose daemons could otherwise all still be running.
+        // Reading a volume needs a temporary export: a local device for its image, which a daemon serves. First close
+        // the exports of `TreeView`s that were dropped, so that a search of many volumes does not accumulate daemons.
         self.sweep_scratch().await;
         let register = self.volume_register(id);
         let keys = register.list_keys().await?;
         let Some(manifest) = register.read_manifest(&keys).await? else { return Ok(None) };
         let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
         let snapshots = manifest.snapshots.iter().map(|snapshot| snapshot.id).collect();
+        // `None` opens the current content, and not a snapshot.
         let view = self.view_state(id, &manifest.current_state, None).await;
         Ok(Some(StoredVolume { epoch: manifest.epoch, next_epoch, snapshots, view }))
     }

@@ -1,4 +1,5 @@
-//! Walking and removing whole trees, with one descriptor per level.
+//! Walks and removes directory trees, with one file descriptor per level. A `Tree` is a directory that no operation can
+//! escape from, and a `Node` is an open file, directory or other entry in it.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -14,7 +15,6 @@ use super::{Node, NodeKind, Tree, resolve_at};
 /// One entry of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its name.
     pub name: OsString,
     /// Whether it is a directory (links are not).
     pub is_dir: bool,
@@ -23,14 +23,14 @@ pub struct Entry {
 /// When a walk visits an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visit {
-    /// Before its content.
+    /// The walk has reached the entry. A directory is visited in this way before its content.
     Enter,
-    /// A directory, after its content.
+    /// The walk has finished the content of a directory.
     Leave,
 }
 
-/// Maximum directory depth in a volume: `rootfs`, and 512 levels of the guest. Deeper trees are refused: each level
-/// holds a descriptor, and no regular image comes close.
+/// Maximum directory depth in a volume: the directory `rootfs`, and 512 levels of the guest below it. Deeper trees are
+/// refused, because a walk keeps a file descriptor open for each level. No regular image comes close to this depth.
 pub const MAX_DEPTH: usize = 513;
 /// Longest path in a volume: that of a file in the deepest directory, if all names have 255 bytes.
 pub const MAX_PATH: usize = (MAX_DEPTH + 1) * 256;
@@ -52,8 +52,8 @@ impl Tree {
         self.walk_below(Path::new(""), visit)
     }
 
-    /// Walks `directory`, with paths relative to it. Depth counts from the root, so this accepts the same trees as a
-    /// walk of the whole.
+    /// Walks `directory`, with paths relative to it. The depth limit is still counted from the root of the tree, so
+    /// this function refuses the same directories as [`Tree::walk`].
     pub fn walk_below<E: From<io::Error>>(
         &self,
         directory: &Path,
@@ -66,8 +66,9 @@ impl Tree {
         visit(&path, &root, Visit::Leave)
     }
 
-    /// Removes everything in the tree but the root directory, at any depth: directories that are too deep are moved up
-    /// first. An entry that cannot be removed does not stop the removal of the others.
+    /// Removes everything in the tree but the root directory, at any depth. A directory below
+    /// `MAX_OPEN_DIRECTORIES` levels is first moved to the root. An entry that cannot be removed does not stop the
+    /// removal of the others.
     pub fn clear(&self) -> io::Result<()> {
         let mut moved_count = 0;
         loop {
@@ -109,6 +110,7 @@ impl Tree {
         result
     }
 
+    /// Removes the entry `name` of `parent`, and everything below that entry.
     fn remove_below(
         &self,
         parent: BorrowedFd<'_>,
@@ -122,7 +124,7 @@ impl Tree {
         }
         if depth >= MAX_OPEN_DIRECTORIES {
             *moved_count += 1;
-            // Move the directory to the root, where the next pass of `clear` removes it.
+            // Move the directory to the root, where the next iteration of `clear` removes it.
             return Ok(fs::renameat(parent, name, &self.root, format!(".basalt-deep-{moved_count}"))?);
         }
         let dir = resolve_at(parent, Path::new(name), OFlags::DIRECTORY)?;
@@ -156,7 +158,7 @@ fn descend<E: From<io::Error>>(
     let entries = list_entries(resolve_at(dir.fd(), Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
     for entry in entries {
         let node = match resolve_at(dir.fd(), Path::new(&entry.name), OFlags::PATH) {
-            // The tree of a running guest changes meanwhile.
+            // A running guest may have removed the entry since the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             result => Node::open(result?)?,
         };

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Error;
 
-/// Larger files are refused unread.
+/// Maximum size of the file. Reading stops at this limit, and a larger file is refused without being parsed.
 const MAX_BYTES: u64 = 1 << 20;
 const MAX_PROPERTIES: usize = 256;
 
@@ -93,6 +93,7 @@ fn kernel_name(architecture: String) -> String {
     translated_name.to_owned()
 }
 
+/// Converts seconds since 1970 to a `Timestamp`, which counts microseconds. A negative value becomes 0.
 fn timestamp_from_seconds(value: i64) -> Timestamp {
     Timestamp(u64::try_from(value).unwrap_or(0).saturating_mul(1_000_000))
 }
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_people_write() {
+    fn accepts_hand_written_yaml() {
         let text = "architecture: amd64\ncreation_date: 1700000000\nproperties:\n  os: Debian\n  release: 22.10\n  \
                     serial: 0420\n  date: '20231114'\n  nested: yes\n  empty:\ntemplates:\n  /etc/hostname:\n    \
                     when: [create]\n";

@@ -1,5 +1,6 @@
-//! Space that stays free on the disk of the state directory, which also holds the Raft log and the runtime files of
-//! guests. Unpacking an image leaves the same reserve in every pool.
+//! Enforces the reserve: the space that must stay free on the disk of the state directory, because that disk holds not
+//! only images, but also the Raft log and the runtime files of guests. Unpacking an image leaves a reserve of the same
+//! kind in every pool.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use crate::{Error, Space};
 
 /// The reserve is a tenth of the disk, up to this many bytes.
 const MAX_RESERVE: u64 = 1 << 30;
-/// Time between two checks while another program writes.
+/// Time between two checks of the free space in [`run_while_space_remains`].
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that may be written between two checks of a [`ReserveMeter`].
 const CHECK_STEP_BYTES: u64 = 1 << 20;
@@ -44,6 +45,7 @@ impl Space {
         if self.total.saturating_sub(self.used) >= self.reserve().saturating_add(bytes) {
             return Ok(());
         }
+        // The reserve in MiB.
         let reserve = self.reserve() >> 20;
         let step =
             format!("must leave {reserve}MiB free: delete unused images, snapshots or volumes, or enlarge the disk");
@@ -51,7 +53,7 @@ impl Space {
     }
 }
 
-/// Returns the bytes that can be written to a directory without using the reserve. Blocks.
+/// Returns the bytes that can be written to a directory without using the reserve. Does blocking I/O.
 pub(crate) fn bytes_above_reserve_blocking(directory: &Path) -> io::Result<u64> {
     measure(directory).map(Space::bytes_above_reserve)
 }
@@ -66,7 +68,7 @@ pub(super) async fn check(directory: &Path, bytes: u64) -> Result<(), Error> {
     space(directory).await?.check_reserve(&directory.display().to_string(), bytes)
 }
 
-/// Runs `work`, which writes to the directory, and cancels it when it reaches the reserve.
+/// Runs `work`, which writes to the directory, and cancels it if the free space falls below the reserve.
 pub async fn run_while_space_remains<E: From<Error>>(
     directory: &Path,
     work: impl Future<Output = Result<(), E>>,
@@ -89,7 +91,7 @@ pub struct ReserveMeter {
 }
 
 impl ReserveMeter {
-    /// Creates a meter that checks before the first byte.
+    /// Creates a meter, which first checks the free space before the first byte is written.
     pub fn new(directory: &Path) -> Self {
         ReserveMeter { directory: directory.to_owned(), unchecked_bytes: 0 }
     }

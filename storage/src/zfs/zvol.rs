@@ -1,13 +1,13 @@
 //! Disks that are ZFS block volumes (zvols). Only ZFS in the kernel supports them.
 //!
 //! ```text
-//!   instances/<id>          the small files of the VM driver, as for any other volume
+//!   instances/<id>          the volume's dataset, with the VM's small state files
 //!   instances/<id>/disk     the disk, as /dev/zvol/<root>/instances/<id>/disk
 //! ```
 //!
 //! A zvol is a child of its volume's dataset, so it is renamed, destroyed and restored together with that dataset, and
-//! one recursive snapshot covers both. Only clones are made separately, so a volume is marked as complete, or replaces
-//! another volume, only once both clones exist.
+//! one recursive snapshot covers both. ZFS cannot clone recursively, so the dataset and the zvol are cloned one after
+//! the other. A cloned volume is therefore marked as complete, or replaces another volume, only once both clones exist.
 //!
 //! An existing disk is not converted: disks of earlier releases stay files, and so do all disks on zfs-fuse. A disk
 //! that is received as a file, because its size is unknown, is moved to a zvol once it has been received completely.
@@ -79,7 +79,8 @@ impl ZfsStore {
         }
     }
 
-    /// Describes a mounted volume with a zvol.
+    /// Returns what an engine needs to use a mounted volume with a zvol: the device, its size, and the directory for
+    /// the VM's state files.
     pub(super) async fn attach_zvol(&self, dataset: &Dataset) -> Result<Attached, Error> {
         let directory = dataset.mount_point.clone();
         let device = self.wait_for_device(dataset).await?;
@@ -87,7 +88,8 @@ impl ZfsStore {
         attach.await?.map_err(|error| self.io_error("attach disk", error))
     }
 
-    /// Adds the zvol device of a mounted volume to `view`, if the volume has a zvol.
+    /// Adds the zvol device of a mounted volume to `view`, if the volume has a zvol. A `TreeView` holds the paths
+    /// through which a volume's content is read.
     pub(super) async fn add_disk_to_view(&self, view: TreeView, dataset: &Dataset) -> Result<TreeView, Error> {
         if self.has_zvol(dataset).await? {
             Ok(view.with_device(self.wait_for_device(dataset).await?))
@@ -116,14 +118,16 @@ impl ZfsStore {
         if size != current_size {
             self.set_zvol_size(dataset, size).await?;
         }
-        // Move the partition table even if the size is unchanged: an earlier call may have been interrupted here.
+        // Move the backup partition table (GPT) to the new end of the disk. Do so even if the size is unchanged,
+        // because an earlier call may have been interrupted after it resized the zvol.
         let device = self.wait_for_device(dataset).await?;
         let extend = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
         spawn_blocking("grow disk", extend).await?.map_err(|error| self.io_error("grow disk", error))
     }
 
-    /// Moves the disk of a mounted volume under construction from its file, if it has one, to a zvol. `size` defaults
-    /// to the size of the file. `block_size` is the requested block size in bytes.
+    /// Copies a disk file into a zvol, and removes the file. `dataset` is a mounted volume that is still being created.
+    /// Does nothing if the volume has no disk file. `size` defaults to the size of the file. `block_size` is the
+    /// requested block size of the zvol in bytes.
     pub(super) async fn move_to_zvol(
         &self,
         dataset: &Dataset,
@@ -148,7 +152,8 @@ impl ZfsStore {
         let copy = move || -> io::Result<()> {
             let from = File::open(&file)?;
             let to = File::options().write(true).open(device)?;
-            // Check the space first: a zvol in a full pool only reports an I/O error.
+            // Check the space first: a zvol in a full pool reports only a generic I/O error. `blocks` counts the
+            // allocated 512-byte blocks of the file.
             if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free_bytes(&directory)? {
                 return Err(io::ErrorKind::StorageFull.into());
             }

@@ -1,7 +1,9 @@
-//! Limits the rate at which a tenant adds records, so that it cannot quickly displace older ones.
+//! Limits the rate of a tenant's audited requests. The audit log has a limited size, so a flood of new records could
+//! otherwise quickly displace the older records.
 //!
-//! Requests above the rate are delayed, since existing clients do not repeat a refused request. A client that waits for each
-//! response is therefore never refused.
+//! Requests above the rate are delayed rather than refused, since existing clients do not repeat a refused request. A
+//! request is refused only if its delay would exceed `MAX_DELAY`, which never happens to a single client that waits for
+//! each response.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,7 +24,8 @@ pub enum Admission {
     RefusedForSeconds(u64),
 }
 
-/// For each tenant, the time at which its whole burst is available again.
+/// For each tenant, the time from which it may again send `BURST_REQUESTS` requests without a delay. Each admitted
+/// request moves that time forward by `REQUEST_INTERVAL`.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter(BTreeMap<String, Instant>);
 

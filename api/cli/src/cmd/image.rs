@@ -114,7 +114,7 @@ pub(crate) enum AliasCommand {
 }
 
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
-    // `list` comes before `context.client()`, which fails if the remote is an image server.
+    // `list` also works on an image server, so it is handled before `context.client()`, which fails for such a remote.
     if let Command::List(args) = &command {
         return list::list(context, args).await;
     }
@@ -216,7 +216,8 @@ async fn modify_properties(
     .await
 }
 
-/// Finds an image by its fingerprint or an alias. An alias may contain a colon.
+/// Finds an image by its fingerprint or an alias, and returns it with its ETag. A name with a colon is looked up as an
+/// alias too. If no image has that name, the user may have meant `REMOTE:IMAGE`, so the error also mentions the remote.
 pub(super) async fn find(client: &Client, name: &str) -> Result<Tagged<Image>> {
     client.find_image(name).await.map_err(|error| {
         if !error.is_not_found() {
@@ -248,7 +249,7 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
     bar.finish_and_clear();
     let fingerprint = match context.wait_for(client, &upload_result?, "Unpacking").await {
         Ok(final_operation) => fingerprint_of(&final_operation)?,
-        // The server refuses an image that it has already.
+        // The server refuses to import an image that it already has. With `--reuse`, that refusal is not an error.
         Err(error) if args.reuse => match upload.source.fingerprint() {
             Ok(fingerprint) if client.image(&fingerprint).await.is_ok() => fingerprint,
             Ok(_) | Err(_) => return Err(error),

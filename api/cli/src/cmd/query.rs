@@ -1,4 +1,5 @@
-//! `basalt query`: send a request to the API. Prints the metadata of the response, or the whole response with `--raw`.
+//! `basalt query`: sends a request to the API. A JSON response is an envelope with the fields `type`, `error` and
+//! `metadata`, which holds the result. The command prints only `metadata`, or the whole response with `--raw`.
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method};
@@ -26,6 +27,7 @@ pub(crate) struct Query {
     wait: bool,
 }
 
+/// Runs the command, and returns its exit code.
 pub(crate) async fn query(context: &Context, args: Query) -> Result<u8> {
     if !args.path.starts_with('/') {
         bail!("the path must start with a slash: /1.0/...");

@@ -1,4 +1,5 @@
-//! `basalt remote`: manages remotes, the named clusters and image servers that this client knows.
+//! `basalt remote`: manages remotes, the named clusters and image servers that this client knows. The
+//! remote `LOCAL`, the cluster on this host, always exists.
 
 use std::io::{self, IsTerminal};
 
@@ -73,7 +74,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             if switch {
                 remotes.default_remote = Some(name.clone());
             }
-            // An earlier release may have removed a remote of this name, and left its credential.
+            // Earlier releases of this client kept the stored credential when they removed a remote. Delete any such
+            // credential, so that it is not sent to the new remote of the same name.
             context.conf.set_credential(&name, None)?;
             remotes.remotes.insert(name, remote);
         }
@@ -130,13 +132,15 @@ fn image_server_remote(url: &str, protocol: Option<String>) -> Result<Remote> {
 }
 
 async fn connect_with_token(context: &Context, token: &str) -> Result<Remote> {
+    // Redeeming the trust token makes the cluster trust this client's certificate.
     let redemption = basalt_client::redeem(token, &context.conf.load_or_create_identity()?).await?;
     let address = redemption.client.endpoint();
     let project = initial_project(context, &redemption.client).await;
     Ok(Remote { address, fingerprint: redemption.fingerprint, protocol: None, project })
 }
 
-/// Returns the default project for a new remote: the only project that the client may use, unless that is `default`.
+/// Returns the project to select for a new remote, if the client may use exactly one project and that project is not
+/// `default`.
 pub(super) async fn initial_project(context: &Context, client: &Client) -> Option<String> {
     // The trust token is already consumed, so a failure here must not prevent saving the remote.
     let names: Vec<String> = client.list::<Project>().await.ok()?.into_iter().map(|project| project.name).collect();

@@ -1,5 +1,5 @@
 //! Shows a series (the backups of one instance or volume) under the current name of the instance or volume, rather than
-//! its name at the last backup.
+//! its name at the last backup. The index of a series is the stored description of its instance or volume.
 
 use basalt_model::volume::Record;
 use basalt_port::backup_targets::StoredSeries;
@@ -11,7 +11,8 @@ use crate::call::Call;
 /// the caller may see it.
 pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
     let view = &call.view;
-    // After a move, a volume's id differs from the id of its series.
+    // A series has the id of the volume for which it was begun. A move may have given that volume a new id, so look for
+    // the volume that continues the series. The key of `backup_series` is a volume's id and a backup target.
     let series_record = view.backup_series.iter().find(|(_, series_record)| series_record.id == series.id);
     let id = series_record.map_or(series.id, |((volume, _), _)| *volume);
     let Some(volume) = view.volume(id).filter(|volume| call.caller.is_allowed_in(volume.project())) else { return };

@@ -1,4 +1,5 @@
-//! Load balancers of a network: addresses on its uplink whose traffic is distributed over addresses inside.
+//! Requests about load balancers. A load balancer listens on an address of a network's uplink, and distributes the
+//! traffic over backend addresses inside the network.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -115,17 +116,20 @@ pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> O
         ports: parse_ports(body.ports)?,
         generation: Generation(1),
     };
-    // The balancer's ports must be used neither by the cluster itself nor, below, by a proxy device.
+    // The balancer must not listen on a port that the cluster itself uses.
     listen::check_cluster_ports(&call, &network, balancer.listen_address, &balancer_ranges(&balancer)).await?;
     let location = url(&network, balancer.listen_address);
     let event_source = path(&network, balancer.listen_address);
     let project = network.project.clone();
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen_address: balancer.listen_address };
+    // No proxy device may listen on the balancer's ports. The last argument holds the ports that the balancer had
+    // before, which are exempt from the check.
     listen::check_proxies(&call, &network, &balancer_ranges(&balancer), &BTreeSet::new())?;
     let expect = Expect::Absent;
     let command = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let commit = call.propose(Command::Network(command)).await?;
-    // Waits until the members have applied the change, and removes the balancer again if one of them cannot.
+    // Wait until the members have set up the balancer on their hosts, and remove it again if a member fails to do so.
+    // `pending_members` are the members that have not finished yet. The response names them in a warning.
     let pending_members = call.await_network_or_undo(network, commit.version, Command::Network(removal)).await?;
     call.publish_project_event("network-load-balancer-created", event_source, &project);
     pending_members.add_warning(outcome::created(&location))

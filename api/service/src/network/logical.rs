@@ -1,5 +1,5 @@
-//! The state and the address leases of logical (OVN) networks. They follow from the replicated state, so no other
-//! member is queried.
+//! Reports the status and the address leases (the assigned IP addresses) of logical (OVN) networks. Both are computed
+//! from the replicated state, so no other member is queried.
 
 use std::net::IpAddr;
 
@@ -52,6 +52,8 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
         .collect();
     let visible_instances = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
     for instance in visible_instances {
+        // A port is a network interface of the instance. `fixed_addresses` are its IPv4 and IPv6 addresses, if the user
+        // has set them.
         for port in
             port::addressed_ports_of(&call.view, instance).into_iter().filter(|p| p.network.is_same_network(network))
         {
@@ -70,7 +72,8 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
     leases
 }
 
-/// Returns the routers of logical networks on this uplink that the caller may see.
+/// Returns the addresses that the routers of logical networks have on this uplink, as address leases. Only networks
+/// that the caller may see are included.
 pub(crate) fn router_leases(call: &Call, uplink: &Network) -> Vec<Lease> {
     let logical_networks = call.view.networks.values();
     let logical_networks = logical_networks.filter(|logical_network| {

@@ -1,4 +1,4 @@
-//! Waits until the owner of an instance or a storage volume has sent a backup to its target.
+//! Waits until the owner of an instance or a storage volume has sent a backup to the backup target.
 
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId};
 
@@ -18,6 +18,7 @@ pub async fn saved(
     id: SnapshotId,
 ) -> Result<(), Error> {
     let series_key = (volume, backup_target.clone());
+    // `until` calls the closure after every change of the state, until the closure returns `Some`.
     until(tasks, |view| {
         let fail_with = |why: String| Some(Err(Error::Refused(why)));
         let Some(series) = view.backup_series.get(&series_key) else {
@@ -26,6 +27,7 @@ pub async fn saved(
             );
         };
         if series.running_backup_id == Some(id) {
+            // The backup is still running. Keep waiting, unless the owner is offline.
             return owner_offline_error(view, volume).map(Err);
         }
         match series

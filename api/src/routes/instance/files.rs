@@ -1,11 +1,14 @@
-//! Instance files, over HTTP with attributes in headers, and over SFTP. They are on the instance's owner.
+//! Routes for the files in an instance. Files are transferred over plain HTTP, with their attributes in headers, or
+//! over SFTP. The member that owns the instance serves these requests.
 
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 use crate::stream::files;
 
 /// Returns the routes. `Need::Guest` is the right to access the data of guests. `works_without_quorum` marks routes that
-/// change nothing in the cluster's state.
+/// change nothing in the cluster's state. `Access::Projects` admits all trusted clients, including those whose rights
+/// are limited to projects. The query parameter `Details` adds attributes to a directory listing, and `Follow` follows
+/// a symbolic link.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(

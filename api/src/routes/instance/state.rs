@@ -1,4 +1,5 @@
-//! Live state of guests; starts, stops and freezes them.
+//! Routes that read the live state of guests, and that start, stop and freeze them. `Need::Power` is the right to start
+//! and stop instances. `Access::Projects` admits all trusted clients, including those with rights only in projects.
 
 use basalt_service::instance::state::{put, put_bulk};
 use basalt_service::protection::standby_age;
@@ -43,7 +44,8 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let live_state = if owner == Some(call.local_member_id()) {
         telemetry.measure(instance.id).await
     } else {
-        // The owner has the best data. If it is unreachable, its last report is the fallback.
+        // Only the owner can measure the guest, so forward the request, unless another member has already forwarded it.
+        // If the owner is unreachable, use the live state that it last reported.
         if let Some(node) = owner.filter(|node| call.view.is_online(*node) && !call.caller.is_from_member)
             && let Ok(response) = call.forward(node).await
         {
@@ -52,6 +54,8 @@ async fn get(call: HttpCall, name: String) -> Reply {
         telemetry.live_states().await.remove(&instance.id)
     };
     let state = render::state(render::status(&call.view, &instance), live_state.as_ref());
+    // The age of the instance's newest standby copy, in seconds.
     let standby_age = standby_age(&telemetry.standby_copies().await, instance.id);
+    // A `sync` response contains the result itself, and not an operation.
     reply::sync(State { standby_age, standby_warnings: call.view.standby_warnings(&instance), ..state })
 }

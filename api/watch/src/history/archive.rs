@@ -1,7 +1,7 @@
-//! The history file of one instance, member or pool: three ring buffers of usage points, at intervals of 5 minutes, one
-//! hour and one day.
+//! The history file of one instance, member or pool: three ring buffers of points, at intervals of 5 minutes, one hour
+//! and one day. A point holds the use of CPU, memory, disk and network during one interval.
 //!
-//! The file has a fixed size. It is changed in place and never synced, so a power failure may cost its last points.
+//! The file has a fixed size. It is changed in place and never synced, so a power failure may lose the latest points.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Read};
@@ -12,7 +12,7 @@ use super::ring::{Point, Ring};
 
 /// Seconds per point of the finest ring.
 pub(super) const STEP_SECS: u64 = 300;
-/// Seconds per point, and number of points.
+/// For each ring, the seconds per point and the number of points. The rings cover 2, 35 and 400 days.
 const RING_SHAPES: [(u64, usize); 3] = [(STEP_SECS, 576), (3600, 840), (86_400, 400)];
 const MAGIC: &[u8; 8] = b"BASALTH1";
 /// Size of the pages in which the file is compared and written. Only changed pages are written.

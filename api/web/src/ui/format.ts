@@ -12,6 +12,7 @@ const numberFormat = new Intl.NumberFormat("en");
 /** Compares names as people do: `web2` comes before `web10`. */
 export const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
+/** Formats a size in bytes with a binary unit, such as `1.5 GiB`. */
 export function bytes(value: number): string {
   const power = Math.max(0, Math.min(Math.floor(Math.log2(Math.abs(value) || 1) / 10), BYTE_UNITS.length - 1));
   const scaledValue = value / 1024 ** power;
@@ -22,10 +23,12 @@ export function bytes(value: number): string {
 export function parseBytes(text: string): number | undefined {
   const match = /^(\d+(?:\.\d+)?) ?(?:([kKMGTPE])(i?))?B?$/.exec(text.trim());
   if (!match) return undefined;
+  // The groups are the number, the letter of the prefix, and the `i` of a binary prefix.
   const power = match[2] ? "KMGTPE".indexOf(match[2].toUpperCase()) + 1 : 0;
   return Number(match[1]) * (match[3] ? 1024 : 1000) ** power;
 }
 
+/** Formats a duration in the largest unit that fits, rounded down, such as `3 h`. */
 export function duration(seconds: number): string {
   if (seconds > 0 && seconds < 1) return `${Math.round(seconds * 1000)} ms`;
   const [unitSeconds, unit] = TIME_UNITS.find(([unitSeconds]) => seconds >= unitSeconds) ?? [1, "s"];

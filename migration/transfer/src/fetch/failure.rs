@@ -1,4 +1,5 @@
-//! Classifies errors of the receiver's pool, to decide whether a transfer is retried.
+//! Classifies the errors that occur while a volume is received into a storage pool (`Error::Store`), to decide whether
+//! the transfer is retried.
 
 use basalt_storage::ErrorKind;
 
@@ -23,9 +24,11 @@ pub(super) fn is_busy(error: &Error) -> bool {
 }
 
 /// Whether the error may mean that a stream in the file system's native format is incompatible with the local volume.
-/// For example, the file system does not treat a clone's snapshot as the same state as its origin. The tools report
-/// this in many different ways. Errors for which sending files would not help are excluded: a full pool, or a volume
-/// that is gone or has another epoch.
+/// For example, the file system refuses an incremental stream whose base is a clone's snapshot in place of the clone's
+/// origin. The file systems' tools report an incompatible stream in many different ways, so this test is broad.
+///
+/// The fallback is to send the volume as files. Errors for which that fallback would not help are excluded: a full
+/// pool, or a volume that is gone or has another epoch.
 pub(super) fn may_be_incompatible(error: &Error) -> bool {
     let is_epoch_mismatch = matches!(error, Error::Store(basalt_storage::Error::EpochMismatch { .. }));
     // `ErrorKind::Host` means that a system call or a command on the host failed.
@@ -46,7 +49,7 @@ mod tests {
         let source = || std::io::Error::other("why").into();
         let found = Epoch(2);
         let wanted = Epoch(1);
-        // Whether the pool has failed, whether it is busy, and whether files may help.
+        // Each tuple holds the expected results of `is_pool_failure`, `is_busy` and `may_be_incompatible`.
         for (error, expect) in [
             (Store::NotFound { object: text() }, (true, false, false)),
             (Store::NoSpace { location: text(), step: text(), source: source() }, (true, false, false)),

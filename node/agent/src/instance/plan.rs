@@ -2,7 +2,7 @@
 //! reconcile them.
 //!
 //! ```text
-//!            view.assigned_to(me)          driver.list + store.list
+//!             replicated state            the host's engine and pool
 //!                    |                               |
 //!                 Desired                         Actual
 //!                    +------------> plan <-----------+
@@ -36,17 +36,20 @@ pub struct Desired {
     pub id: InstanceId,
     pub epoch: Epoch,
     pub generation: Generation,
-    /// Changes with everything a guest is built from: its own spec and its profiles.
+    /// A generation that changes whenever the instance's own spec or one of its profiles changes.
     pub combined_generation: Generation,
     /// The user's latest request to start, stop, pause or delete the instance.
     pub run_request: Run,
     /// Last report under this epoch.
     pub last_report: Option<Report>,
-    /// `boot.autostart`; `None` restores the last state.
+    /// The value of `boot.autostart`. With `None`, a boot of the host starts the guest only if it is meant to be
+    /// running.
     pub autostart: Option<bool>,
-    /// Whether the host's boot may start a guest that was stopped before it: its user has made no request since.
+    /// Whether `boot.autostart` may start a guest that was already stopped before the host booted. False once a user
+    /// has started or stopped the instance after the agent began.
     pub may_start_at_boot: bool,
-    /// Whether `boot.autorestart` is set and may act now: its restart budget is not used up.
+    /// Whether a guest that has ended by itself is restarted. This requires `boot.autorestart` or failover, and that
+    /// the guest has not reached the limit on automatic restarts.
     pub may_autorestart: bool,
     /// Whether the instance is deleted when it stops. An instance that is already stopped stays.
     pub is_ephemeral: bool,
@@ -111,7 +114,7 @@ pub enum HostStep {
     Destroy(Leftover),
 }
 
-/// Leftover of an instance on a host.
+/// A part of an instance that can remain on a host and have to be removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leftover {
     /// Everything except the volume.
@@ -128,7 +131,7 @@ pub enum Message {
     SnapshotFailed(SnapshotId, String),
     /// Nothing is left of the snapshot.
     SnapshotRemoved(SnapshotId),
-    /// The job with this number is done and the guest is down. Sent before any other step.
+    /// The job with this number is done and the guest is down. This message is sent before any further step runs.
     JobEnded(u64),
     /// An ephemeral instance has just stopped and must be deleted.
     DeleteEphemeral,
@@ -174,8 +177,8 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
     }
 }
 
-/// Returns the plans that free space. They depend neither on each other nor on the guest, and are tried when [`plan`]
-/// has failed: a lack of space may be the cause.
+/// Returns the plans that free space. They depend neither on each other nor on the guest. They are tried when a step
+/// from [`plan`] has failed, because that step may have failed for lack of space.
 pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>> {
     let Plan::AfterOtherWork(final_volume_steps) = volume_plan(desired, actual) else { return Vec::new() };
     if desired.run_request.intent == Intent::Deleted {
@@ -247,7 +250,8 @@ fn expand_volume_step(desired: &Desired, actual: &Actual, step: VolumeStep) -> V
         VolumeStep::Create => std::iter::once(host_step).chain(plan_pending_request(desired, actual)).collect(),
         VolumeStep::TakeSnapshot(id) => vec![host_step, Message::SnapshotTaken(id).into()],
         VolumeStep::RemoveSnapshot(id) => remove_snapshot_steps(id),
-        // The job is settled before the guest starts again: a second run would discard the guest's work since then.
+        // The end of the job is reported before the guest starts again. Otherwise the job could run a second time after
+        // a crash, and discard what the guest has written in between.
         VolumeStep::RunJob(number) => {
             let stop = (actual.guest_state() != State::Stopped)
                 .then_some(Step::Host(HostStep::Stop(desired.run_request.stop_mode)));
@@ -271,8 +275,9 @@ fn plan_without_volume(desired: &Desired) -> Vec<Step> {
     desired.snapshot_requests.iter().flat_map(settle).collect()
 }
 
-/// Returns the leftovers of an instance that is placed elsewhere or no longer exists. Remove them only after a
-/// linearizable read has confirmed this: the local view may be older than the state this host had seen before a crash.
+/// Returns the leftovers of an instance that is placed elsewhere or no longer exists. The caller may remove them only
+/// after a linearizable read has confirmed that the instance does not belong here, because the local view may be older
+/// than the state this host had seen before a crash.
 pub fn plan_orphan(actual: &Actual) -> Vec<Leftover> {
     let guest = actual.guest.is_some().then_some(Leftover::Guest);
     guest.into_iter().chain(actual.volume.is_some().then_some(Leftover::Volume)).collect()
@@ -288,6 +293,7 @@ fn plan_deletion(actual: &Actual) -> Vec<Step> {
     leftovers.chain([Message::Forget.into()]).collect()
 }
 
+/// Returns the step that reports this phase, without a problem, for an instance whose root volume exists.
 fn report(phase: Phase) -> Step {
     Message::Report { phase, made: true, reason: None }.into()
 }
@@ -310,7 +316,8 @@ fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
             steps.extend(steps_after_stop(desired));
             steps
         }
-        // Start a missing guest, even if it may have run and ended since: the request is not settled.
+        // The guest may already have been started for this request, and have ended since. It is started anyway, because
+        // no report has settled the request.
         (Intent::Running, State::Stopped) => start_steps(),
         (Intent::Running, State::Running) if is_requested_start => vec![report(Phase::Running)],
         (Intent::Running, State::Frozen) if is_requested_start => vec![HostStep::Resume.into(), report(Phase::Running)],
@@ -333,8 +340,8 @@ pub(super) fn was_reported_running(desired: &Desired) -> bool {
 /// Returns the steps that follow when a guest has stopped.
 fn steps_after_stop(desired: &Desired) -> Vec<Step> {
     match desired.is_ephemeral {
-        // Do not report the instance as stopped: after a crash in between, it would look as if it had been stopped
-        // earlier, and would stay.
+        // Do not report the instance as stopped first. If the agent crashed between that report and the deletion, the
+        // instance would look as if it had been stopped all along, and would never be deleted.
         true => vec![Message::DeleteEphemeral.into()],
         false => vec![report(Phase::Stopped)],
     }

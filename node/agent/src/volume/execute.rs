@@ -1,4 +1,5 @@
-//! Executes the planner's steps for a volume in its storage pool. Every step is idempotent.
+//! Executes the planner's steps for a volume in its storage pool. Every step is idempotent. A `Store` is an open pool,
+//! and a volume's users are the instances that have the volume as a disk.
 
 use basalt_driver::State;
 use basalt_model::instance::Instance;
@@ -29,13 +30,15 @@ pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: Snapsho
     Ok(store_of(ctx, volume)?.snapshots.take(volume.id, id).await?)
 }
 
-/// Refuses a snapshot of `snapshots.schedule` once the pool is down to its reserve: nobody watches a schedule, and a full
-/// pool stops all guests in it. Other snapshots may be needed to move data away.
+/// Refuses a scheduled snapshot (`snapshots.schedule`) once only the reserve of the pool is free. Scheduled snapshots
+/// are taken unattended, so they could fill the pool, which stops all guests in it. Other snapshots are still allowed,
+/// because they may be needed to move data out of the pool.
 ///
 /// A disk quota does not count the data that snapshots retain. So a tenant with such a quota gets no snapshot, scheduled
 /// or not, unless the pool has space for all of the volume's data to be overwritten afterwards.
 pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
     let Some(requested_snapshot) = volume.state.snapshot((volume.id, id)) else { return Ok(()) };
+    // The id of a scheduled snapshot is derived from its volume and its time, so it can be recognised by its id.
     let is_scheduled = snapshot_schedule::snapshot_id(volume.id, requested_snapshot.created_at) == id;
     let pool = require_pool_name(volume)?;
     let pool_label = format!("storage pool {pool}");
@@ -55,8 +58,8 @@ pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: Snapsho
     Ok(())
 }
 
-/// Returns the size of a snapshot in bytes, or 0 if it is unknown. A backup's snapshot is not measured: it is never
-/// shown.
+/// Returns the size of a snapshot in bytes, or 0 if it is unknown. The hidden snapshot that belongs to a backup is
+/// not measured, because users never see its size.
 pub(crate) async fn snapshot_size(ctx: &Context, state: &ClusterState, volume: VolumeId, id: SnapshotId) -> u64 {
     if state.backups.contains_key(&(volume, id)) {
         return 0;
@@ -71,14 +74,14 @@ pub(crate) async fn remove_snapshot(ctx: &Context, volume: Volume<'_>, id: Snaps
 }
 
 /// Defers the removal of expired snapshots that are being sent to a standby copy. No client waits for their removal,
-/// and the transfer would have to restart.
+/// and removing such a snapshot would force the transfer to restart.
 pub(crate) fn defer_removals(
     ctx: &Context,
     state: &ClusterState,
     volume: VolumeId,
     requests: &mut Vec<SnapshotRequest>,
 ) {
-    // The leader decided on the expiry by its own clock.
+    // The leader decides by its own clock that a snapshot has expired, and that clock may be ahead of this member's.
     let latest_expiry = ctx.clock.now().plus_secs(MAX_CLOCK_SKEW_SECS);
     let has_expired = |id| {
         state
@@ -106,9 +109,11 @@ pub(crate) async fn running_users<'a>(ctx: &Context, volume: Volume<'a>) -> Resu
 /// Runs the volume's job with this number: a restore or a refresh, which replaces the volume's content.
 pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> Result<(), StepError> {
     let store = store_of(ctx, volume)?;
-    // No guest starts while the lock is held. One that starts later sees the job, and waits for its end.
+    // No guest starts while the lock is held. A guest that is to start later finds the job in the cluster state, and
+    // waits until the job has ended.
     let _guard = ctx.pools.volume_lock(volume.id).write().await;
-    // After a crash, the view may show a job that has ended. Guests may have written to the volume since.
+    // After a crash, the local view may show a job that has already ended. Running it again would discard what guests
+    // have written since, so the job is confirmed with a linearizable read.
     let latest_state = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let job = latest_state
         .volume(volume.id)
@@ -132,8 +137,8 @@ pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> R
 async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
     check_quota(store, volume, snapshot).await?;
     store.snapshots.restore(volume.id, snapshot).await?;
-    // The disk now has the snapshot's size. A restore also reverts an instance's configuration, but not a custom
-    // volume's.
+    // The disk now has the snapshot's size. For a root disk this is correct, because a restore also reverts the
+    // instance's configuration. A custom volume keeps its configuration, so its disk is resized to the configured size.
     if let Record::Custom(custom) = volume.record
         && custom.content == Content::Block
     {
@@ -142,16 +147,17 @@ async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Res
     Ok(())
 }
 
-/// Refuses to restore a snapshot that is larger than the volume size that counts for a tenant's quota. The volume may
-/// have shrunk since the snapshot or be a smaller copy, and a backup file can state any size, so the size is read from
-/// the pool.
+/// Refuses to restore a snapshot that is larger than the volume size that counts for a tenant's quota. The size of the
+/// snapshot is read from the pool, because the configured sizes do not bound it: the volume may have shrunk since the
+/// snapshot or be a smaller copy, and an imported backup file can state any size.
 async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
     if !volume.state.must_enforce_disk_sizes(volume.project(), &require_pool_name(volume)?) {
         return Ok(());
     }
     let Some(size) = refresh_target(store, volume).await?.size.filter(|size| *size > 0) else { return Ok(()) };
     let needed_bytes = store.snapshots.size(volume.id, snapshot).await?;
-    // File systems let a full volume exceed its limit slightly, and disks are rounded up.
+    // Tolerate 10 % plus 1 MiB: file systems let a full volume exceed its limit slightly, and disk sizes are rounded
+    // up.
     if needed_bytes <= size.saturating_add(size / 10 + (1 << 20)) {
         return Ok(());
     }
@@ -182,7 +188,8 @@ async fn refresh_target(store: &Store, volume: Volume<'_>) -> Result<NewVolume, 
     })
 }
 
-/// Creates a volume as a copy, or refreshes it if that is its job. The caller must hold the volume's lock.
+/// Creates a volume as a copy of the source in `copy_spec`. If the volume has a job, refreshes the existing volume from
+/// that source instead. The caller must hold the volume's lock.
 pub(crate) async fn copy_volume(
     ctx: &Context,
     volume: Volume<'_>,
@@ -192,6 +199,7 @@ pub(crate) async fn copy_volume(
     let gone_message = "the source of the copy no longer exists";
     let source_volume = volume.state.volume(copy_spec.source).ok_or(gone_message)?;
     let (node, epoch) = source_volume.owner().ok_or(gone_message)?;
+    // The copy gets the source's current content or that of one snapshot, and the listed snapshots under new ids.
     let selection = Selection {
         content_point: copy_spec.source_snapshot.map_or(Point::Now, Point::Snapshot),
         snapshots: copy_spec.snapshot_id_pairs.clone(),
@@ -202,6 +210,7 @@ pub(crate) async fn copy_volume(
         volume: source_volume.id,
         epoch,
         selection,
+        // This flag is set only for a precopy round of a migration.
         is_guest_running: false,
     };
     let is_refresh = volume.job().is_some();

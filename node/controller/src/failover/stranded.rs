@@ -11,21 +11,24 @@ use basalt_model::{ClusterState, Timestamp};
 use crate::standby::without_numbers;
 
 /// How long a member must be offline before there is a warning about instances that may still be running there. Most
-/// hosts boot faster.
+/// hosts reboot within this time, so an ordinary reboot raises no warning.
 const WARNING_DELAY_SECS: u64 = 600;
 
-/// Warning messages about instances, by `Cause`, which identifies a warning.
+/// The messages of the warnings about stranded instances. The key, a `warning::Cause`, identifies a warning by its kind
+/// and its object.
 pub(super) type Stranded = BTreeMap<Cause, String>;
 
+/// Returns the key that identifies the failover warning about an instance.
 pub(super) fn failover_cause(instance: &Instance) -> Cause {
     let kind = Kind::Failover;
     let project = Some(instance.project.clone());
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
-/// Returns warnings about the unguarded instances of offline members. An unguarded instance is not killed when its
-/// owner's lease ends, so it cannot be taken over. An instance is unguarded if it had no usable standby copy, or if the
-/// agent was stopped cleanly.
+/// Returns warnings about the unguarded instances of offline members. The lease guard does not kill an unguarded
+/// instance when the owner's lease ends, so the instance may still run, and no other member can take it over until the
+/// owner is fenced. An instance is unguarded if it had no usable standby copy, or if the owner's agent was shut down
+/// cleanly, which releases its instances from the lease guard.
 pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> Stranded {
     let warning_for =
         |instance: &Instance| unguarded_message(view, instance, now).map(|why| (failover_cause(instance), why));
@@ -74,10 +77,11 @@ mod tests {
 
     use super::*;
 
+    /// The time at which the member went offline.
     const SINCE: Timestamp = Timestamp(5);
 
-    /// An instance with failover on a member that is offline, and a copy of it on another one.
-    fn lost() -> (ClusterState, Instance) {
+    /// Returns a state and an instance with failover, whose owner is offline and whose standby copy is on member 2.
+    fn stranded_instance() -> (ClusterState, Instance) {
         let mut state = ClusterState::default();
         let mut web = testing::instance("web");
         let member = testing::member(NodeId(1), "node1");
@@ -94,14 +98,15 @@ mod tests {
         (state, web)
     }
 
-    fn reported(state: &mut ClusterState, web: &Instance, after: u64) -> Option<String> {
+    /// Returns the warning about the instance `web` once its owner has been offline for `offline_secs` seconds.
+    fn reported(state: &mut ClusterState, web: &Instance, offline_secs: u64) -> Option<String> {
         state.instances.insert(web.id, web.clone());
-        unguarded_warnings(state, SINCE.plus_secs(after)).remove(&failover_cause(web))
+        unguarded_warnings(state, SINCE.plus_secs(offline_secs)).remove(&failover_cause(web))
     }
 
     #[test]
     fn a_reboot_has_time_before_anybody_is_asked_to_fence_the_member() {
-        let (mut state, mut web) = lost();
+        let (mut state, mut web) = stranded_instance();
         assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS - 1), None, "it may boot");
         assert!(reported(&mut state, &web, WARNING_DELAY_SECS).unwrap().contains("`basalt cluster fence node1`"));
         state.failover.fenced_members.insert(NodeId(1), SINCE);
@@ -116,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_guarded_instance_is_taken_over() {
-        let (mut state, mut web) = lost();
+        let (mut state, mut web) = stranded_instance();
         web.pending.lease_guard_epoch = Some(Epoch(1));
         assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None);
     }

@@ -1,4 +1,5 @@
-//! Static routes to a link, without a gateway; and where the default route leads.
+//! Lists, adds and removes static routes that lead directly to a link, without a gateway. Also finds the link of the
+//! default route.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,8 +13,8 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{dump, with_socket};
 
-/// Returns the subnets of the static routes that lead directly to the link with this interface index. Has to read all
-/// routes of the host.
+/// Returns the subnets of the static routes that lead directly to the link with this interface index. To find them,
+/// this function has to read all routes of the host.
 pub(crate) async fn routes(link_index: u32) -> io::Result<Vec<IpNet>> {
     let mut subnets = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {

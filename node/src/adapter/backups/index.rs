@@ -2,11 +2,13 @@
 //! beside an instance's root file system. The configuration has three formats:
 //!
 //! ```text
-//!  LXD 3.1 to 4.0.0          no configuration in the index: it is in backup.yaml
-//!  later, and all of Incus   container, snapshots, pool, volume, volume_snapshots
-//!  LXD 5.21 and later        perhaps instance, snapshots, pools, volumes
+//!  written by                 keys of the configuration in the index
+//!  LXD 3.1 to 4.0.0           none: the configuration is only in backup.yaml
+//!  later LXD, and all Incus   container, snapshots, pool, volume, volume_snapshots
+//!  LXD 5.21 and later         the second format, or else instance, snapshots, pools, volumes
 //! ```
-//! Basalt writes the second format, because every release of LXD and Incus reads it.
+//! Basalt writes the second format, because every release of LXD and Incus reads it. In that format, `container` is the
+//! instance, even if it is a VM.
 
 use std::fmt::Write as _;
 
@@ -36,7 +38,8 @@ pub(super) fn write(value: &impl Serialize) -> Result<Vec<u8>, PortError> {
     Ok(yaml.into_bytes())
 }
 
-/// Reads an index. The configuration is `None` if it is in the file's first `backup.yaml` instead.
+/// Reads an index. The configuration is `None` if the index has none. It must then be read from the first
+/// `backup.yaml` in the backup file.
 pub(super) fn read(text: &[u8]) -> Result<(Index, Option<Config>), PortError> {
     let text = utf8(text)?;
     let mut index: Index = parse(text)?;
@@ -116,6 +119,7 @@ struct NewLxdVolume {
 impl From<NewLxdConfig> for Config {
     fn from(new_format: NewLxdConfig) -> Self {
         // Volumes that are attached to an instance may be listed, too, but the backup does not contain their files.
+        // So take the custom volume from the backup of a volume, and the root volume from the backup of an instance.
         let is_custom = new_format.instance.is_none();
         let backed_up_volume =
             new_format.volumes.into_iter().find(|volume| (volume.kind == CUSTOM_VOLUME_TYPE) == is_custom);
@@ -184,11 +188,12 @@ mod tests {
 
     #[test]
     fn an_index_cannot_exhaust_this_program() {
-        let more = "abcdefghi".chars().zip("bcdefghij".chars());
-        let more =
-            more.map(|(before, name)| format!("{name}: &{name} [{}]", vec![format!("*{before}"); 10].join(", ")));
+        // A "billion laughs" document: each line refers ten times to the anchor of the line before it.
+        let anchor_pairs = "abcdefghi".chars().zip("bcdefghij".chars());
+        let alias_lines = anchor_pairs
+            .map(|(before, name)| format!("{name}: &{name} [{}]", vec![format!("*{before}"); 10].join(", ")));
         let all: Vec<String> = std::iter::once("a: &a [x, x, x, x, x, x, x, x, x, x]".to_owned())
-            .chain(more)
+            .chain(alias_lines)
             .chain(["snapshots: *j".to_owned()])
             .collect();
         let bomb = all.join("\n");

@@ -19,7 +19,11 @@ use crate::memory::Memory;
 
 const OEM_ID: [u8; 6] = *b"BASALT";
 const OEM_TABLE_ID: [u8; 8] = *b"MICROVM ";
-/// Bits of `IAPC_BOOT_ARCH`. The bit for a keyboard controller stays clear.
+const OEM_REVISION: u32 = 1;
+/// Size of the header that every system description table begins with.
+const TABLE_HEADER_BYTES: u32 = 36;
+const DSDT_REVISION: u8 = 6;
+/// Bits of the FADT's field `IAPC_BOOT_ARCH`. The bit for a keyboard controller stays clear.
 const NO_VGA: u16 = 1 << 2;
 const NO_CMOS_CLOCK: u16 = 1 << 5;
 /// The `Notify` value for a button press and for a generation ID change.
@@ -33,7 +37,7 @@ fn encode_aml(object: &dyn Aml) -> Vec<u8> {
 
 /// Writes the tables into the guest's memory. Each of the `interface_count` network cards gets a PCI bus of its own.
 pub(super) fn write(memory: &Memory, processor_count: u8, interface_count: u8) -> Result<()> {
-    // The tables follow the root pointer (RSDP).
+    // The first 64 bytes at the guest address `ACPI_TABLES` are left for the root pointer (RSDP). The tables follow.
     let mut next_address = ACPI_TABLES + 64;
     let mut append_table = |table: &dyn Aml| {
         let table_address = next_address;
@@ -41,17 +45,18 @@ pub(super) fn write(memory: &Memory, processor_count: u8, interface_count: u8) -
         next_address = (table_address + bytes.len() as u64).next_multiple_of(8);
         memory.write_slice(&bytes, GuestAddress(table_address)).map(|()| table_address)
     };
-    let mut dsdt = Sdt::new(*b"DSDT", 36, 6, OEM_ID, OEM_TABLE_ID, 1);
+    let mut dsdt = Sdt::new(*b"DSDT", TABLE_HEADER_BYTES, DSDT_REVISION, OEM_ID, OEM_TABLE_ID, OEM_REVISION);
     dsdt.append_slice(&platform_devices());
     for bus in std::iter::once(0).chain((0..interface_count).map(|number| FIRST_INTERFACE_BUS + number)) {
         dsdt.append_slice(&host_bridge(bus));
     }
 
+    // A register that is 8 bits wide, at bit offset 0 of an I/O port.
     let io_register = |port: u16| GAS::new(gas::AddressSpace::SystemIo, 8, 0, AccessSize::ByteAccess, port.into());
     let flags = [Flags::HwReducedAcpi, Flags::ResetRegSup, Flags::PwrButton, Flags::SlpButton];
     let mut fadt = flags
         .into_iter()
-        .fold(FADTBuilder::new(OEM_ID, OEM_TABLE_ID, 1), FADTBuilder::flag)
+        .fold(FADTBuilder::new(OEM_ID, OEM_TABLE_ID, OEM_REVISION), FADTBuilder::flag)
         .dsdt_64(append_table(&dsdt)?);
     fadt.sleep_control_reg = io_register(SLEEP_CONTROL_PORT);
     fadt.sleep_status_reg = io_register(SLEEP_STATUS_PORT);
@@ -59,11 +64,12 @@ pub(super) fn write(memory: &Memory, processor_count: u8, interface_count: u8) -
     fadt.reset_value = 1;
     fadt.iapc_boot_arch = (NO_VGA | NO_CMOS_CLOCK).into();
 
-    let mut madt = MADT::new(OEM_ID, OEM_TABLE_ID, 1, LocalInterruptController::Address(LOCAL_APIC));
+    let mut madt = MADT::new(OEM_ID, OEM_TABLE_ID, OEM_REVISION, LocalInterruptController::Address(LOCAL_APIC));
     (0..processor_count).for_each(|id| madt.add_structure(ProcessorLocalApic::new(id, id, EnabledStatus::Enabled)));
+    // The only I/O APIC has the id 0, and its first input is global system interrupt 0.
     madt.add_structure(IoApic::new(0, IO_APIC, 0));
 
-    let mut xsdt = XSDT::new(OEM_ID, OEM_TABLE_ID, 1);
+    let mut xsdt = XSDT::new(OEM_ID, OEM_TABLE_ID, OEM_REVISION);
     xsdt.add_entry(append_table(&fadt.finalize())?);
     xsdt.add_entry(append_table(&madt)?);
     Ok(memory.write_slice(&encode_aml(&Rsdp::new(OEM_ID, append_table(&xsdt)?)), GuestAddress(ACPI_TABLES))?)
@@ -77,10 +83,12 @@ fn aml_device(name: &str, parts: Vec<&dyn Aml>) -> Vec<u8> {
     encode_aml(&Device::new(Path::new(&format!("\\_SB_.{name}")), parts))
 }
 
-/// The serial port, the panic port, the power button, the generation ID, and the device that signals events for the
-/// last two.
+/// Returns the AML of the serial port, the pvpanic port, the power button, the VM generation ID, and the Generic Event
+/// Device, which signals button presses and changes of the generation ID.
 fn platform_devices() -> Vec<u8> {
-    let edge_interrupt = |line| Interrupt::new(true, true, false, false, line);
+    let (is_consumer, is_edge_triggered, is_active_low, is_shared) = (true, true, false, false);
+    let edge_interrupt = |line| Interrupt::new(is_consumer, is_edge_triggered, is_active_low, is_shared, line);
+    // `IO::new` takes the lowest and the highest base port, the alignment, and the number of ports.
     let ports = IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8);
     let line = edge_interrupt(SERIAL_LINE);
     let resources = aml_name("_CRS", &ResourceTemplate::new(vec![&ports, &line]));
@@ -90,7 +98,8 @@ fn platform_devices() -> Vec<u8> {
     let resources = aml_name("_CRS", &ResourceTemplate::new(vec![&IO::new(PANIC_PORT, PANIC_PORT, 1, 1)]));
     let pvpanic = aml_device("PEVT", vec![&aml_name("_HID", &"QEMU0001"), &resources]);
     let button = aml_device("PWRB", vec![&aml_name("_HID", &EISAName::new("PNP0C0C")), &aml_name("_UID", &0u8)]);
-    // As specified in Microsoft's "Virtual Machine Generation ID".
+    // This device follows Microsoft's specification "Virtual Machine Generation ID". `ADDR` holds the low and the high
+    // 32 bits of `GENERATION_ID`, the guest address at which the ID is stored.
     let address = aml_name("ADDR", &Package::new(vec![&(GENERATION_ID as u32), &0u32]));
     let ids = [aml_name("_HID", &"VMGENCTR"), aml_name("_CID", &"VM_Gen_Counter"), aml_name("_DDN", &"VM_Gen_Counter")];
     let generation = aml_device("VGEN", vec![&ids[0], &ids[1], &ids[2], &address]);
@@ -103,6 +112,7 @@ fn platform_devices() -> Vec<u8> {
     let is_generation_event = Equal::new(&Arg(0), &GENERATION_LINE);
     let on_press = If::new(&is_button_event, vec![&notify_button]);
     let on_generation_change = If::new(&is_generation_event, vec![&notify_generation]);
+    // `_EVT` takes one argument, the number of the interrupt. `true` declares the method as serialized.
     let handler = Method::new("_EVT".into(), 1, true, vec![&on_press, &on_generation_change]);
     let lines = aml_name(
         "_CRS",
@@ -120,12 +130,16 @@ fn platform_devices() -> Vec<u8> {
     .concat()
 }
 
+/// Returns the AML of the PCI host bridge of a bus, with its window: the `BUS_WINDOW` bytes of addresses for its BARs.
 fn host_bridge(bus: u8) -> Vec<u8> {
-    // The window begins at the first device: after a rescan, Linux assigns the lowest free address, and BARs cannot
-    // move.
+    // The BAR of each slot has a fixed address, but after a rescan, Linux assigns the lowest free address of the
+    // window. So the window must begin at the BAR of the first device. On bus 0 that is device 1, since device 0 is the
+    // bridge.
     let first_address = Slot { bus, device: u8::from(bus == 0) }.bar_address();
     let last_address = Slot { bus, device: 0 }.bar_address() + BUS_WINDOW - 1;
-    let window = AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first_address, last_address, None);
+    let is_writable = true;
+    let window =
+        AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, is_writable, first_address, last_address, None);
     let buses = AddressSpace::new_bus_number(u16::from(bus), u16::from(bus));
     let resources = aml_name("_CRS", &ResourceTemplate::new(vec![&buses, &window]));
     let hardware_id = aml_name("_HID", &EISAName::new("PNP0A03"));

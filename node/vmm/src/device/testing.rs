@@ -54,12 +54,13 @@ impl Interrupts for Sent {
     }
 }
 
-/// The host's ends of all devices.
+/// The host resources behind the simulated devices: a disk file, a substitute for a tap, and the listener of vsock.
 pub(super) struct Host {
     pub(super) directory: TempDir,
     pub(super) disk: Arc<Disk>,
     /// The host's end of the simulated tap. A datagram socket keeps packet boundaries, as a tap does.
     pub(super) tap_host_end: UnixDatagram,
+    /// The network device's end of the simulated tap.
     tap: UnixDatagram,
     vsock: UnixListener,
 }
@@ -73,10 +74,10 @@ impl Host {
         let serial = "incus_data".to_owned();
         let limits = protocol::Limits::default();
         let disk = Disk::open(&protocol::Disk { name, serial, path, readonly: false, shared: false, limits })?;
-        let (network, tap) = UnixDatagram::pair()?;
+        let (tap_host_end, tap) = UnixDatagram::pair()?;
         let vsock = UnixListener::bind(directory.path().join("guest"))?;
-        network.set_nonblocking(true).and(tap.set_nonblocking(true)).and(vsock.set_nonblocking(true))?;
-        Ok(Host { directory, disk: Arc::new(disk), tap_host_end: network, tap, vsock })
+        tap_host_end.set_nonblocking(true).and(tap.set_nonblocking(true)).and(vsock.set_nonblocking(true))?;
+        Ok(Host { directory, disk: Arc::new(disk), tap_host_end, tap, vsock })
     }
 
     /// Returns a virtio network device whose MAC address repeats the byte `mac`.
@@ -118,7 +119,7 @@ pub(super) struct Driver {
     /// The interrupts that the device has sent.
     pub(super) sent_interrupts: Arc<Sent>,
     queue_count: usize,
-    /// The index of the next descriptor in each queue.
+    /// The index of the next descriptor in each queue, for up to six queues.
     next_descriptors: [u16; 6],
     /// The number of request buffers used so far.
     buffer_count: u64,
@@ -153,17 +154,21 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Resets the device, and gives it empty queues of `size` descriptors at `queue_addresses`. The interrupt data of
-    /// each queue is its index.
+    /// Resets the device, and gives it empty queues of `size` descriptors at `queue_addresses`. Each queue uses its own
+    /// index as its MSI-X vector and as the data of its interrupts.
     pub(super) fn set_up(&mut self, size: u16, queue_addresses: impl Fn(usize) -> [u64; 3]) -> Result<()> {
+        // Clear the memory that holds the queues.
         self.memory.write_slice(&[0; 0x8000], GuestAddress(0))?;
         self.next_descriptors = [0; 6];
         let write = |offset, value: u64, size: usize| self.function.write(offset, &value.to_le_bytes()[..size]);
-        // Enable MSI-X. The writes below go to the virtio common configuration: 0x08 and 0x0c are the driver's feature
-        // selector and features, 0x14 the device status, 0x16 the queue selector, 0x18 to 0x1c the queue's size, vector
-        // and enable flag, and 0x20 its addresses. The MSI-X table begins at 0x2000.
+        // Set the enable bit in the MSI-X message control register, which is at 0x92 in the PCI configuration space.
         self.function.write_config(0x92, &[0, 0x80]);
-        // Version 1, and no other feature.
+        // The writes below go to the virtio common configuration: 0x08 and 0x0c are the driver's feature selector and
+        // features, 0x14 the device status, 0x16 the queue selector, 0x18, 0x1a and 0x1c the queue's size, vector and
+        // enable flag, and 0x20 its addresses. The MSI-X table begins at 0x2000. Each of its entries has 16 bytes, with
+        // the interrupt data at offset 8.
+        //
+        // Reset the device, and accept only VIRTIO_F_VERSION_1. The status 11 is ACKNOWLEDGE | DRIVER | FEATURES_OK.
         write(0x14, 0, 1).and(write(0x08, 1, 4)).and(write(0x0c, 1, 4)).and(write(0x14, 11, 1))?;
         for queue in 0..self.queue_count as u64 {
             write(0x2008 + 16 * queue, queue, 8).and(write(0x16, queue, 2)).and(write(0x1a, queue, 2))?;
@@ -173,6 +178,7 @@ impl Driver {
                 .try_for_each(|(offset, address)| write(offset, address, 8))?;
             write(0x18, size.into(), 2).and(write(0x1c, 1, 2))?;
         }
+        // The status 15 adds DRIVER_OK.
         write(0x14, 15, 1)
     }
 
@@ -188,6 +194,7 @@ impl Driver {
     pub(super) fn offer_raw(&mut self, queue: usize, chain: &[(u64, u32, u16, u16)]) -> Result<()> {
         let [table, ring, _] = queue_structure_addresses(queue).map(GuestAddress);
         let head = self.next_descriptors[queue];
+        // The `idx` field of the available ring follows its 2 bytes of flags.
         let position = self.memory.read_obj::<u16>(GuestAddress(ring.0 + 2))?;
         let table = DescriptorTable::new(self.memory, table, QUEUE_SIZE);
         for (index, (address, length, flags, next)) in (head..).zip(chain) {
@@ -206,6 +213,7 @@ impl Driver {
     /// response.
     pub(super) fn offer(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<u64> {
         self.buffer_count += 1;
+        // Cycle through 12 buffers of 128 KiB, which all fit in the guest's memory.
         let address = BUFFERS + self.buffer_count % 12 * 0x2_0000;
         self.memory.write_slice(request, GuestAddress(address))?;
         let response_address = address + request.len() as u64;
@@ -221,7 +229,7 @@ impl Driver {
 
 #[cfg(test)]
 impl Driver {
-    /// How many requests of a queue were finished.
+    /// Returns how many requests of a queue the device has finished: the `idx` field of the used ring.
     pub(super) fn finished_count(&self, queue: usize) -> u16 {
         self.memory.read_obj(GuestAddress(queue_structure_addresses(queue)[2] + 2)).unwrap()
     }
@@ -234,6 +242,7 @@ impl Driver {
         if self.finished_count(queue) == finished_before {
             return Ok(None);
         }
+        // The used ring has a header of 4 bytes, and entries of 8 bytes. An entry has the written length at offset 4.
         let entry = queue_structure_addresses(queue)[2] + 4 + 8 * u64::from(finished_before % QUEUE_SIZE);
         let mut answer = vec![0; self.memory.read_obj::<u32>(GuestAddress(entry + 4))? as usize];
         self.memory.read_slice(&mut answer, GuestAddress(address))?;
@@ -269,7 +278,9 @@ fn run(mut input: &[u8]) -> Result<()> {
         let [action, size] = [0; 2].map(|_| usize::from(take(input, 1)[0]));
         let queue = action / 16 % driver.queue_count;
         match action % 16 {
+            // Offer a well-formed request.
             0..=5 => drop(driver.offer(queue, &take(input, size), take_number(input, 2) as u32)?),
+            // Offer a chain of arbitrary descriptors. `size` selects their number, and the widths of their fields.
             6 | 7 => {
                 let mut take_descriptor = |_| {
                     let [address, length, flags, next] =
@@ -278,8 +289,11 @@ fn run(mut input: &[u8]) -> Result<()> {
                 };
                 driver.offer_raw(queue, &(0..=size / 32).map(&mut take_descriptor).collect::<Vec<_>>())?;
             }
+            // Overwrite guest memory in the area of the queues.
             8 => driver.memory.write_slice(&take(input, size), GuestAddress(take_number(input, 2)))?,
+            // Write to a register. The BAR has 0x4000 bytes.
             9 | 10 => driver.function.write(take_number(input, 2) % 0x4000, &take(input, size % 8 + 1))?,
+            // Read a register, and write and read the PCI configuration space.
             11 => {
                 driver.function.read(take_number(input, 2) % 0x4000, &mut take(input, size % 8 + 1));
                 driver.function.write_config(size as u64, &take(input, size % 4 + 1));
@@ -287,8 +301,9 @@ fn run(mut input: &[u8]) -> Result<()> {
             }
             12 => driver = driver.moved_to(host.device(device_type)?)?,
             13 => drop(host.tap_host_end.send(&take(input, size))),
-            // Further clients would block until the device accepts them.
+            // Connect a vsock client, up to 8. Further clients would block until the device accepts them.
             14 if clients.len() < 8 => clients.push(host.vsock_client(size as u32)?),
+            // Let a vsock client send data, or close the newest client.
             _ => match clients.get_mut(size % 8) {
                 Some(client) if size < 128 => drop(std::io::Write::write(client, &take(input, size))),
                 Some(_) | None => drop(clients.pop()),

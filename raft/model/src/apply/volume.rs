@@ -1,4 +1,6 @@
 //! Applies the commands for custom storage volumes and their snapshots.
+//!
+//! A removed volume or snapshot leaves a tombstone: a record of its id, by which apply recognises a repeated command.
 
 // Volumes that move to another member with their instance.
 pub(super) mod attached_move;
@@ -6,6 +8,7 @@ mod copy;
 
 mod job;
 mod report;
+// Volumes in shared pools, whose owner can change without a transfer of data.
 pub(super) mod shared;
 mod snapshot;
 // Checks and updates for a volume's users: the instances and profiles that refer to it.
@@ -28,8 +31,8 @@ impl Change for VolumeCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             VolumeCommand::Create { volume, snapshots } => create(state, volume, snapshots),
-            VolumeCommand::Update { id, expected_generation: expect, description, config } => {
-                update(state, *id, *expect, description, config)
+            VolumeCommand::Update { id, expected_generation, description, config } => {
+                update(state, *id, *expected_generation, description, config)
             }
             VolumeCommand::Rename { id, name } => rename(state, *id, name),
             VolumeCommand::BeginJob { id, work, snapshots, obsolete_snapshots } => {
@@ -65,7 +68,9 @@ impl Change for VolumeCommand {
         }
     }
 
-    /// Returns the project whose limits the command could violate, and which of them are checked.
+    /// Returns the project whose limits the command could violate. The variant of `Scope` selects the limits to check:
+    /// a recovered volume is checked only against the project's restrictions, and new snapshots only against its
+    /// quotas.
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             VolumeCommand::Create { volume, .. }
@@ -96,7 +101,7 @@ impl Change for VolumeCommand {
             name: volume.url_suffix(),
             removal_command: Some(VolumeCommand::Delete { id: volume.id }),
         };
-        // `is_not_being_deleted`: users see the volume, and its name is taken.
+        // A volume that is being deleted is left out, because users do not see it.
         state.volumes.values().filter(|v| v.project == *project && v.is_not_being_deleted()).map(to_object).collect()
     }
 
@@ -142,7 +147,8 @@ fn find_volume_mut(state: &mut ClusterState, id: VolumeId) -> Result<&mut Custom
 
 fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) -> Outcome {
     if let Some(existing_volume) = state.volumes.get(&volume.id) {
-        // The proposer retries because the first reply was lost. Only immutable fields identify the same volume.
+        // A member proposes a command again if the reply was lost. Such a repetition is recognised by the owner and the
+        // creation time, because other fields may have been changed since the first command.
         return if (existing_volume.owner, existing_volume.created_at) == (volume.owner, volume.created_at) {
             Ok(())
         } else {
@@ -184,12 +190,13 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
     pending_state.volume_names.insert(name_key(&new_volume), new_volume.id);
     pending_state.volumes.insert(new_volume.id, new_volume);
     snapshot::insert(&mut pending_state, incoming_snapshots);
-    // Complete the volume on a copy of the state: if it will replace another volume, the instances and profiles that
-    // use that volume must be able to use the new one.
+    // `copy::complete` marks the volume as ready. It is tried on a copy of the state in order to refuse the command
+    // early: if the new volume will replace its source, the instances and profiles that use the source must be able to
+    // use the new volume.
     let mut completed_state = pending_state.clone();
     copy::complete(&mut completed_state, volume.id)?;
-    // A volume whose data is already on disk is ready immediately, so that an owner that cannot reach it at present
-    // does not mark it as failed.
+    // A volume whose data is already on disk is ready immediately. If it were pending, its owner would mark it as
+    // failed whenever the data is temporarily unreachable.
     *state = if volume.origin.is_already_on_disk() { completed_state } else { pending_state };
     Ok(())
 }
@@ -216,12 +223,12 @@ fn check_config(state: &ClusterState, config: &Config) -> Outcome {
 fn update(
     state: &mut ClusterState,
     id: VolumeId,
-    expect: Option<Generation>,
+    expected_generation: Option<Generation>,
     description: &str,
     config: &Config,
 ) -> Outcome {
     let old_volume = find_available_volume(state, id)?;
-    check_generation("storage volume", expect, old_volume.generation)?;
+    check_generation("storage volume", expected_generation, old_volume.generation)?;
     check_config(state, config)?;
     let size_error = |why: &str| Err(invalid("config.size", why));
     let old_size = old_volume.size();
@@ -253,6 +260,8 @@ fn update(
         generation: old_volume.generation.next(),
         ..old_volume
     };
+    // The new configuration must still allow several instances to use the volume, if they do. `None` means that no
+    // instance is being added.
     user::check_sharing(state, &new_volume, None)?;
     // Wake the agents of the instances, so that running guests get the larger disk at once.
     let instance_ids: Vec<_> = state.instances_using(&new_volume).map(|instance| instance.id).collect();
@@ -292,6 +301,7 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     if was_created && has_users() {
         return Err(Rejected::Busy("The storage volume is still in use".into()));
     }
+    // `None` checks the whole volume, and not a single snapshot.
     copy_source::check_not_being_copied(state, id, None)?;
     mark_for_deletion(state, id);
     Ok(())
@@ -312,17 +322,19 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
     mark_for_deletion(state, id);
     state.volumes.remove(&id);
     state.volume_moves.remove(&id);
+    // This table lists the epochs in which the volume's owner was lost in a failover.
     state.abandoned_volume_epochs.remove(&id);
     super::backup::remove_all_records(state, id);
     let snapshots: Vec<_> = state.snapshots_of_volume(id).map(|s| s.id).collect();
     for snapshot in snapshots {
         state.volume_snapshots.remove(&(id, snapshot));
     }
-    // The tombstone remembers the id as deleted. `removed_volume_count` counts all removals, and so orders the tombstones.
+    // `removed_volume_count` counts all removals, and gives each tombstone its sequence number.
     add_tombstone(&mut state.volume_tombstones, &mut state.removed_volume_count, id);
 }
 
-/// Refuses to change which project's volumes a project uses (`features.storage.volumes`) while it has or uses any.
+/// Refuses a change of `features.storage.volumes` while the project has or uses storage volumes. That key decides
+/// whether a project has its own volumes, or uses those of the default project.
 pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, config: &Config) -> Outcome {
     if (state.volume_project(project) == *project) == crate::volume::has_own_volumes(project, config) {
         return Ok(());

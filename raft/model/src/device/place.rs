@@ -20,10 +20,11 @@ const PROC_ENTRIES: &[&str] = &[
 const SYS_ENTRIES: &[&str] =
     &["block", "bus", "class", "dev", "devices", "firmware", "fs", "hypervisor", "kernel", "module", "power"];
 
-/// Checks that a container can have `source` at `path`. Both are absolute.
+/// Checks that the host path `source` can be mounted at `path` in a container. Both paths are absolute.
 pub(super) fn check(path: &str, source: &str) -> Result<(), String> {
     let components = path_components(path);
-    // If the source is the same path on the host, the kernel provides that path in the container too.
+    // `PROC_ENTRIES` is not complete. If the source is the same path in the host's `/proc`, the running kernel has that
+    // entry, so it exists in the container's `/proc` too.
     let is_same_as_source = || path_components(source) == components;
     match components[..] {
         [] => Err("/ is for the root disk, which has no source".into()),
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_container_has_itself_stays() {
+    fn reserved_and_uncreatable_paths_are_refused() {
         for path in [
             "/",
             "//",
@@ -84,7 +85,7 @@ mod tests {
 
     /// Disks that people add to containers.
     #[test]
-    fn ordinary_places_are_free() {
+    fn ordinary_paths_are_accepted() {
         for (path, source) in [
             ("/srv", "/srv"),
             ("/devices", "/srv"),

@@ -9,12 +9,12 @@ use crate::InstanceId;
 /// Minimum number of changes kept. A reader that is further behind may have to compare all instances.
 const MIN_KEPT_CHANGES: usize = 1024;
 
-/// Changed instances, newest first. Shares structure between versions of the state, as [`crate::Table`] does.
+/// Changed instances, newest first. The lists are persistent: successive versions of the state share their nodes.
 #[derive(Clone, Default)]
 pub(super) struct Changes {
     newer: ListSync<InstanceId>,
-    /// The previous content of `newer`. Two lists are needed because a persistent list cannot be truncated without a
-    /// copy.
+    /// The content that `newer` had when it last became full. Old entries are discarded by replacing this list, because
+    /// a single persistent list cannot be truncated without copying it.
     older: ListSync<InstanceId>,
 }
 
@@ -28,7 +28,8 @@ impl Changes {
 
     /// Returns the instances that changed since the log `earlier`; `None` if the log does not reach back that far.
     pub(super) fn ids_changed_since(&self, earlier: &Changes) -> Option<BTreeSet<InstanceId>> {
-        // Later versions of the state share this list node. Its address cannot be reused while `earlier` is alive.
+        // The newest entry of `earlier` is found by its memory address, because later versions of the log share that
+        // list node. The address cannot be reused while `earlier` is alive.
         let last_seen_entry = earlier.newer.first()?;
         let mut changed_ids = BTreeSet::new();
         for id in self.newer.iter().chain(&self.older) {

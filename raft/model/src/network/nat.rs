@@ -1,4 +1,5 @@
-//! Targets of proxies with `nat=true`, whose packets the member's firewall forwards to an interface of the instance.
+//! Resolves the target of a `proxy` device with `nat=true`: the address of one of the instance's interfaces, to which
+//! the member's firewall forwards the proxy's packets.
 
 use std::net::IpAddr;
 
@@ -30,6 +31,7 @@ pub fn target(
     if !proxy.nat {
         return Ok(None);
     }
+    // `ports` returns the IP address and the ports of a TCP or UDP endpoint, and `None` for a unix socket.
     let Some(ip) = proxy.connect.ports().map(|ports| ports.ip) else { return Ok(None) };
     let mut targets =
         devices.iter().filter_map(|(_, device)| fixed_target(state, project, device.nic()?, ip.is_ipv4()));
@@ -45,7 +47,8 @@ pub fn target(
     Err(InvalidKey { key: proxy::CONNECT.name().into(), why })
 }
 
-/// Returns the fixed address of an interface, if the member reaches it.
+/// Returns the fixed address of an interface, if the member can send packets to that address: the interface must be on
+/// a bridge, or be a routed interface.
 fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, is_ipv4: bool) -> Option<Target> {
     let ip = if is_ipv4 { IpAddr::V4(nic.ipv4?) } else { IpAddr::V6(nic.ipv6?) };
     let network = match &nic.parent {
@@ -88,7 +91,7 @@ mod tests {
             let nic = device::parse(&map(&[&[("type", "nic")][..], pairs].concat())).unwrap();
             (String::new(), nic)
         });
-        let leads = |ip: &str, nat: &str| {
+        let resolve = |ip: &str, nat: &str| {
             let connect = format!("tcp:{ip}:80");
             let pairs = [("type", "proxy"), ("listen", "tcp:192.0.2.1:80"), ("connect", &*connect), ("nat", nat)];
             let Ok(Device::Proxy(proxy)) = device::parse(&map(&pairs)) else { panic!("{pairs:?}") };
@@ -100,11 +103,11 @@ mod tests {
             ("192.0.2.5", "192.0.2.5", "192.0.2.5/32"),
         ] {
             let target = Target { ip: ip.parse().unwrap(), subnet: subnet.parse().unwrap() };
-            assert_eq!(leads(connect, "true"), Ok(Some(target)));
+            assert_eq!(resolve(connect, "true"), Ok(Some(target)));
         }
-        assert_eq!(leads("10.1.0.6", "false"), Ok(None));
+        assert_eq!(resolve("10.1.0.6", "false"), Ok(None));
         for ip in ["10.1.0.6", "10.2.0.5"] {
-            assert_eq!(leads(ip, "true").unwrap_err().key, "connect", "{ip}");
+            assert_eq!(resolve(ip, "true").unwrap_err().key, "connect", "{ip}");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Bridges that span the cluster (`bridge.scope=cluster`): the bridges of all members form one network over VXLAN.
 //!
-//! Each member is the gateway and the DHCP server of its own guests, so no member can choose addresses by itself. The
-//! replicated state machine assigns them, in the tables that logical networks use.
+//! Each member is the gateway and the DHCP server of its own guests, and members that chose addresses independently
+//! could choose the same one. So the replicated state machine assigns the addresses, and stores them in the same tables
+//! as the addresses on logical networks.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -11,10 +12,11 @@ use super::{Network, NetworkKind};
 use crate::keys::bridge;
 use crate::rejected::{Outcome, invalid};
 
-/// UDP port of the tunnels. It is not a standard one, so filtering it does not affect other tunnels of the hosts.
+/// UDP port of the VXLAN tunnels between the members. It is not the standard VXLAN port, so firewall rules for this
+/// port do not affect other tunnels of the hosts.
 pub const PORT: u16 = 8444;
 
-/// The value of `bridge.scope` for such a bridge.
+/// The value of `bridge.scope` for a bridge that spans the cluster.
 pub const CLUSTER_SCOPE: &str = "cluster";
 
 /// Returns the bytes that a tunnel from this address adds to each packet.
@@ -39,7 +41,8 @@ impl Network {
     }
 }
 
-/// Refuses keys that would give frames a second path between two members, and so a loop.
+/// Refuses a bridge that spans the cluster and also has external interfaces, OVN ranges (which make it an uplink of
+/// logical networks) or tunnels of its own. These would give frames a second path between two members, and so a loop.
 pub(super) fn check(network: &Network) -> Outcome {
     if !network.spans_cluster() {
         return Ok(());
@@ -56,11 +59,12 @@ pub(super) fn check(network: &Network) -> Outcome {
 }
 
 /// Parses the text of `/proc/net/route` into interfaces and their subnets. Routes to a /8 or a larger subnet are left
-/// out, because they do not show which parts of it are in use.
+/// out, because such a route does not show which parts of its subnet are in use.
 pub fn host_routes(text: &str) -> impl Iterator<Item = (&str, Ipv4Net)> {
     let parse_address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|raw| Ipv4Addr::from(raw.to_ne_bytes()));
     text.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
+        // Field 0 is the interface, field 1 the destination, and field 7 the netmask.
         let subnet = Ipv4Net::with_netmask(parse_address(fields.get(1)?)?, parse_address(fields.get(7)?)?).ok()?;
         (subnet.prefix_len() > 8).then_some((*fields.first()?, subnet))
     })

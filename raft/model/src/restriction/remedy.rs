@@ -1,6 +1,8 @@
-//! Advice for a user whose request a restriction refuses: who can allow the request, and with which key.
+//! Advice for a user whose request was refused by a restriction, one of the `restricted.*` keys of a project. The
+//! advice says who can allow the request, and with which key.
 //!
-//! Apply does not use these texts, because all members must compute the same refusal. The API adds them.
+//! The API appends these texts to a refusal. Apply does not use them, because all members must compute the same
+//! refusal, even if they run releases in which the texts differ.
 
 use crate::keys::{self, project};
 
@@ -9,6 +11,7 @@ pub fn remedy(key: &str) -> String {
     if key == project::RESTRICTED_DEVICES_NIC_FILTERING.name() {
         return format!("an administrator can set {key}=optional on the project");
     }
+    // The default value of a key shows which values the key accepts.
     match keys::find(project::TABLE, key).map(|entry| entry.default) {
         Some("allow" | "block" | "unprivileged") => format!("an administrator can set {key}=allow on the project"),
         Some("managed") => format!(
@@ -19,9 +22,11 @@ pub fn remedy(key: &str) -> String {
     }
 }
 
-/// Returns the [`remedy`] for a refusal of apply, if its field is a restriction.
+/// Returns the [`remedy`] for a command that apply has refused, if the `field` that the refusal names is a
+/// `restricted.*` key.
 pub fn remedy_for_field(field: &str) -> Option<String> {
     let is_restriction = field.split_once('.').is_some_and(|(head, _)| head == project::RESTRICTED.name());
-    // For that key, apply only validates the value, so a refusal is not a restriction that could be lifted.
+    // A refusal that names `restricted.networks.reachable` means that the value of this key is invalid. It does not
+    // come from a restriction that could be lifted.
     (is_restriction && field != project::RESTRICTED_NETWORKS_REACHABLE.name()).then(|| remedy(field))
 }

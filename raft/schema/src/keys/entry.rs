@@ -1,4 +1,4 @@
-//! `Entry`, the description of one configuration key in a key table.
+//! `Entry`, the description of one configuration key in a key table, which lists the keys of one kind of object.
 
 use super::check::Check;
 use crate::kind::Kind;
@@ -9,7 +9,7 @@ pub struct Entry {
     pub name: &'static str,
     /// The format that values must have.
     pub check: Check,
-    /// The value used if the key is not set, or a description of it for users.
+    /// The value used if the key is not set, or a description of that value for users.
     pub default: &'static str,
     pub help: &'static str,
     /// Whether a change takes effect on a running guest immediately.
@@ -20,7 +20,7 @@ pub struct Entry {
     pub only_instance_kind: Option<Kind>,
     /// Feature level from which all members know the key.
     pub since_level: u32,
-    /// Feature level from which values are checked.
+    /// Feature level from which values must pass `check`. Below this level, any value is accepted.
     pub checked_since_level: u32,
 }
 
@@ -39,14 +39,18 @@ impl Entry {
         }
     }
 
+    // The following methods are the flags that can follow a key in a key table.
+
     pub(super) const fn live(self) -> Self {
         Entry { is_live_updatable: true, ..self }
     }
 
+    /// Marks a key whose value may differ between members.
     pub(super) const fn local(self) -> Self {
         Entry { is_member_specific: true, ..self }
     }
 
+    /// Restricts the key to containers or to VMs.
     pub(super) const fn only(self, kind: Kind) -> Self {
         Entry { only_instance_kind: Some(kind), ..self }
     }

@@ -4,7 +4,9 @@ use super::check::{BOOL, LINE, MODE as PERMISSIONS, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};
 
 // Each key: constant and type = name, accepted values, default, help text. The flag `live` marks a key whose changes
-// take effect without a restart.
+// take effect without a restart. `LINE` accepts one line of text. A `Family` stands for all keys that match its name.
+// 4_294_967_294 is the highest user or group id, because the kernel reserves `u32::MAX`. The first three strings are
+// the table's name, its title, and its introduction in the reference manual.
 table! {
     "device-proxy", "Proxies",
     "Devices of type proxy: `basalt config device set INSTANCE DEVICE`. They forward connections and datagrams from an \

@@ -54,8 +54,9 @@ impl Snapshots<'_> {
         Ok(())
     }
 
-    /// Takes the new snapshot under a temporary name, deletes the old one, and renames the new one. Thus one of them
-    /// exists after any failure, unless the project's limits do not allow both.
+    /// Takes the new snapshot under a temporary name, deletes the old one, and renames the new one. Thus one of the
+    /// two snapshots exists after any failure. The exception is a project whose limits do not allow both: there, the
+    /// old snapshot is deleted first.
     async fn replace(&self, name: &str, take_snapshot: impl AsyncFn(&str) -> Result<String>) -> Result<String> {
         let interim_name = temporary_name(name);
         self.clean_up_interrupted(name, &interim_name).await?;
@@ -64,7 +65,8 @@ impl Snapshots<'_> {
             if !is_limit_used_by(&old_snapshot, &error) {
                 return Err(error);
             }
-            // The server checks the limits last, so the request is otherwise valid.
+            // The server checks the limits last, so the request has passed all other checks, and should succeed once
+            // the old snapshot is deleted.
             self.delete(name).await?;
             let deleted_context =
                 || format!("snapshot {name} was deleted first, because the project's limits do not allow both");

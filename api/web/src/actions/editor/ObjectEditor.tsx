@@ -26,6 +26,7 @@ import { dropClearedKeys, fillOmittedFields, fromYaml, pickFields, rebase } from
 import { KeysForm, type KeysFormProps } from "./KeysForm";
 import { useKeys } from "./keys";
 
+/** `inherited` holds the values that apply unless the object sets its own, such as those of profiles. */
 export interface EditorProps extends Pick<KeysFormProps, "inherited" | "instanceType"> {
   /** The request that reads the object. The editor saves it with a `PUT` to the same URL. */
   source: ApiRequest;
@@ -40,10 +41,13 @@ export interface EditorProps extends Pick<KeysFormProps, "inherited" | "instance
    * `extra`.
    */
   fields?: readonly string[];
-  /** The equivalent command is `basalt NOUN… set|edit WORDS…`. `words` defaults to the object's name. */
+  /**
+   * The editor shows the equivalent command, `basalt NOUN… set|edit WORDS…`. `noun` is the subcommand for this kind of
+   * object. `words` are the arguments that identify the object, by default its name.
+   */
   noun: string[];
   words?: string[];
-  /** False if the command has only `edit`. */
+  /** False if the `basalt` client has only `edit` for this kind of object, and no `set`. */
   settable?: boolean;
   /** Whether the object is a running instance. Changes to keys without live update then need a restart. */
   running?: boolean;
@@ -51,6 +55,7 @@ export interface EditorProps extends Pick<KeysFormProps, "inherited" | "instance
   extra?: (draft: Document, onChange: (draft: Document) => void, disabled: boolean) => ReactNode;
 }
 
+/** One version of the object on the server: its editable fields (`document`), and its ETag. */
 interface Version {
   document: Document;
   etag: string;
@@ -80,6 +85,7 @@ function useDraft(stored: Version) {
     storedEdit &&
     !storedEdit.invalid &&
     toYaml(dropClearedKeys(storedEdit.draft, storedEdit.base.document)) === toYaml(storedEdit.base.document);
+  // If the user has undone all changes and the server has a newer version, drop the edit and follow the server again.
   const activeEdit = isUndone && storedEdit.base.etag !== stored.etag ? undefined : storedEdit;
   const { base, draft } = activeEdit ?? { base: stored, draft: stored.document };
   const after = dropClearedKeys(draft, base.document);
@@ -120,6 +126,7 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
   const [isReviewing, setIsReviewing] = useState(false);
   const { run, busy, error, clearError } = useRun(saveObject);
   const disabled = !useAccess().can(props.need, project);
+  // The reason why saving is impossible at the moment, if there is one.
   const blocked = useReadOnly() ?? (invalid ? "The YAML is not valid" : undefined);
   const edit: Edit = {
     name,
@@ -139,6 +146,7 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
     setIsReviewing(false);
   };
   const hasConflict = hasStatus(error, 412);
+  // The configuration key that the server's error is about, if any. The form shows the error at that key.
   const failedKey = view === "Form" && fieldOf(error, Object.keys(draft.config ?? {}));
   return (
     <div className="editor stack">
@@ -230,6 +238,7 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
 interface ReviewProps extends EditorProps {
   edit: Edit;
   busy: boolean;
+  /** The reason why saving is impossible at the moment, if there is one. */
   blocked: string | undefined;
   onSave: () => void;
   onClose: () => void;
@@ -280,6 +289,7 @@ function ConflictDialog({
   onMerge: () => void;
 }) {
   const baseYaml = toYaml(edit.before);
+  // `rebase` is a three-way merge. `overridden` lists the values that both the user and the server have changed.
   const { overridden } = rebase(edit.before, edit.after, serverDocument);
   const buttons = (
     <>

@@ -1,9 +1,10 @@
-//! File access as a guest's root.
+//! Lets a thread of the agent access files as the root user of a guest.
 //!
-//! On an id-mapped mount, the kernel refuses (`EOVERFLOW`) to create files whose owner is not in the map. So the thread
-//! takes the host id of the guest's root, for file access only (`setfsuid`, which is per thread). The kernel then
-//! removes the capabilities that let root override file modes, so they are restored. The module `root` refuses whatever
-//! they would allow beyond the guest's own rights.
+//! On an id-mapped mount, the kernel refuses (`EOVERFLOW`) to create a file whose user id is not in the map. So the
+//! thread takes the host id of the guest's root user, for file access only (`setfsuid`, which is per thread). The
+//! kernel then clears the capabilities that let root override file modes, so this module raises them again. These
+//! capabilities allow more than the guest's root user may do. The sibling module `root`, which performs the file
+//! operations, refuses such operations.
 
 use std::io;
 
@@ -11,8 +12,8 @@ use nix::unistd::{Gid, Uid, getegid, geteuid, setfsgid, setfsuid};
 use rustix::io::Errno;
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
-/// Runs `work` with this owner's ids and root's ability to override file modes. Restores the thread's identity
-/// afterwards, even after a panic.
+/// Runs `work` with `uid` and `gid` as the thread's file system ids, and with root's ability to override file modes.
+/// Restores the thread's identity afterwards, even after a panic.
 pub(super) fn act_as<T>(uid: u32, gid: u32, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let original_ids = (geteuid(), getegid());
     let target_ids = (Uid::from_raw(uid), Gid::from_raw(gid));
@@ -55,6 +56,7 @@ impl Drop for IdentityGuard {
         setfsuid(self.original_ids.0);
         setfsgid(self.original_ids.1);
         let restore_result = set_capabilities(None, self.saved_capabilities);
+        // These second calls return the ids that the first calls have set.
         let uid = setfsuid(self.original_ids.0);
         let gid = setfsgid(self.original_ids.1);
         // Restoring the thread's own ids and permitted capabilities cannot fail. A thread with a wrong identity must
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_thread_is_itself_again() {
+    fn the_identity_of_the_thread_is_restored() {
         if !geteuid().is_root() {
             basalt_facility::skip(module_path!(), "not root");
             return;

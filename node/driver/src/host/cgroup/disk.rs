@@ -1,4 +1,4 @@
-//! Disk statistics of a cgroup, from the files of both versions.
+//! Disk statistics of a cgroup, from the files of cgroup version 1 or version 2.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,8 @@ pub(super) fn parse_io_stat(text: &str) -> UsageByDevice {
     usage_by_device
 }
 
-/// Parses version 1's bytes and requests: lines like `8:0 Read 1` and `8:0 Write 2`, and a `Total` over all devices.
+/// Parses version 1's `blkio.throttle.io_service_bytes_recursive` (`bytes`) and `blkio.throttle.io_serviced_recursive`
+/// (`requests`). Both have lines like `8:0 Read 1` and `8:0 Write 2`, and a `Total` over all devices, which is ignored.
 pub(super) fn parse_throttle(bytes: &str, requests: &str) -> UsageByDevice {
     let mut usage_by_device = UsageByDevice::new();
     for (text, counts_bytes) in [(bytes, true), (requests, false)] {

@@ -7,6 +7,8 @@ use crate::snapshot::{Snapshot, Stage, VolumeSpec};
 use crate::volume::{JobRecord, Work};
 use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
 
+/// Starts a job on a volume. `snapshots` are the new snapshots that arrive with a refresh, and `obsolete_snapshots` are
+/// the existing snapshots that are removed if the refresh succeeds.
 pub(super) fn begin(
     state: &mut ClusterState,
     id: VolumeId,
@@ -16,7 +18,9 @@ pub(super) fn begin(
 ) -> Outcome {
     let volume = find_available_volume(state, id)?;
     let name = &volume.name;
+    // The module `user` deals with the instances and profiles that use the volume.
     user::check_not_in_use(state, &volume)?;
+    // `None` checks the whole volume, and not a single snapshot.
     copy_source::check_not_being_copied(state, id, None)?;
     if state.snapshots_of_volume(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
@@ -31,6 +35,7 @@ pub(super) fn begin(
                 return Err(not_found("snapshot", snapshot_id));
             }
         }
+        // `replaces_source` marks a move, after which the source is deleted.
         Work::Refresh(source) if source.replaces_source => {
             return Err(invalid("source", "a refresh leaves its source as it is"));
         }

@@ -1,5 +1,5 @@
-//! Repeats failed S3 requests: for minutes during a backup or restore, and otherwise only briefly, because a user waits
-//! for the answer.
+//! Repeats failed S3 requests. During a transfer, which is a backup or a restore, a request is repeated for minutes.
+//! Other requests are repeated only briefly, because a user waits for the answer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 /// How long a request is repeated outside of a transfer, from its start.
 const INTERACTIVE_RETRY_PERIOD: Duration = Duration::from_secs(2);
-/// How long a request of a transfer is repeated, from its first failure: enough for a store to restart.
+/// How long a request of a transfer is repeated, from its first failure: enough for an S3 server to restart.
 const TRANSFER_RETRY_PERIOD: Duration = Duration::from_secs(600);
 
-/// The retry policy of one open repository.
+/// The retry policy of one open backup repository.
 #[derive(Debug, Default)]
 pub(super) struct Retry {
     in_transfer: AtomicBool,
@@ -44,7 +44,8 @@ impl Retry {
                 started_at + INTERACTIVE_RETRY_PERIOD
             };
             if Instant::now() >= deadline {
-                // The transfer has failed. Its other requests and its clean-up must not wait as long again.
+                // The transfer has failed. Switch to the short retry period, so that its other requests and its
+                // clean-up do not each wait for `TRANSFER_RETRY_PERIOD` too.
                 self.in_transfer.store(false, Ordering::Relaxed);
                 return Err(error);
             }

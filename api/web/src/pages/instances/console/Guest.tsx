@@ -28,6 +28,7 @@ export function Guest({ instance, view }: { instance: InstanceRow; view: View })
   const { name, status, location } = instance;
   const startCount = useStartCount(status);
   const startButtonProps = { action: status === "Frozen" ? resumeInstance : startInstance, target: instance };
+  // `withCommand` shows the equivalent `basalt` command below the button.
   if (startCount === 0)
     return (
       <Empty
@@ -36,6 +37,7 @@ export function Guest({ instance, view }: { instance: InstanceRow; view: View })
         action={<ActionButton {...startButtonProps} variant="primary" withCommand />}
       />
     );
+  // `location` is the instance's member. A new key makes React mount the view again, which opens a new connection.
   const key = `${startCount} ${location}`;
   return (
     <>
