@@ -21,10 +21,11 @@ use crate::peer::client::PeerClient;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps this member's key, its certificate and the CAs that it trusts as the state requires.
+/// Updates this member's key, its certificate and its trusted CAs to match the cluster state.
 pub(crate) struct Credentials {
     pub(crate) raft: Arc<RaftCluster>,
     pub(crate) peers: Arc<PeerClient>,
+    /// The replaceable TLS configuration of the listener on the cluster port.
     pub(crate) cluster_tls: TlsSlot,
 }
 
@@ -66,6 +67,7 @@ impl Credentials {
         let Some(progress) = rotation.member_progress.get(&identity.node_id).filter(has_local_certificate) else {
             return self.prepare(&view, rotation, identity).await;
         };
+        // Advance only when all other members have reached this member's stage.
         if rotation.common_stage(view.members.keys()) != Some(progress.stage) {
             return Ok(());
         }
@@ -86,8 +88,8 @@ impl Credentials {
                 self.install(&identity).await?;
                 Stage::Retired
             }
-            // The rotation was still waiting for a member that has since been removed. Repeating the report ends the
-            // rotation.
+            // The rotation was still waiting for a member that has since been removed. The end of a rotation is
+            // detected only when a report is applied, so this member repeats its report.
             Stage::Retired => Stage::Retired,
         };
         self.report(&identity, Progress { stage, ..progress.clone() }).await
@@ -117,7 +119,8 @@ impl Credentials {
         self.report(&identity, progress).await
     }
 
-    /// Abandons a rotation that a recovery has dropped from the state before this member switched certificates.
+    /// Discards this member's next key and certificate, and trusts only the current CA again. This is needed if a
+    /// disaster recovery has removed a rotation from the cluster state before this member switched certificates.
     async fn abandon(&self, state: &ClusterState, mut identity: NodeIdentity) -> anyhow::Result<()> {
         if identity.next_key_and_certificate.take().is_some() {
             identity.ca_certificate.clone_from(&state.secrets.ca_certificate);

@@ -1,4 +1,5 @@
-//! Isolates a cluster that was recovered by force from the members that still have its earlier history.
+//! After a forced recovery, isolates the cluster from the members that still have its earlier history (the old group).
+//! A forced recovery makes one member the sole voter after the majority was lost.
 //!
 //! ```text
 //!   entries   1 ... 480 481 ... 530                  lost members, and those with a longer log
@@ -9,8 +10,8 @@
 //! logs, however long those logs are.
 //!
 //! Terms alone would not protect the recovered state. Members of the old group learn the new term from the first
-//! heartbeat, and could elect one of themselves in a higher term. Their messages are recognised by the size of the gap,
-//! and never reach the consensus engine.
+//! heartbeat, and could elect one of themselves in a higher term. Their messages are recognised by the gap between
+//! their log and the recovered term or index, and never reach the consensus engine.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -23,9 +24,9 @@ use crate::types::{AppendRequest, LogId, VoteRequest};
 /// no voter this many terms ahead of its log.
 const RECOVERY_GAP: u64 = 1_000_000;
 
-/// Returns the term or index at which a recovered member resumes: at least the current time in microseconds. No group
-/// advances once per microsecond, so this also exceeds the values of earlier recoveries, which an old backup does not
-/// record.
+/// Returns the term or index at which a recovered member resumes: at least the current time in microseconds. A state
+/// that is recovered from an old backup does not record the leaps of recoveries that came after the backup. The current
+/// time exceeds those terms and indexes too, because no Raft group advances once per microsecond.
 pub(crate) fn leap_past_old_group(previous_value: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // `Version::RECOVERY_GAP` is the size of the leap. It is ten times the `RECOVERY_GAP` by which this module detects
@@ -74,20 +75,26 @@ mod tests {
     fn the_old_group_cannot_lead_with_a_new_term() {
         let term = leap_past_old_group(3);
         let index = leap_past_old_group(480);
-        let leads = |prev_log_id, leader_commit, applied| {
+        let is_accepted_as_leader = |prev_log_id, leader_commit, applied| {
             let vote = Vote::new_committed(term + 1, 2);
             let request = AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
             !is_former_leader(&request, Version(applied))
         };
-        assert!(!leads(id(3, 530), id(3, 530), index) && !leads(None, id(3, 530), index));
-        assert!(leads(None, None, index), "the first heartbeat of any leader");
-        assert!(leads(id(term, index), None, index + 5000) && leads(id(term, index), None, 530));
+        assert!(
+            !is_accepted_as_leader(id(3, 530), id(3, 530), index) && !is_accepted_as_leader(None, id(3, 530), index)
+        );
+        assert!(is_accepted_as_leader(None, None, index), "the first heartbeat of any leader");
+        assert!(
+            is_accepted_as_leader(id(term, index), None, index + 5000)
+                && is_accepted_as_leader(id(term, index), None, 530)
+        );
 
-        let stands =
+        let may_be_elected =
             |term, last, applied| !is_former_candidate(&VoteRequest::new(Vote::new(term, 2), last), Version(applied));
-        assert!(stands(4, id(3, 530), 480) && stands(term + 1, id(term, index), index));
-        assert!(!stands(4, id(3, 530), index));
-        assert!(!stands(term + 1, id(3, 530), 480), "not among its own either");
+        assert!(may_be_elected(4, id(3, 530), 480) && may_be_elected(term + 1, id(term, index), index));
+        assert!(!may_be_elected(4, id(3, 530), index));
+        // Other members of the old group also refuse a candidate that has learned the new term.
+        assert!(!may_be_elected(term + 1, id(3, 530), 480), "not among its own either");
     }
 
     #[test]

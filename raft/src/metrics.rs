@@ -1,8 +1,8 @@
-//! Prometheus metrics of the group.
+//! Prometheus metrics of the Raft group.
 
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 
-/// The metrics of the Raft group. Their names are a public interface, which a golden test guards.
+/// The metrics of the Raft group. Their names are a public interface, which the test below keeps from changing.
 #[derive(Debug, Clone)]
 pub(crate) struct Metrics {
     pub(crate) term: IntGauge,
@@ -34,6 +34,7 @@ impl Metrics {
             Ok(counter)
         };
         let register_histogram = |name: &str, help: &str| -> prometheus::Result<Histogram> {
+            // 16 buckets that double from 0.1 ms to about 3 s.
             let buckets = prometheus::exponential_buckets(0.000_1, 2.0, 16)?;
             let histogram = Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets))?;
             registry.register(Box::new(histogram.clone()))?;

@@ -7,7 +7,7 @@ use basalt_model::{Epoch, Fingerprint, InstanceId, VolumeId};
 use crate::image::{ImageFiles, ImageStore};
 use crate::{Attached, Content, Error, NewVolume, Origin, Root, Store};
 
-/// A file in the root of [`image`]: its path and its content.
+/// A file in the root file system of [`image`]: its path and its content.
 pub const SAMPLE_FILE: (&str, &[u8]) = ("etc/greeting", b"hello from the image\n");
 
 /// Makes a small unified image and imports it into a store in `dir`.
@@ -19,12 +19,13 @@ pub(crate) async fn import(dir: &Path, archive: &[u8]) -> Result<(Fingerprint, I
     let store = ImageStore::new(dir);
     let mut import = store.begin_import().await?;
     import.write(archive).await?;
-    let info = import.finish(None).await?;
+    let expected_fingerprint = None;
+    let info = import.finish(expected_fingerprint).await?;
     let files = store.get(&info.fingerprint).await?.ok_or_else(|| Error::not_found("the image just imported"))?;
     Ok((info.fingerprint, files))
 }
 
-/// A unified image as a plain tarball.
+/// Returns a unified image (metadata and root file system in one archive) as an uncompressed tarball.
 pub fn archive() -> Vec<u8> {
     archive_with(b"")
 }
@@ -50,12 +51,12 @@ pub(crate) fn archive_with(extra_content: &[u8]) -> Vec<u8> {
     tar.into_inner().expect("writing to memory cannot fail")
 }
 
-/// A new root volume for a container.
+/// Describes a new root volume for a container, without creating it.
 pub fn new_container_volume(id: VolumeId, epoch: Epoch, size: Option<u64>) -> NewVolume {
     NewVolume::root(InstanceId(id.0), epoch, Content::Files, size)
 }
 
-/// Creates a root volume for a container.
+/// Creates a root volume for a container, with `origin` as its initial content. Returns its root directory.
 pub async fn make_container_volume(
     store: &Store,
     id: VolumeId,
@@ -66,12 +67,12 @@ pub async fn make_container_volume(
     store.volumes.ensure(&new_container_volume(id, epoch, size), origin).await.map(expect_directory)
 }
 
-/// The root of a container, if its volume exists.
+/// Returns the root directory of a container, if its volume exists.
 pub async fn open_root(store: &Store, id: VolumeId) -> Result<Option<Root>, Error> {
     Ok(store.volumes.open(id).await?.map(expect_directory))
 }
 
-/// Returns the root directory of an attached container volume. Panics for any other kind of volume.
+/// Returns the root directory of a container's volume that is ready for use. Panics for any other kind of volume.
 pub(crate) fn expect_directory(attached: Attached) -> Root {
     attached.root().expect("the volume of a container is a directory")
 }

@@ -6,8 +6,11 @@ use crate::text::escape_controls;
 
 /// Width below which a column is not wrapped.
 const MIN_WRAP_WIDTH: usize = 16;
-/// A line with at least this many words counts as a sentence, which is unreadable in the compact layout.
+/// A line of a cell with at least this many words counts as a sentence. Sentences are hard to read in the compact
+/// layout, which separates columns only by spaces.
 const SENTENCE_WORDS: usize = 4;
+/// Spaces between columns in the layouts without borders.
+const COLUMN_GAP: usize = 2;
 
 /// A selectable column: its letter, its heading, and the function that formats its cell.
 pub(crate) type Column<T> = (char, &'static str, fn(&T) -> String);
@@ -39,7 +42,7 @@ impl Table {
         Self { headings: headings.into_iter().map(Into::into).collect(), rows: Vec::new(), omits_headings: false }
     }
 
-    /// A row for each object.
+    /// Builds a table with one row for each object.
     pub(crate) fn from_objects<T>(columns: &[&Column<T>], objects: &[T]) -> Self {
         let mut table = Self::new(columns.iter().map(|(_, heading, _)| *heading));
         for object in objects {
@@ -81,7 +84,8 @@ impl Table {
     }
 
     /// Renders the table for a terminal of this width. Cells are wrapped only between words, so that addresses and IDs
-    /// can still be copied. If it still does not fit, each row gets one line, or a paragraph if there are sentences.
+    /// can still be copied. If the wrapped table is still too wide, it is rendered in the compact layout or, if its
+    /// cells contain sentences, as one paragraph for each row.
     pub(crate) fn render_to_fit(&self, terminal_width: usize) -> String {
         let mut widths = self.column_widths();
         let longest_word = |index: usize| {
@@ -89,6 +93,7 @@ impl Table {
             cells.flat_map(|cell| cell.split_whitespace()).map(text_width).max().unwrap_or(0)
         };
         let min_width: Vec<usize> = (0..widths.len()).map(|index| longest_word(index).max(MIN_WRAP_WIDTH)).collect();
+        // Each column takes three more characters: a border, and a space on either side of the text.
         while widths.iter().map(|width| width + 3).sum::<usize>() >= terminal_width {
             let wrappable_columns =
                 widths.iter_mut().zip(&min_width).filter(|(width, min_width)| **width > **min_width);
@@ -116,7 +121,7 @@ impl Table {
 
     /// A paragraph for each row, with the heading before each cell that is not empty.
     fn render_paragraphs(&self, terminal_width: usize) -> String {
-        let indent = self.headings.iter().map(|heading| text_width(heading)).max().unwrap_or(0) + 2;
+        let indent = self.headings.iter().map(|heading| text_width(heading)).max().unwrap_or(0) + COLUMN_GAP;
         let format_paragraph = |row: &Vec<String>| {
             let cells = self.headings.iter().zip(row).filter(|(_, cell)| !cell.is_empty());
             let lines = cells.map(|(heading, cell)| {
@@ -128,7 +133,7 @@ impl Table {
         self.rows.iter().map(format_paragraph).collect::<Vec<_>>().join("\n")
     }
 
-    /// Columns separated by spaces, without lines.
+    /// Renders the compact layout: one line for each row, with columns separated by spaces instead of borders.
     pub(crate) fn render_compact(&self) -> String {
         let widths = self.column_widths();
         let mut text = if self.omits_headings { String::new() } else { compact_row(&self.headings, &widths) };
@@ -200,7 +205,7 @@ fn compact_row(row: &[String], widths: &[usize]) -> String {
     let mut text = String::new();
     for (cell, width) in row.iter().zip(widths) {
         let line = cell.lines().collect::<Vec<_>>().join(" ");
-        let padding = width.saturating_sub(text_width(&line)) + 2;
+        let padding = width.saturating_sub(text_width(&line)) + COLUMN_GAP;
         text.push_str(&format!("{line}{}", " ".repeat(padding)));
     }
     text.truncate(text.trim_end().len());

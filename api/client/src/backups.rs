@@ -18,11 +18,15 @@ use crate::path::Path;
 use crate::transport::{Payload, StreamedResponse};
 use crate::upload::{BodyBuilder, Progress, TRANSFER_TIMEOUT, name_header};
 
-/// One of the files of an export with volumes.
+/// The total length that is reported as the progress of a download whose size is not known in advance.
+const UNKNOWN_LENGTH: u64 = 0;
+
+/// One backup file of an instance that was exported together with its storage volumes: the file of the instance, or of
+/// one volume.
 #[derive(Debug, Clone)]
 pub struct ExportedFile {
     pub path: PathBuf,
-    /// Length of the leading part of the file, which contains the index.
+    /// Length of the leading part of the file, which contains the index (the description of the backup).
     pub head_length: u64,
     /// Length of the remainder of the file.
     pub rest_length: u64,
@@ -54,7 +58,7 @@ impl Client {
         let proposed_name = response.headers.get(CONTENT_DISPOSITION).and_then(|value| value.to_str().ok());
         let proposed_name =
             proposed_name.and_then(|value| multipart::header_parameter(value, "filename")).unwrap_or_default();
-        let (chunks, connection) = body_chunks(response, 0, action, progress);
+        let (chunks, connection) = body_chunks(response, UNKNOWN_LENGTH, action, progress);
         let file = save_to_file(chunks, choose_file(&safe_file_name(&proposed_name, name))).await?;
         self.transport.return_to_pool(connection);
         Ok(file)
@@ -72,7 +76,7 @@ impl Client {
         progress: Progress,
     ) -> Result<()> {
         let (response, action) = self.start_download(source_path, name).await?;
-        let (mut chunks, connection) = body_chunks(response, 0, action, progress);
+        let (mut chunks, connection) = body_chunks(response, UNKNOWN_LENGTH, action, progress);
         let io_error = |source| Error::Io { action: "write the backup".into(), source };
         while let Some(bytes) = chunks.next().await {
             writer.write_all(&bytes?).await.map_err(io_error)?;
@@ -82,9 +86,10 @@ impl Client {
         Ok(())
     }
 
+    /// Requests the file of a backup. Returns the response, and a description of the request for error messages.
     async fn start_download(&self, source_path: Path, name: &str) -> Result<(StreamedResponse, String)> {
         let path = source_path.segment("backups").segment(name).segment("export");
-        // The server may have to wait for the volume.
+        // The timeout is long, because the server may have to wait until the volume is available before it responds.
         let call = self.new_call(Method::GET, path).with_timeout(TRANSFER_TIMEOUT);
         let action = call.description();
         Ok((self.transport.send_streamed(call).await?, action))
@@ -108,8 +113,8 @@ impl Client {
         self.import(collection, file.into_payload(progress).await?, name, pool).await
     }
 
-    /// Imports an instance together with its volumes, which must be in the order of the instance's index. Fails if the
-    /// server does not support this.
+    /// Imports an instance together with its volumes, which must be in the order in which the index of the
+    /// instance's file lists them. Fails if the server does not support this.
     pub async fn upload_with_volumes(
         &self,
         collection: Path,

@@ -37,7 +37,8 @@ impl Client {
         }
     }
 
-    /// Creates an empty volume, on the client's target if it has one. Copies are started with `start_operation`.
+    /// Creates an empty volume, on the member that `with_target` has selected, if any. To copy a volume, use
+    /// `start_operation` instead.
     pub async fn create_volume(&self, pool: &str, request: &Post) -> Result<()> {
         self.submit_and_wait(Method::POST, Path::volumes(pool), Some(request)).await
     }
@@ -49,7 +50,7 @@ impl Client {
         self.send(call.with_timeout(TRANSFER_TIMEOUT)).await.map(drop)
     }
 
-    /// Makes a volume of an ISO image. The operation ends when virtual machines can use it.
+    /// Uploads an ISO image as a new volume. The operation ends when virtual machines can use the volume.
     ///
     /// # Errors
     /// When the file cannot be read or sent, or the name is taken.

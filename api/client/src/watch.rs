@@ -14,7 +14,8 @@ impl Client {
         self.subscribe(Path::of_collection("instance-watch"), all_projects).await
     }
 
-    /// Past usage of an object of `instances`, `cluster/members` or `storage-pools`. `range` is hour, day, month or year.
+    /// Returns the past resource usage of an instance, member or storage pool. `collection` is `instances`,
+    /// `cluster/members` or `storage-pools`, and `range` is `hour`, `day`, `month` or `year`.
     pub async fn history(&self, collection: &str, name: &str, range: &str) -> Result<History> {
         self.get(Path::of_collection(collection).segment(name).segment("history").with_query("range", range)).await
     }

@@ -1,10 +1,12 @@
-//! Ports between the API and the rest of a member: traits, the values that they pass, and the text forms of these values.
+//! Ports between the API and the rest of a member: traits, the values that they pass, and the text forms of these
+//! values.
 //!
 //! ```text
 //!   basalt_api, basalt_service --call--> ports <--implement-- basaltd and its crates, or fakes in tests
 //! ```
 //!
-//! **Invariants.** This crate has no logic of either side, so that the compiler can build both sides in parallel.
+//! **Invariants.** This crate contains no logic of the API or of the crates that implement the ports, so that the
+//! compiler can build those crates and the API in parallel.
 //!
 //! **Failure.** Ports return a [`PortError`], whose text is shown to users.
 
@@ -21,6 +23,7 @@ pub mod migration;
 // The `metadata.yaml` and the templates of an instance.
 pub mod parts;
 pub mod peers;
+// The counters of CPU, disk and network use, and the rates per second that are computed from them.
 pub mod rates;
 pub mod remote;
 pub mod secret;
@@ -94,11 +97,12 @@ pub struct LiveInterface {
 /// I/O between a guest and a block device of its host since the guest was started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LiveDisk {
-    /// Bytes transferred, and requests completed.
     pub read_bytes: u64,
+    /// Number of completed read requests.
     #[serde(rename = "reads")]
     pub read_count: u64,
     pub written_bytes: u64,
+    /// Number of completed write requests.
     #[serde(rename = "writes")]
     pub write_count: u64,
 }
@@ -172,7 +176,7 @@ pub struct LiveState {
     pub memory_total: u64,
     #[serde(rename = "swap")]
     pub swap_used_bytes: u64,
-    /// Bytes of memory by use, under the kernel's names.
+    /// Bytes of memory in each category of use. The keys are the kernel's names of the categories.
     #[serde(rename = "memory_parts")]
     pub memory_bytes_by_use: BTreeMap<String, u64>,
     /// Free and available memory in bytes, if the guest reports them.
@@ -204,7 +208,7 @@ pub struct LiveState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostPart {
     Networks,
-    /// The tunnels between members, which follow every join and removal.
+    /// The tunnels between members, which are updated whenever a member joins or is removed.
     Tunnels,
     /// Network zones (DNS), on members that serve them.
     Zones,
@@ -215,7 +219,7 @@ pub enum HostPart {
 }
 
 impl HostPart {
-    /// Returns the name in requests between members.
+    /// Returns the name by which requests between members refer to this part.
     pub fn as_str(self) -> &'static str {
         match self {
             HostPart::Networks => "networks",
@@ -247,7 +251,7 @@ pub trait Telemetry: Send + Sync {
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
     /// Returns the bytes that guests have sent this month in the whole cluster, as far as members report them.
     async fn traffic(&self) -> Traffic;
-    /// Returns free and total bytes of this member's share of each pool.
+    /// Returns the free and the total bytes of each storage pool on this member, by the pool's name.
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)>;
     /// Returns the device number of each pool that is a directory. Pools with the same device number share their space.
     fn pool_device_numbers(&self) -> BTreeMap<String, u64> {
@@ -255,14 +259,14 @@ pub trait Telemetry: Send + Sync {
     }
     /// Returns the load of a member, if known. Every member knows its own load; the leader knows all.
     fn load(&self, node: NodeId) -> Option<basalt_model::port::Load>;
-    /// Returns the counters of this member's host.
+    /// Returns the cumulative counters of resource use of this member's host.
     fn host_counters(&self) -> rates::Counters {
         rates::Counters::default()
     }
     /// Returns the DHCP leases that this member has given out for a network: MAC, address, host name.
     async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)>;
-    /// Has this member's dnsmasq check the `raw.dnsmasq` of a network that is not saved yet. If dnsmasq rejects the
-    /// lines, the error is [`PortError::Invalid`] with its reason.
+    /// Validates the `raw.dnsmasq` of a network that is not saved yet, by running this member's dnsmasq. If dnsmasq
+    /// rejects the lines, the error is [`PortError::Invalid`] with its reason.
     async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError>;
     /// Returns the packets on this member that matched logged rules of an access control list, oldest first.
     async fn acl_log(&self, acl_number: u32) -> Result<Vec<LogEntry>, PortError>;
@@ -273,7 +277,7 @@ pub trait Telemetry: Send + Sync {
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError>;
 }
 
-/// Bytes that guests have sent, by project. A project is identified by its creation time.
+/// Bytes that guests have sent, by project. The key is the project's creation time, which survives a rename.
 pub type Traffic = BTreeMap<Timestamp, u64>;
 
 /// Facts about this host for `GET /1.0` and `/1.0/resources`.
@@ -319,11 +323,12 @@ pub struct JoinTicket {
 /// Changes to cluster membership.
 #[async_trait]
 pub trait Membership: Send + Sync {
-    /// Creates a cluster with this node as its only member.
+    /// Creates a cluster with this host as its only member.
     async fn bootstrap(&self, settings: Bootstrap) -> Result<(), PortError>;
     /// Joins the cluster that issued `ticket`.
     async fn join(&self, ticket: JoinTicket, settings: Bootstrap) -> Result<(), PortError>;
-    /// Removes a member from the cluster, including its Raft membership. With `force`, its instances are forgotten.
+    /// Removes a member from the cluster, including its Raft membership. With `force`, its instances are removed from
+    /// the cluster state.
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError>;
     /// Generates a CA that can replace the cluster's CA.
     fn new_authority(&self) -> Result<Authority, PortError>;

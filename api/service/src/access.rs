@@ -10,8 +10,9 @@ use crate::error::Error;
 use crate::identity;
 use crate::outcome::{self, ObjectResult};
 
-/// Returns an entry with the highest role that an identity has in the project. Administrators of the server are hidden
-/// from callers without full access.
+/// Returns an entry with the highest role that an identity has in the project. The server's staff (identities that may
+/// view the whole server or manage tenants) are shown only to themselves and to callers with access to the whole
+/// server.
 fn access_entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
     let rights = call.view.access.rights(&id, &*call.view, clock::now())?;
     // `Need::Tenancy` is the right to manage restricted projects, and their groups and identities.
@@ -19,6 +20,7 @@ fn access_entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<En
     if is_server_staff && !call.caller.has_full_access() && call.caller.id().as_ref() != Some(&id) {
         return None;
     }
+    // The roles, highest first. `Role::ON_PROJECT` lists those that can be granted on a single project.
     let mut roles = [Role::Admin, Role::ProjectManager].into_iter().chain(Role::ON_PROJECT);
     let role = roles.find(|role| role.needs().iter().all(|need| rights.has_in_project(need, project)))?;
     Some(Entry { identifier: id.id, role: role.as_str().into(), provider: id.method.as_str().into() })

@@ -1,4 +1,5 @@
-//! One-time tokens as users see them: `<token id>:<secret>` inside base64 of JSON. The state stores only a hash.
+//! Encodes and decodes one-time tokens, such as join tokens. A token is a JSON object in base64, one of whose fields is
+//! `<token id>:<secret>`. The cluster state stores only a hash of the secret.
 
 use basalt_model::{ClusterState, Fingerprint, TokenId};
 use basalt_port::secret::sha256;
@@ -10,7 +11,7 @@ use serde::de::DeserializeOwned;
 /// Maximum number of addresses in a token: more would not fit on one line of a terminal.
 const MAX_ADDRESSES: usize = 5;
 
-/// Returns the hash of a token's secret that the state stores: SHA-256 of its hexadecimal text.
+/// Returns the hash that the cluster state stores for a token's secret: the SHA-256 of the secret's hexadecimal text.
 pub fn hash_secret(secret: &str) -> Fingerprint {
     sha256(secret.as_bytes())
 }
@@ -31,13 +32,13 @@ pub fn encode(token: &impl Serialize) -> String {
     STANDARD.encode(serde_json::to_vec(token).expect("a token of plain strings always serialises to JSON"))
 }
 
-/// Decodes the output of [`encode`]. Tolerates blanks and missing padding.
+/// Decodes the output of [`encode`]. Tolerates whitespace and missing padding.
 pub fn decode<T: DeserializeOwned>(text: &str) -> Option<T> {
     let bytes = decode_base64(text)?;
     serde_json::from_slice(&bytes).ok()
 }
 
-/// Decodes base64. Tolerates blanks and missing padding.
+/// Decodes base64. Tolerates whitespace and missing padding.
 pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let compact_text: String = text.chars().filter(|c| !c.is_ascii_whitespace()).collect();
     STANDARD_NO_PAD.decode(compact_text.trim_end_matches('=')).ok()

@@ -11,12 +11,13 @@ use basalt_service::protection::{ProtectionAssessor, StandbyCopyAges, backup};
 use basalt_types::protection::Level;
 use parking_lot::Mutex;
 
-/// The standby copies that the members reported after the previous scrape. A scrape never waits for other members.
+/// The ages of the standby copies, as the members reported them after the previous Prometheus scrape. They are cached
+/// so that a scrape never waits for other members.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StandbyCopyCache(Arc<Mutex<Option<Arc<StandbyCopyAges>>>>);
 
 impl StandbyCopyCache {
-    /// Returns the last report, and asks for the next one.
+    /// Returns the cached ages, and starts a task that fetches current ones for the next scrape.
     fn get_and_refresh(&self, call: &Call) -> Option<Arc<StandbyCopyAges>> {
         let cache = self.clone();
         let telemetry = call.ports.telemetry.clone();
@@ -44,7 +45,8 @@ pub(crate) fn render_instance_verdicts(call: &Call, cache: &StandbyCopyCache, in
     render_verdict_family("basalt_instance_protection", "Verdict on the failover, standby copies or backups", &samples)
 }
 
-/// Renders whether each instance runs. A stopped one has no other samples, and would look deleted.
+/// Renders whether each instance runs. A stopped instance has no usage metrics, and would look deleted without this
+/// gauge.
 pub(crate) fn render_running(instances: &[&Instance]) -> String {
     const NAME: &str = "basalt_instance_running";
     if instances.is_empty() {

@@ -20,7 +20,7 @@ pub(super) struct Original {
     pub(super) content: Content,
     /// Changes when the volume's disk is replaced.
     pub(super) disk_generation: DiskGeneration,
-    /// Grows with each restore under this owner.
+    /// A number that increases with each restore of the volume while it has this owner.
     restore_count: u64,
 }
 
@@ -42,6 +42,7 @@ impl Original {
         Some(originals)
     }
 
+    /// Describes the root volume of an instance.
     fn root(view: &ClusterState, instance: &Instance, owner: (NodeId, Epoch)) -> Option<Self> {
         let pool = view.root_pool(&instance.project, &instance.spec)?;
         Some(Original {
@@ -56,6 +57,7 @@ impl Original {
         })
     }
 
+    /// Describes a storage volume. Returns `None` while the volume is busy, or is moving with its instance.
     fn custom(view: &ClusterState, volume: &CustomVolume) -> Option<Self> {
         let kind = view.pools.get(&volume.pool)?.kind;
         view.volume_change_blocker(volume).is_none().then(|| Original {
@@ -72,9 +74,12 @@ impl Original {
 
     /// Returns the epoch for the standby copy, which identifies the history that the volume's snapshots belong to. A
     /// new history begins with each change of owner, rebuild and restore, and an incremental stream cannot continue
-    /// from a snapshot of another history. The low 8 bits are left zero: [`super::fetch`] counts full resends in them.
+    /// from a snapshot of another history. The upper 32 bits hold the volume's own epoch, and the next 24 bits hold
+    /// `restore_count`. The low 8 bits are left zero: in them, [`super::fetch`] counts how often it has fetched the
+    /// whole volume again because an incremental stream could not be applied.
     pub(super) fn history_epoch(&self) -> Epoch {
-        Epoch((self.owner_and_epoch.1.0 << 32) + (self.restore_count << 8))
+        let (_, volume_epoch) = self.owner_and_epoch;
+        Epoch((volume_epoch.0 << 32) + (self.restore_count << 8))
     }
 }
 

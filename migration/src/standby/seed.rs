@@ -1,4 +1,5 @@
-//! Seeds a move from the standby copy that the target keeps of the instance.
+//! When an instance moves to a member that has a standby copy of it, creates (seeds) the instance's volumes there from
+//! that copy. This serves both migrations and failovers.
 
 use basalt_model::instance::{Instance, LiveStage};
 use basalt_model::{ClusterState, PoolName, SnapshotId, VolumeId};
@@ -24,6 +25,7 @@ pub(crate) async fn seed_from_copy(
 ) -> Result<bool, StepError> {
     // A running update of the standby copy ends when the move begins, and releases this lock.
     let _lock = ctx.pools.volume_lock(VolumeId::standby(new_volume.id, ctx.local_member)).read().await;
+    // `LiveStage::Lost` marks a failover: the guest was lost together with its former owner.
     let is_owner_lost =
         instance.placement.current_move().and_then(|current_move| current_move.stage()) == Some(LiveStage::Lost);
     if is_owner_lost && ctx.pools.standby_copies.is_of_replaced_disk(instance) {
@@ -34,11 +36,13 @@ pub(crate) async fn seed_from_copy(
     let copies = &ctx.pools.standby_copies;
     let mut round_snapshot = None;
     if is_owner_lost && !group.volumes.is_empty() {
-        // The last complete update of all standby copies of the group.
+        // A round is one update of all standby copies of the group. This is the last complete round.
         let round = copies.valid_round(&group);
         let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
+        // The copies must be from the same moment, unless all storage volumes are ISO images, which never change.
         if group.needs_atomic_copy() {
-            // `consistent_snapshot` is the snapshot of this copy that is consistent with the copies of the other volumes.
+            // `consistent_snapshot` is the snapshot of this copy that is consistent with the copies of the other
+            // volumes.
             round_snapshot = round.get(&new_volume.id).and_then(|copied_volume| copied_volume.consistent_snapshot);
         }
     } else if let Some(volume) = view.volumes.get(&new_volume.id)
@@ -61,8 +65,8 @@ pub(crate) async fn seed_from_copy(
     Ok(false)
 }
 
-/// Creates the volume from the standby copy's snapshot `round_snapshot`, or else from its newest state. Returns whether
-/// the standby copy has that state.
+/// Creates the volume from the standby copy's snapshot `round_snapshot`, or else from its newest content. Returns
+/// `false` if the standby copy is missing or incomplete, or lacks that snapshot.
 async fn copy_state(
     ctx: &Context,
     view: &ClusterState,
@@ -84,7 +88,8 @@ async fn copy_state(
         existing_snapshots.truncate(index + 1);
     }
     let has_instant_clones = view.pools.get(pool).is_some_and(|pool| pool.kind.has_instant_clones());
-    // On ZFS, the current content may belong to a state that was only partly received.
+    // In pools with instant clones, copy the newest snapshot instead of the current content (`Point::Now`). ZFS is such
+    // a pool, and there the current content may belong to an update that was only partly received.
     let point = match existing_snapshots.last() {
         Some(newest_snapshot) if has_instant_clones || round_snapshot.is_some() => Point::Snapshot(*newest_snapshot),
         Some(_) | None => Point::Now,
@@ -93,6 +98,7 @@ async fn copy_state(
     snapshots.retain(|(snapshot, _)| existing_snapshots.contains(snapshot));
     let selection = Selection { content_point: point, snapshots };
     if is_owner_lost {
+        // The original is lost, so this variant raises the volume's size limit if the files exceed it.
         store.copy_for_recovery(id, &selection, new_volume).await?;
     } else {
         store.streams.copy(id, &selection, new_volume, &Progress::new()).await?;

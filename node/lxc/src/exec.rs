@@ -30,11 +30,13 @@ use crate::sealed::{SealedCopy, lacks_host_root};
 use crate::seccomp;
 use detach::detach_after_exit;
 
-/// Time limit from the start of LXC's program to the process inside the guest.
+/// Time that LXC's program (`lxc-attach` or `lxc-console`) may take to start the process inside the guest.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Size in bytes at which the log is emptied. Errors of failed commands go there, too.
+/// Size in bytes above which `attach.log`, the log of `lxc-attach`, is emptied. It grows with each failed command.
 const MAX_ATTACH_LOG_BYTES: u64 = 256 * 1024;
+/// Columns and rows of the terminal for the console.
+const CONSOLE_SIZE: (u16, u16) = (80, 24);
 /// Default working directory of root.
 const ROOT_HOME: &str = "/root";
 /// Changes the working directory, which LXC cannot do, and then executes the command.
@@ -54,22 +56,25 @@ impl GuestAccess for LxcDriver {
             open_terminal_or_pipes(request.terminal).map_err(step_error(id, "create a terminal or pipes"))?;
         let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
         process._program = sealed_copy;
-        process.wait_until_started(true).await.map_err(step_error(id, "enter"))?;
+        let needs_guest_process = true;
+        process.wait_until_started(needs_guest_process).await.map_err(step_error(id, "enter"))?;
         process.spawn_detacher().map_err(step_error(id, "watch"))?;
         Ok((io, Box::new(process)))
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
         self.require_running(id).await?;
-        let (io, stdio) = open_terminal_or_pipes(Some((80, 24))).map_err(step_error(id, "make a terminal"))?;
+        let (io, stdio) = open_terminal_or_pipes(Some(CONSOLE_SIZE)).map_err(step_error(id, "make a terminal"))?;
         let invocation = Invocation::new("setsid")
             .args(["--ctty", "--wait"])
             .arg(self.programs.lxc_console.to_string_lossy())
             .args(self.container_args(id))
-            // Attaches to the console itself, without an escape key: closing the host's end detaches.
+            // `-t 0` selects the console instead of a tty, and `-e -1` disables the escape key. To detach, the caller
+            // closes the host's end of the terminal.
             .args(["-t", "0", "-e", "-1", "-q"]);
         let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
-        process.wait_until_started(false).await.map_err(step_error(id, "attach to the console"))?;
+        let needs_guest_process = false;
+        process.wait_until_started(needs_guest_process).await.map_err(step_error(id, "attach to the console"))?;
         Ok((io, Box::new(process)))
     }
 
@@ -82,9 +87,10 @@ impl GuestAccess for LxcDriver {
         if directory.read_stamp().map_err(step_error(id, "read the record"))?.is_none() {
             return Err(Error::NotFound { id });
         }
-        // The older half first: output printed meanwhile may survive, but cleared output must not come back.
+        // Clear `console.log.1`, the older part of the rotated log, first. Output that is printed meanwhile may
+        // survive, but cleared output must not come back.
         for name in ["console.log.1", "console.log"] {
-            // Emptied, not removed: LXC keeps it open and appends.
+            // Truncate the file instead of removing it, because LXC keeps it open and appends to it.
             match block_in_place(|| std::fs::OpenOptions::new().write(true).truncate(true).open(directory.file(name))) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -120,8 +126,8 @@ impl LxcDriver {
         Ok(logs)
     }
 
-    /// Returns the sealed (immutable) in-memory copy of `lxc-attach`, which a guest cannot overwrite. `None` if a user
-    /// of this guest is the host's root, or if there is no such copy.
+    /// Returns the sealed (immutable) in-memory copy of `lxc-attach`, which a guest cannot overwrite. `None` if the
+    /// guest's id map includes the host's root user, as in a privileged container, or if there is no such copy.
     async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<SealedCopy>> {
         fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
         self.sealed_attach_cache.get_or_create(&self.programs.lxc_attach, &*self.runner).await
@@ -136,13 +142,15 @@ impl LxcDriver {
             if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG_BYTES) {
                 std::fs::File::create(&log).map_err(step_error(id, "empty the log"))?;
             }
+            // This runs `program`, through `setarch` if the guest's seccomp profile requires that.
             let attach_invocation = seccomp::lxc_command(&self.directory(id), program);
             let mut invocation = match request.terminal {
-                // LXC copies only to and from its controlling terminal.
+                // LXC copies only to and from its controlling terminal. `setsid --ctty` makes the host terminal the
+                // controlling one.
                 Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(attach_invocation.argv()),
                 None => attach_invocation,
             };
-            // LXC keeps the working directory if the guest has one of the same name.
+            // The process starts in the working directory of `lxc-attach`, if the guest has a directory of that name.
             invocation = invocation.directory(match request.cwd {
                 None if request.uid == 0 && Path::new(ROOT_HOME).is_dir() => ROOT_HOME,
                 None | Some(_) => "/",
@@ -221,7 +229,8 @@ struct LxcProcess {
     /// The agent's child process; `None` if it ended at once.
     child: Option<Process>,
     child_pid: u32,
-    /// LXC's program: `child` or, with a terminal, where `child` is `setsid`, its child.
+    /// The process of `lxc-attach` or `lxc-console`. With pipes, this is `child` itself. With a terminal, `child` is
+    /// `setsid`, and this is the child of `setsid`.
     lxc_program: Option<(Process, PidFd)>,
     guest_process: Option<(Process, PidFd)>,
     terminal: Option<OwnedFd>,
@@ -235,14 +244,15 @@ struct LxcProcess {
 }
 
 impl LxcProcess {
-    /// Waits until LXC's program runs and, if needed, until its child has become the command; or until the program
-    /// has ended.
+    /// Waits until LXC's program runs and, with `needs_guest_process`, until its child in the guest has executed the
+    /// command. Also returns if LXC's program has ended.
     async fn wait_until_started(&mut self, needs_guest_process: bool) -> io::Result<()> {
         let Some(child) = self.child else { return Ok(()) };
         let deadline = Instant::now() + ENTER_TIMEOUT;
         let mut is_ready = false;
         loop {
-            // LXC needs longer than this to start. Woken early by the exit code.
+            // Sleep before the first check too, because LXC needs longer than one interval to start. The sleep ends
+            // early if LXC's program exits.
             let _ = tokio::time::timeout(POLL_INTERVAL, self.exit_code.wait_for(Option::is_some)).await;
             if self.exit_code.borrow().is_some() {
                 return Ok(());
@@ -257,14 +267,16 @@ impl LxcProcess {
                     let is_inside = |child: &Process| child.pid_namespace_depth() > lxc_program.pid_namespace_depth();
                     self.guest_process = with_pidfd(find_child(*lxc_program, is_inside))?;
                 }
-                // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
+                // A short-lived process can end between two polls. LXC's program then keeps running while background
+                // jobs hold the terminal, so a zombie child in the guest's pid namespace also proves the start.
                 let has_started = !needs_guest_process
                     || self.guest_process.is_some()
                     || self.terminal.is_some() && lxc_program.has_namespaced_zombie_child();
                 // Switch to raw mode as early as possible: earlier output gets extra carriage returns.
                 is_ready = is_ready || has_started && self.try_make_raw()?;
-                // Waits for the exec, because LXC exits with 1 if a signal ends the process during its setup. The wait
-                // is limited, because the guest may be frozen.
+                // Wait until the process has called `execve`. If the caller killed it with a signal before that, LXC
+                // would exit with 1 instead of reporting the signal. The wait is limited, because the guest may be
+                // frozen.
                 let awaits_exec = !has_timed_out
                     && self.guest_process.as_ref().is_some_and(|(guest_process, _)| guest_process.is_before_exec());
                 if is_ready && !awaits_exec {
@@ -319,7 +331,7 @@ impl GuestProcess for LxcProcess {
     fn signal(&self, signal: i32) -> Result<(), Error> {
         let named_signal = Signal::from_named_raw(signal);
         let signal = named_signal.ok_or_else(|| Error::Unsupported(format!("signal {signal} cannot be sent")))?;
-        // `None` if the process has ended.
+        // `guest_process` is `None` if the process has ended before it was found, so there is nothing to signal.
         self.guest_process
             .as_ref()
             .map_or(Ok(()), |(_, handle)| handle.signal(signal))
@@ -370,7 +382,8 @@ impl Drop for LxcProcess {
     }
 }
 
-/// Returns the host's ends, and the standard streams of the process.
+/// Opens a terminal of `terminal_size` (columns and rows), or pipes if that is `None`. Returns the host's ends, and the
+/// standard input, output and error for the process.
 fn open_terminal_or_pipes(terminal_size: Option<(u16, u16)>) -> io::Result<(GuestIo, [OwnedFd; 3])> {
     if let Some((columns, rows)) = terminal_size {
         let (master, slave) = basalt_driver::terminal::open(columns, rows)?;

@@ -13,7 +13,7 @@ const SCOPE_OFFSET: usize = NETLINK_HEADER_LENGTH + 3;
 /// Position of the first attribute, which is the address.
 const ATTRIBUTE_OFFSET: usize = NETLINK_HEADER_LENGTH + 8;
 
-/// A subscription to the addresses of the network namespace of this process.
+/// A subscription to changes of the IP addresses in the network namespace of this process.
 pub struct NewAddresses {
     socket: TokioSocket,
     /// The addresses seen so far. The kernel also reports each renewal of an address, which must be ignored.
@@ -27,10 +27,11 @@ impl std::fmt::Debug for NewAddresses {
 }
 
 impl NewAddresses {
-    /// Subscribes. Needs a tokio runtime.
+    /// Subscribes to the kernel's notifications about IPv4 and IPv6 addresses. Must be called in a tokio runtime.
     pub fn watch() -> io::Result<Self> {
         let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
         let groups = 1 << (libc::RTNLGRP_IPV4_IFADDR - 1) | 1 << (libc::RTNLGRP_IPV6_IFADDR - 1);
+        // With the port id 0, the kernel assigns one.
         socket.socket_ref().bind(&SocketAddr::new(0, groups))?;
         Ok(Self { socket, known_addresses: BTreeSet::new() })
     }
@@ -41,7 +42,7 @@ impl NewAddresses {
             match self.socket.recv_from_full().await {
                 Ok((message, _)) if record_address(&mut self.known_addresses, &message) => return Ok(()),
                 Ok(_) => {}
-                // The kernel has dropped messages.
+                // The kernel has dropped messages, which may have announced or removed addresses.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
                     self.known_addresses.clear();
                     return Ok(());
@@ -73,6 +74,7 @@ fn record_address(known_addresses: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bo
 mod tests {
     use super::*;
 
+    /// Builds a netlink message about 192.0.2.1/24: the header, an `ifaddrmsg` and the attribute `IFA_ADDRESS`.
     fn message(kind: u16, scope: u8) -> Vec<u8> {
         let head = [&[0; 4][..], &kind.to_ne_bytes(), &[0; NETLINK_HEADER_LENGTH - 6]].concat();
         [&head[..], &[2, 24, 0, scope, 0, 0, 0, 0], &8_u16.to_ne_bytes(), &[1, 0, 192, 0, 2, 1]].concat()

@@ -13,7 +13,8 @@ use crate::{Error, IfName, error::command_error, state::StateDirectory};
 /// The script that replaces a table. [`crate::Host::restore_tables`] loads every file of this name.
 pub(crate) const SCRIPT_FILE: &str = "firewall.nft";
 const LISTING_FILE: &str = "firewall.listed";
-/// A table that each of Basalt's transactions creates and deletes, to distinguish them from those of other programs.
+/// A table that each of Basalt's nftables transactions creates and deletes again. The task that watches for changes to
+/// the firewall can thus tell Basalt's transactions from those of other programs.
 pub(crate) const MARKER_TABLE: &str = "basaltd";
 
 /// One of Basalt's tables, and the state directory for its script and listing.
@@ -22,7 +23,7 @@ pub(crate) struct Table<'a> {
     pub(crate) family: &'static str,
     pub(crate) name: String,
     pub(crate) state_directory: &'a StateDirectory,
-    /// The interface that errors name.
+    /// The network interface that error messages about this table mention.
     pub(crate) interface_for_errors: &'a IfName,
 }
 
@@ -86,6 +87,7 @@ impl Table<'_> {
         format!("table {family} {name}\ndelete table {family} {name}\n")
     }
 
+    /// Runs a script with nft. `step` names the action in errors.
     async fn load(&self, runner: &dyn CommandRunner, script: &str, step: &'static str) -> Result<(), Error> {
         let marked_script = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
         let nft = Invocation::new("nft").args(["-f", "-"]).stdin(marked_script);
@@ -103,17 +105,18 @@ impl Table<'_> {
     }
 }
 
-/// A base chain, called by the kernel; `None` without rules.
+/// Formats a base chain, which the kernel calls; `None` without rules. `hook` has the chain's type, hook and priority,
+/// such as `nat hook postrouting priority srcnat`.
 pub(crate) fn base_chain(name: &str, hook: &str, rules: &[String]) -> Option<String> {
     (!rules.is_empty()).then(|| format_chain(name, &format!("\t\ttype {hook}; policy accept;\n"), rules))
 }
 
-/// An anonymous set or map. It must have an element.
+/// Formats an anonymous set or map. `elements` must not be empty.
 pub(crate) fn set<T: ToString>(elements: impl IntoIterator<Item = T>) -> String {
     format!("{{ {} }}", elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", "))
 }
 
-/// A regular chain, called by other chains.
+/// Formats a regular chain, which other chains call.
 pub(crate) fn chain(name: &str, rules: &[String]) -> String {
     format_chain(name, "", rules)
 }

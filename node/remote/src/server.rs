@@ -22,6 +22,8 @@ pub fn query(parameters: &[(&str, &str)]) -> String {
     if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
+/// Resolves an alias, a fingerprint or a prefix of a fingerprint on the server at `base_url`. The returned `Offer`
+/// describes the image, and has the URL from which to download it.
 pub(super) async fn look_up(
     fetcher: &Fetcher,
     access: &ServerAccess,
@@ -43,6 +45,7 @@ pub(super) async fn look_up(
             }
         }
     };
+    // The one-time secret gives access to an image that is not public.
     let query = query(&[("secret", &requested_image.secret), ("project", project)]);
     let image = match get_metadata::<Image>(
         fetcher,

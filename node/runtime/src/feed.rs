@@ -1,4 +1,4 @@
-//! Connects blocking readers and writers with async streams, by channels of a few chunks.
+//! Lets blocking code read an async stream, through a channel that buffers a few chunks.
 
 use std::convert::Infallible;
 use std::io::{self, Read};
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 const CHUNK_SIZE: usize = 256 << 10;
 const CHANNEL_CAPACITY: usize = 8;
-/// A sender that sends nothing for this long is considered lost.
+/// The transfer fails if the input stream yields no data for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A piece of the stream. An empty chunk marks the end.
@@ -74,7 +74,7 @@ pub async fn pump(
     std::future::pending().await
 }
 
-/// Returns an error without an OS error code, which shows that the sender is at fault, not this host.
+/// Returns an error without an OS error code, by which callers can tell that the sender is at fault, not this host.
 fn sender_error(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, message)
 }

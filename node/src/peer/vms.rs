@@ -1,6 +1,8 @@
 //! The requests that the target of a VM's live migration sends to the source: for the VM's description and the record
 //! of its virtual hardware, and for the migration's connections. A `Line` is the purpose of a connection, such as the
-//! memory or one disk.
+//! memory or one disk. The description has the facts about the running VM from which the target recreates it. The
+//! hardware record has the virtual hardware that the VM keeps across restarts. An `OutgoingId` identifies a migration
+//! by its instance and by the epoch that the instance gets on the target.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use http::{Request, StatusCode};
 use super::client::PeerClient;
 use super::{VM_DESCRIPTION, VM_HARDWARE, VM_LINE, path_of, transfers, upgrade};
 
-/// Name of the protocol that follows the upgrade.
+/// Name of the protocol to which an HTTP connection is upgraded, to become one of the migration's connections.
 const PROTOCOL: &str = "basalt-machine";
 /// Maximum size of a VM's description or of an error text, in bytes.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
@@ -76,6 +78,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
             vm::accept_connection(agent, migration_id, line, Box::new(connection));
         })
     }
+    // The constants are the URL patterns of the three requests.
     Router::new()
         .route(VM_DESCRIPTION, get(describe))
         .route(VM_HARDWARE, get(hardware))

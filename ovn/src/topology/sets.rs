@@ -1,5 +1,8 @@
-//! Address sets: creates the rows that matches refer to (`$basalt_set3_net7_ip4`). Each network has its own copy, so
-//! that a change of a network is one transaction, and unused sets have no rows.
+//! Builds the address sets in OVN's northbound database. The match expressions of ACLs refer to them by name, such as
+//! `$basalt_set3_net7_ip4`, which has the numeric ids of the set and the network. Each network has its own copy of the
+//! sets that it uses, so that a change of a network is one transaction, and unused sets have no rows.
+//!
+//! `Facts` is the input: all logical networks, with their access control lists and address sets.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +53,8 @@ fn row_name(set: &AddressSet, net: &Network, family: &str) -> String {
     format!("basalt_set{}_net{}_{family}", set.number, net.number)
 }
 
-/// Matches a packet's `src` or `dst` against the set: one match for each address family in the set.
+/// Returns the OVN expressions that match a packet's address against a set, one for each address family in the set.
+/// `side` is `src` or `dst`.
 pub(super) fn match_expressions(facts: &Facts, net: &Network, name: &SetName, side: &str) -> Vec<String> {
     let Some(set) = facts.address_sets.get(&net.name.in_same_project(name.clone())) else { return Vec::new() };
     let present_families =

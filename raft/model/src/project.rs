@@ -13,8 +13,8 @@ pub struct Project {
     pub name: ProjectName,
     pub description: String,
     pub config: BTreeMap<String, String>,
-    /// Also identifies the project in the traffic counters of members: it survives a rename, and a later project of the
-    /// same name has a different time.
+    /// The creation time also identifies the project in the members' counters of network traffic, because it survives a
+    /// rename, and a later project of the same name has a different one.
     pub created_at: Timestamp,
     pub generation: Generation,
     /// From feature level 10: set while the project is over its `limits.traffic`.
@@ -26,7 +26,7 @@ pub struct Project {
 /// The monthly traffic total with which a project has reached its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficExcess {
-    /// In UTC, such as 203001 for January 2030.
+    /// The year and month in UTC, as YYYYMM: 203001 is January 2030.
     pub month: u32,
     /// Bytes sent in that month.
     #[serde(rename = "sent")]

@@ -27,7 +27,7 @@ macro_rules! counter {
 }
 
 counter!(
-    /// Log index of the last applied change; watchers wait on it.
+    /// Version of the replicated state: the Raft log index of the last applied change.
     Version
 );
 counter!(
@@ -35,8 +35,8 @@ counter!(
     Generation
 );
 counter!(
-    /// Counter of an instance's ownership changes. It serves as a fencing token, and is recorded in datasets, runtime
-    /// directories and reports.
+    /// Counter of an instance's ownership changes. It serves as a fencing token: a request or report with an older
+    /// epoch is refused. It is recorded with volumes, in the runtime directories of guests, and in reports.
     Epoch
 );
 
@@ -50,7 +50,7 @@ pub enum Expect {
 }
 
 impl Version {
-    /// A forced recovery of the state skips at least this many versions.
+    /// A forced recovery of the state, as after the loss of the majority, skips at least this many versions.
     pub const RECOVERY_GAP: u64 = 10_000_000;
 
     /// Whether the state may have been recovered by force since it had the version `earlier`.
@@ -65,7 +65,7 @@ impl Version {
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// "Never": the API shows it as the zero time.
+    /// "Never": the API shows it as Go's zero time, `0001-01-01T00:00:00Z`.
     pub const NEVER: Timestamp = Timestamp(0);
 
     /// Whole seconds since 1970.

@@ -25,7 +25,7 @@ pub struct Destinations(BTreeMap<NodeId, PlannedTargets>);
 
 #[derive(Debug, Clone)]
 struct PlannedTargets {
-    /// The time of the evacuation order for which the targets were chosen.
+    /// When the evacuation was requested. It distinguishes this evacuation from a later one of the same member.
     ordered_at: Timestamp,
     targets: BTreeMap<InstanceId, NodeId>,
 }
@@ -86,13 +86,14 @@ pub(super) fn instance_actions<'a>(
 /// The remaining capacity of the members, while targets are chosen for one instance after another.
 pub(super) struct TargetChooser<'a> {
     capacity: ClusterCapacity<'a>,
-    /// The targets of instances that share storage volumes, keyed by the first instance of each group. An error
+    /// The target of each group of instances that share storage volumes, keyed by the group's first instance. An error
     /// explains why the group has no target.
     groups: BTreeMap<InstanceId, Result<NodeId, String>>,
 }
 
 impl<'a> TargetChooser<'a> {
-    /// Also returns the placement request of each instance, or the reason why it cannot leave its member.
+    /// Returns a chooser for `instances` and, for each instance, its placement request or the reason why it cannot
+    /// leave its member.
     pub(super) fn new(
         view: &'a ClusterState,
         liveness: &dyn Liveness,
@@ -104,6 +105,7 @@ impl<'a> TargetChooser<'a> {
     }
 
     /// Returns the target member for an instance: `planned_target` if it still has capacity, otherwise the best member.
+    /// The instance's resources are subtracted from the remaining capacity of that member.
     pub(super) fn find(
         &mut self,
         instance: &Instance,
@@ -130,7 +132,8 @@ impl<'a> TargetChooser<'a> {
     }
 }
 
-/// Returns one target for all `instances`: `preferred_target` if it has capacity.
+/// Allocates the resources of all `instances` on one member, and returns that member. It is `preferred_target` if that
+/// has enough capacity.
 fn allocate_group(
     capacity: &mut ClusterCapacity<'_>,
     instances: &[&Instance],

@@ -1,5 +1,5 @@
-//! Runs `qemu-storage-daemon` to export a chain of qcow2 layers as a raw file and to merge layers. The futures also do
-//! blocking I/O.
+//! Runs `qemu-storage-daemon` to export a chain of qcow2 layers as a raw file and to merge layers. The async functions
+//! of this module also do blocking file I/O.
 
 use std::fs::File;
 use std::io;
@@ -17,8 +17,8 @@ use crate::chain::LIST_FILE;
 use crate::{Cache, Chain, Format};
 
 const PROGRAM: &str = "qemu-storage-daemon";
-/// Sends `quit` when standard input closes, because the daemon ignores end of file and would outlive a killed agent. If
-/// the daemon fails, `kill 0` also ends `cat`.
+/// Runs the daemon, passes standard input on to its QMP monitor, and sends `quit` when standard input closes. The
+/// daemon itself ignores end of file, and would outlive a killed agent. If the daemon fails, `kill 0` also ends `cat`.
 const WRAPPER_SCRIPT: &str =
     r#"{ echo '{"execute":"qmp_capabilities"}'; cat; echo '{"execute":"quit"}'; } | { "$@" || kill 0; }"#;
 /// Effectively unlimited: a daemon runs for as long as its disk is being read.
@@ -39,13 +39,13 @@ impl Daemon {
         writable: bool,
         extra_args: &[String],
     ) -> io::Result<Self> {
+        // A qcow2 header may name any file of the host as its external data file, which the daemon would open as root.
         chain.refuse_external_data()?;
-        // The first element holds the definitions of QEMU's block nodes.
-        let nodes = chain.nodes(writable, Cache::default()).0;
-        // Options take effect in order, so the monitor answers only after all other options have succeeded.
+        let (block_nodes, _top_node_name) = chain.nodes(writable, Cache::default());
+        // Options take effect in order, so the QMP monitor answers only after all other options have succeeded.
         let command = Invocation::new("sh")
             .args(["-c", WRAPPER_SCRIPT, "sh", PROGRAM])
-            .args(nodes.iter().flat_map(|node| ["--blockdev".to_owned(), node.to_string()]))
+            .args(block_nodes.iter().flat_map(|node| ["--blockdev".to_owned(), node.to_string()]))
             .args(extra_args)
             .args(["--chardev", "stdio,id=monitor", "--monitor", "chardev=monitor"])
             .time_limit(DEADLINE);
@@ -95,7 +95,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Opens a chain whose top layer has no other writer. The caller removes the new file `mountpoint` afterwards.
+    /// Opens a chain whose top layer has no other writer. Unless that layer is raw, this creates the file `mountpoint`
+    /// for a FUSE export, and the caller must remove the file afterwards.
     pub async fn open(
         runner: &dyn CommandRunner,
         chain: &Chain,
@@ -107,22 +108,22 @@ impl Export {
             return Ok(Export { file: open_file(&chain.path(&chain.top))?, daemon: None });
         }
         block_in_place(|| File::create_new(mountpoint))?;
-        // The second element of `nodes` is the name of the topmost block node.
+        let (_block_nodes, top_node_name) = chain.nodes(writable, Cache::default());
         let export = json!({
-            "type": "fuse", "id": "disk", "node-name": chain.nodes(writable, Cache::default()).1,
+            "type": "fuse", "id": "disk", "node-name": top_node_name,
             "mountpoint": mountpoint.to_string_lossy(), "writable": writable, "allow-other": "off",
         });
         let daemon = Daemon::start(runner, chain, writable, &["--export".to_owned(), export.to_string()]).await?;
         let file = open_file(mountpoint);
-        // The open file keeps the export alive, and no mount remains to be cleaned up. The unmount also detects, by
-        // failing, that the daemon has mounted the export in another namespace and `file` is only the empty mount
-        // point.
+        // Detach the mount at once, so that none is left to clean up. The open file keeps the export alive. The unmount
+        // is also a check: it fails if the daemon has mounted the export in another mount namespace, in which case
+        // `file` is only the empty mount point.
         block_in_place(|| umount2(mountpoint, MntFlags::MNT_DETACH))?;
         Ok(Export { file: file?, daemon: Some(daemon) })
     }
 
-    /// Returns a path to the export that is valid for this process and its children. The path is not a regular file,
-    /// which keeps callers from comparing inode numbers: all exports have the same one.
+    /// Returns a path to the export that is valid for this process and its children. All exports have the same inode
+    /// number. The path is a link in `/proc`, not a regular file, which keeps callers from comparing those numbers.
     pub fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()).into()
     }
@@ -139,16 +140,18 @@ impl Export {
 
 /// Copies all but the lowest `kept_count` layers of a chain into its top layer.
 pub async fn merge_into_top(runner: &dyn CommandRunner, chain: &Chain, kept_count: usize) -> io::Result<()> {
-    // QEMU always writes a backing file name into the header. The name given is that of the list of layers, so that a
-    // program that follows it finds no disk.
+    // QEMU always writes a backing file name into the header. Give it `LIST_FILE`, the JSON file that lists the
+    // layers, so that a program that follows the name finds no disk image.
     // `frozen_node_name` is the name of the read-only block node for the lowest `kept_count` layers.
     let job = json!({
         "job-id": "merge", "device": chain.top.top_node_name(), "base-node": chain.frozen_node_name(kept_count), "backing-file": LIST_FILE,
     });
-    // Reopening flushes the layer and reports errors, which closing it would only log.
+    // After the job, the top layer is reopened read-only with these options. Reopening flushes the layer and reports
+    // write errors, whereas closing the layer would only log them.
     let mut node = chain.top.top_node(chain.frozen_node_name(kept_count), Cache::default());
     node["read-only"] = true.into();
-    let mut daemon = Daemon::start(runner, chain, true, &[]).await?;
+    let writable = true;
+    let mut daemon = Daemon::start(runner, chain, writable, &[]).await?;
     let run_job = async {
         daemon.send(json!({ "execute": "block-stream", "arguments": job })).await?;
         daemon.read_until(|message| message["event"] == "BLOCK_JOB_COMPLETED").await?;

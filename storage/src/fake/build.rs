@@ -55,15 +55,16 @@ impl FakeBuild {
         Ok(())
     }
 
-    /// Puts the volume into place.
+    /// Moves the volume and its new snapshots from the staging directory into the pool, and records them in `state`.
     pub(super) fn install(&self, state: &mut State) -> Result<Attached, Error> {
         let id = self.new_volume.id;
         let store = &self.store;
+        let min_size = 0;
         disk::check_and_resize(
             &self.state_directory(),
             self.new_volume.content,
             self.new_volume.size,
-            0,
+            min_size,
             ORIGIN_IN_ERRORS,
         )?;
         let mut volume = Volume::new(&self.new_volume);
@@ -107,12 +108,14 @@ impl Build for FakeBuild {
     /// Begins the next version of the volume's content, for the caller to fill. This "state" is unrelated to `State`,
     /// the records of the fake pool.
     async fn begin_state(&mut self, keep_content: bool, size: Option<u64>) -> Result<Attached, Error> {
+        // Fail if a test has injected a fault under this name. The lock itself is not needed.
         drop(self.store.lock_or_inject_fault("state")?);
         if !keep_content {
             self.reset_to_empty()?;
         }
         disk::set_size(&self.state_directory(), size)?;
-        disk::describe_attached(&self.state_directory(), true).map_err(host_error)
+        let supports_idmap_mounts = true;
+        disk::describe_attached(&self.state_directory(), supports_idmap_mounts).map_err(host_error)
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {

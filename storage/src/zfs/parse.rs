@@ -14,7 +14,8 @@ struct Value {
 pub(super) struct Properties(BTreeMap<String, Value>);
 
 impl Properties {
-    /// A native property; `None` for `-` and for missing ones.
+    /// Returns the value of a property, whether it is local or inherited. `None` if the property is missing, or if ZFS
+    /// prints `-` because it has no value.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|value| value.text.as_str()).filter(|text| *text != "-")
     }

@@ -8,16 +8,17 @@ use serde_json::{Map, Value};
 
 use super::scrub::{OMITTED, truncate};
 
-/// Maximum number of key names in a record, and maximum length of each in bytes.
+/// Maximum number of key names in an audit record, and maximum length of each in bytes.
 const MAX_KEYS: usize = 32;
 const MAX_KEY_BYTES: usize = 64;
 
-/// The fields besides `config` and `devices` that requests can change. Clients also send back read-only ones.
+/// The fields besides `config` and `devices` that requests can change. Only these are compared, because clients also
+/// send back read-only fields.
 const EDITABLE_FIELDS: &str = "addresses auto_update backends certificate description disabled egress entries ephemeral \
                         expires_at failure_domain groups ingress members name permissions ports profiles projects \
                         properties public restricted roles target type";
 
-/// Returns a field of a body. As in the handlers, its name may have any case.
+/// Returns a field of a body. The case of its name is ignored, as it is by the API's request handlers.
 pub fn field_ignoring_case<'a>(body: &'a Value, name: &str) -> Option<&'a Value> {
     let find_in_other_case = || body.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
     body.get(name).or_else(|| find_in_other_case().map(|(_, value)| value))
@@ -25,11 +26,12 @@ pub fn field_ignoring_case<'a>(body: &'a Value, name: &str) -> Option<&'a Value>
 
 /// Returns the names of the keys, devices and fields in `body` that differ from the object `old_object`. Fields that
 /// `old_object` lacks are ignored. If `is_replacement` is set, keys and devices that are missing from `body` count as
-/// changed.
+/// changed. If there are more than `MAX_KEYS` names, the list is cut and ends with the ellipsis `OMITTED`.
 pub fn changed_names(body: &Value, old_object: &Value, is_replacement: bool) -> Vec<String> {
     let mut names = BTreeSet::new();
     if let Some(config) = field_ignoring_case(body, "config").and_then(Value::as_object) {
-        // Clients send back keys that they cannot change, and some of these are shown without being stored.
+        // Skip the keys that users cannot edit. Clients send them back, and some would look changed, because the API
+        // shows them although they are not in the stored object.
         let editable_keys = differing_keys(config, &old_object["config"], is_replacement)
             .filter(|key| keys::instance::is_editable(key));
         names.extend(editable_keys.cloned());
@@ -37,7 +39,10 @@ pub fn changed_names(body: &Value, old_object: &Value, is_replacement: bool) -> 
     if let Some(devices) = field_ignoring_case(body, "devices").and_then(Value::as_object) {
         let is_unchanged = |name: &String, device: &Value| {
             let new_and_old = device.as_object().zip(old_object["devices"].get(name));
-            new_and_old.is_some_and(|(device, old_value)| differing_keys(device, old_value, true).next().is_none())
+            // A device in a request always replaces the whole old device.
+            let replaces_device = true;
+            new_and_old
+                .is_some_and(|(device, old_value)| differing_keys(device, old_value, replaces_device).next().is_none())
         };
         let changed_devices = devices.iter().filter(|(name, device)| !is_unchanged(name, device)).map(|(name, _)| name);
         let removed_devices =
@@ -83,6 +88,7 @@ fn differing_keys<'a>(
         let old_text = old_map.get(*key).and_then(Value::as_str);
         match value {
             Value::String(new_text) => old_text != Some(new_text),
+            // Stored values are text, but a client may send a number or a boolean.
             other_value => old_text.and_then(|old_text| old_text.parse::<Value>().ok()).as_ref() != Some(other_value),
         }
     };

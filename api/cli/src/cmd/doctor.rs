@@ -60,13 +60,16 @@ pub(crate) async fn doctor(context: &Context, args: Doctor) -> Result<u8> {
     Ok(u8::from(!bundle.checkup.healthy))
 }
 
-async fn fetch_report(client: &Client, with_files: bool) -> Result<Bundle, Error> {
-    if with_files {
+/// Runs the checks on the server. A `Bundle` has their result (`checkup`) and, on request, the files for a support
+/// archive.
+async fn fetch_report(client: &Client, with_support_files: bool) -> Result<Bundle, Error> {
+    if with_support_files {
         return client.get(Path::of_collection("support-bundle")).await;
     }
     Ok(Bundle { checkup: client.get(Path::of_collection("doctor")).await?, ..Bundle::default() })
 }
 
+/// Builds a report whose only finding, of severity `ERROR`, is that the agent cannot be reached.
 fn unreachable_report(client: &Client, reason: &str, hint: Option<String>) -> Bundle {
     let problem = format!("the agent at {} does not answer: {reason}", client.endpoint());
     let steps = "on its host, run `systemctl status basaltd`, `journalctl -u basaltd -n 50` and `basaltd --doctor`";
@@ -89,7 +92,7 @@ pub(super) fn print_findings(
         Format::Csv | Format::Compact | Format::BareCompact | Format::HeadedCsv => output.print_list(findings, || {
             let mut table = Table::new(["SEVERITY", "COMPONENT", "LOCATION", "FINDING", "REMEDY"]);
             for finding in findings {
-                // `station` is the name of the check.
+                // `station` is the name of the check, and `what` describes the problem.
                 table.add_row([&finding.severity, &finding.station, &finding.location, &finding.what, &finding.remedy]);
             }
             table

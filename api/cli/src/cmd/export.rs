@@ -35,7 +35,8 @@ pub(crate) struct Export {
     format: FormatArgs,
 }
 
-// Options of the file. A doc comment here would replace the description of the command.
+// The options for the format of the backup file. This is not a doc comment, because clap would show it in place of the
+// description of the command.
 #[derive(Debug, Args)]
 pub(crate) struct FormatArgs {
     /// Use the native format of the pool's file system, if available
@@ -99,9 +100,11 @@ pub(crate) async fn back_up_and_download(
         if request.with_volumes {
             download_volumes(client, name, &backup_operation, file, &mut volume_files).await?;
         }
+        // With `with_volumes`, the volumes are already in their own files, so the instance's file must omit them.
         let download_path =
             source_path.clone().with_optional_query("without-volumes", request.with_volumes.then_some("true"));
-        download(client, download_path, backup_name, file, "").await
+        let no_prefix = "";
+        download(client, download_path, backup_name, file, no_prefix).await
     };
     let download_result = match Box::pin(download_all).await {
         Err(error) => Err(find_server_error(client, &backup_operation)
@@ -130,20 +133,22 @@ pub(crate) async fn back_up_and_download(
     }
 }
 
-/// Returns the server's error for a failed download of a backup or its volumes. `backup_operation` is the operation
-/// that created the backup.
+/// Returns the server's error for a failed download of a backup or its volumes. The server records such an error as a
+/// failed operation with the description `EXPORT_DESCRIPTION`. `backup_operation` is the operation that created the
+/// backup.
 async fn find_server_error(client: &Client, backup_operation: &Operation) -> Option<String> {
     let volumes = backup_operation.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
     let is_volume_export = |operation: &Operation| {
         let name = Client::backup_name(operation).unwrap_or_default();
         volumes.is_some_and(|entries| entries.iter().any(|volume| volume["id"] == name))
     };
-    // An earlier backup may have had the same name.
+    // Ignore operations from before this backup, because an earlier backup may have had the same name.
     let creation_time = |operation: &Operation| OffsetDateTime::parse(&operation.created_at, &Rfc3339).ok();
     let is_backup_export = |operation: &Operation| {
         operation.resources == backup_operation.resources && creation_time(operation) >= creation_time(backup_operation)
     };
-    let mut operations = client.operations(false).await.ok()?.into_iter();
+    let all_projects = false;
+    let mut operations = client.operations(all_projects).await.ok()?.into_iter();
     let failed_export = operations.find(|candidate| {
         candidate.description == EXPORT_DESCRIPTION && (is_backup_export(candidate) || is_volume_export(candidate))
     });
@@ -163,9 +168,11 @@ async fn download_volumes(
     let volumes_json =
         volumes_json.context("the server does not support --with-volumes: export each volume separately")?;
     let volumes: Vec<AttachedVolume> = serde_json::from_value(volumes_json.clone())?;
+    // The directory is `file` itself if that is a directory, and otherwise its parent.
     let directory = file.and_then(|file| file.ancestors().take(2).find(|path| path.is_dir()));
     let instance_file = file.filter(|file| !file.is_dir()).unwrap_or(FilePath::new(instance));
-    // Other members may have volumes of the same names.
+    // Ask the instance's member, because other members may have volumes of the same names. A server that is not
+    // clustered reports the location `none`.
     let location = client.instance_full(instance).await?.instance.location;
     let client = client.with_target(Some(location.as_str()).filter(|member| *member != "none"));
     for volume in volumes {
@@ -184,7 +191,8 @@ pub(super) fn volume_prefix(instance_file: &FilePath, volume: &AttachedVolume) -
     let name = instance_file.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.split(".tar").next().unwrap_or_default();
     let device = volume.devices.first().unwrap_or(&volume.pool);
-    // No two devices may have the same prefix, and no prefix may begin with another one.
+    // The device name is percent-encoded, so that no two devices have the same prefix, and no prefix begins with
+    // another one.
     format!("{stem}.{}.", device.replace('%', "%25").replace('.', "%2E").replace('/', "%2F"))
 }
 

@@ -1,5 +1,8 @@
 //! Waits until the owner of a running instance reports that a configuration change was applied to the guest. A change
 //! that cannot be applied is reverted.
+//!
+//! The `Outcome` is `Applied`, `Delayed` if the owner has not processed the change yet, or `Unapplied` if the owner has
+//! failed to apply the change or has deferred it to the guest's next start.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Instance;
@@ -13,8 +16,8 @@ use crate::wait::{self, Outcome};
 
 impl Call {
     /// Waits until `generation` of the configuration, which replaced that of `old_instance`, is applied to the running
-    /// guest. Returns the reason if a part of this change is still pending. Pending parts of earlier changes are left
-    /// out.
+    /// guest. Returns the reason if a part of this change is still pending. Parts of earlier changes that are still
+    /// pending are not mentioned.
     ///
     /// # Errors
     /// The change cannot be applied. It is reverted, unless the instance has been changed again since.
@@ -24,6 +27,7 @@ impl Call {
         generation: Generation,
     ) -> Result<Option<String>, Error> {
         let call = self.clone();
+        // The work continues even if the client disconnects, so that a failed change is still reverted.
         run_to_completion(&self.service, async move {
             let full_outcome = wait::config_applied(&call.tasks, old_instance.id, generation, GUEST_TIMEOUT).await?;
             let new_outcome = match call.latest_view().instances.get(&old_instance.id) {
@@ -51,13 +55,15 @@ impl Call {
     /// reported `outcome`. Returns whether the instance was reverted.
     async fn revert_instance(&self, old_instance: &Instance, generation: Generation, outcome: &Outcome) -> bool {
         let Outcome::Unapplied(why) = outcome else { return false };
-        // Do not revert if the failure predates this change, or if an intermediate change would be lost.
+        // Do not revert if the failure predates this change, or if another change came between `old_instance` and this
+        // one, because the revert would undo that change too.
         if wait::was_reported_before(why, old_instance) || generation != old_instance.generation.next() {
             return false;
         }
         let view = self.latest_view();
         let Some(new_instance) = view.instances.get(&old_instance.id) else { return false };
-        // The failure may belong to a request to start or stop instead, such as a stop that the guest ignores.
+        // Do not revert if a request to start or stop was pending or has been made since. The failure may belong to
+        // that request, such as a stop that the guest ignores.
         if !old_instance.is_settled()
             || new_instance.desired_run.request_number != old_instance.desired_run.request_number
         {
@@ -82,8 +88,8 @@ impl Call {
         }
     }
 
-    /// Replaces the configuration of `current_instance` with that of `desired_instance` if the instance still has `generation`. Returns
-    /// whether it has done so.
+    /// Replaces the configuration of `current_instance` with that of `desired_instance` if the instance still has
+    /// `generation`. Returns whether it has done so.
     async fn replace_instance_spec(
         &self,
         current_instance: &Instance,
@@ -91,9 +97,10 @@ impl Call {
         desired_instance: &Instance,
     ) -> bool {
         let mut spec = desired_instance.spec.clone();
-        // The cluster preserves the keys that users cannot edit, which the owner may have set since. The exception is
-        // the keys of a removed interface: they are restored with it, because the running guest still uses its old
-        // name.
+        // Leave out the keys that users cannot edit: `UpdateSpec` preserves their current values, which the owner may
+        // have set since. But keep such a key if the current instance lacks it, as after the removal of a network
+        // interface. The key is then restored with the interface, because the running guest still uses the interface's
+        // old name.
         spec.config.retain(|key, _| is_editable(key) || !current_instance.spec.config.contains_key(key));
         let update = InstanceCommand::UpdateSpec {
             id: desired_instance.id,

@@ -1,5 +1,6 @@
-//! The backups that a caller may list and restore. For a restricted client, these are the backups of its projects, in
-//! the targets that those projects may use. A series consists of the backups of one instance or volume.
+//! The backups that a caller may list and restore. A restricted client, which has access only to some projects, sees
+//! the backups of those projects, in the backup targets that they may use. A series consists of the backups of one
+//! instance or volume. The index of a backup describes what it contains, including the project.
 
 use basalt_model::{BackupTargetName, ProjectName, restriction};
 use basalt_port::backup_targets::StoredSeries;
@@ -11,7 +12,7 @@ use super::series;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Finds a target that the caller may read from.
+/// Finds a backup target that the caller may read from.
 pub(super) fn find_target(call: &Call, name: &str) -> Result<BackupTargetName, Error> {
     let find_result = super::find(call, name).map(|target| target.name);
     if call.caller.has_full_access() {
@@ -30,6 +31,7 @@ pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<S
     let mut visible_series =
         call.ports.backup_targets.list(target).await.map_err(|error| redact_error(call, target, error))?;
     visible_series.retain(|series| is_visible(call, target, &series.index));
+    // Show the current name, pool and project of each instance or volume that still exists.
     visible_series.iter_mut().for_each(|stored_series| series::apply_current_names(call, stored_series));
     Ok(visible_series)
 }
@@ -60,7 +62,8 @@ fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {
         return true;
     }
     let name = ProjectName::new(index.project()).ok().filter(|name| call.caller.is_allowed_in(name));
-    // Backups outlive their project, whose name may go to another tenant.
+    // Backups outlive their project, and another tenant may get a project of the same name. So the creation time of the
+    // project must match too.
     name.and_then(|name| call.view.projects.get(&name)).is_some_and(|project| {
         index.project_created_at == Some(clock::to_rfc3339(project.created_at))
             && restriction::allows_backup_target(project, target.as_str())

@@ -1,7 +1,9 @@
-//! Checks the plan that a client has reviewed, and sends back with its request to evacuate, restore or fence a member.
+//! Checks a reviewed plan. Before a client asks to evacuate, restore (undo the evacuation of) or fence a member, it can
+//! fetch a plan of where each instance would go. It then sends that plan back with its request.
 //!
 //! The leader plans again, preferring the target members of the reviewed plan, and refuses the request unless the
-//! result is the same. The command stores these targets, so every leader that executes it prefers them, too.
+//! result is the same. The proposed command stores these targets in the cluster state, so a later leader that continues
+//! the moves prefers them too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
-//! Findings that compare the members and their answers: releases, clocks, ports, MTU and quorum.
+//! The checks of `basalt doctor` that compare the members: releases, clocks, TCP ports, MTU and quorum.
+//!
+//! Each member checks its own host and returns a `Checkup`: its findings, the names of the checks that have passed, and
+//! in `hosts` a single entry with its measurements. These are its clock readings and its `links`, the results of
+//! connecting to each other member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +15,7 @@ use basalt_types::manual;
 
 /// Clock skew that is reported as a warning.
 const WARNING_SKEW_MICROS: u64 = 1_000_000;
-/// Clock skew that is reported as an error: one TOTP time step.
+/// Clock skew that is reported as an error: one time step of the one-time passwords (TOTP) for logins.
 const ERROR_SKEW_MICROS: u64 = 30_000_000;
 /// Maximum number of instances that one finding names.
 const MAX_NAMED_INSTANCES: usize = 5;
@@ -88,7 +92,7 @@ fn join_names<'a>(instances: impl Iterator<Item = &'a Instance>) -> Option<Strin
     (!names.is_empty()).then(|| names.join(", ") + &suffix)
 }
 
-/// Adds the differences between members.
+/// Compares the members' releases, connections and clocks, and adds the findings to `combined_checkup`.
 pub(crate) fn add_member_differences(
     state: &ClusterState,
     responses: &HostCheckResponses,
@@ -111,7 +115,7 @@ pub(crate) fn add_member_differences(
 
 fn check_releases(state: &ClusterState) -> Option<Finding> {
     let mut releases: BTreeMap<(&str, u32), Vec<&str>> = BTreeMap::new();
-    // An awaited member was admitted, but has not responded yet.
+    // Skip members that were admitted but have not responded yet.
     for member in state.members.values().filter(|member| !member.awaits_first_contact) {
         let release = (member.announced.version.as_str(), member.announced.feature_level);
         releases.entry(release).or_default().push(member.name.as_str());
@@ -144,12 +148,14 @@ fn check_clock_skew(response: &HostCheckResponse) -> Option<Finding> {
 fn check_ports(hosts: &BTreeMap<String, Examined>, responses: &HostCheckResponses) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (source, host) in hosts {
-        // A member that is down has one finding, not one for each of the others.
+        // Skip destinations that have not answered: such a member already has a finding, and would get another one from
+        // each member that cannot connect to it.
         for (destination, link) in host
             .links
             .iter()
             .filter(|(destination, _)| !matches!(responses.get(*destination), Some(HostCheckResponse::Unanswered(_))))
         {
+            // An error text has the form `ADDRESS: REASON`, and is empty if the connection has succeeded.
             for (severity, port, why) in [(ERROR, "cluster", &link.cluster_error), (WARNING, "API", &link.api_error)] {
                 if !why.is_empty() {
                     let message = format!("cannot reach the {port} port of {destination} at {why}");
@@ -170,6 +176,7 @@ fn check_mtu(hosts: &BTreeMap<String, Examined>) -> Vec<Finding> {
     for (source, host) in hosts {
         for (destination, link) in &host.links {
             let reverse_mtu = hosts.get(destination).and_then(|host| host.links.get(source)).map_or(0, |link| link.mtu);
+            // An MTU of 0 is unknown.
             if reverse_mtu > 0 && link.mtu > reverse_mtu {
                 let message = format!(
                     "the MTU towards {destination} is {}, but {reverse_mtu} from there: large packets may be lost",

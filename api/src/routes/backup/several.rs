@@ -1,12 +1,12 @@
-//! Receives the files of an instance and its storage volumes in the body of one request.
+//! Receives the backup files of an instance and its storage volumes in the body of one request.
 //!
 //! ```text
 //!  head of the instance | head of each volume | rest of each volume | rest of the instance
 //! ```
 //! Each file is split into a head, which contains its index (the description of the backup), and the remainder, called
 //! its rest. All indexes are thus checked before any data is stored. The rests arrive in the order of the restore, so
-//! no file has to be kept on the server. A decoder may take hundreds of megabytes, so only one file is open at a time:
-//! each is closed after its index, and reopened for its restore.
+//! no file has to be kept on the server. A decompressor may need hundreds of megabytes of memory, so only one file is
+//! open at a time: each is closed after its index has been read, and reopened for its restore.
 
 use std::io::{self, Cursor};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::error::Error;
 /// Limits on the number of files and the total size of their heads, which are kept in memory.
 const MAX_FILES: usize = 64;
 const MAX_TOTAL_HEAD_BYTES: u64 = 128 << 20;
-/// Total size of the unpacked indexes, as JSON.
+/// Limit on the total size of the decompressed indexes, measured as JSON.
 const MAX_TOTAL_INDEX_BYTES: usize = 32 << 20;
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -126,7 +126,7 @@ async fn read_head(
     Ok((Box::new(ClosedFile { index, backups, input }), (rest_length, chunk_sender)))
 }
 
-/// A backup file whose index has been read. It holds no decoder until it is restored.
+/// A backup file whose index has been read. It holds no decompressor until it is restored.
 struct ClosedFile {
     index: Index,
     backups: Arc<dyn Backups>,
@@ -148,7 +148,7 @@ impl BackupFile for ClosedFile {
     }
 }
 
-/// The volume in a [`ClosedFile`]. The file is reopened when the volume is delivered, which stores its content in a
+/// The volume in a [`ClosedFile`]. The file is reopened only in `deliver`, which stores the volume's content in a
 /// pool.
 struct DeferredVolume {
     file: ClosedFile,
@@ -172,7 +172,7 @@ async fn forward_body(mut body: impl AsyncRead + Unpin, rests: Vec<PendingRest>)
         let mut rest = ReaderStream::with_capacity((&mut body).take(length), CHUNK_BYTES);
         while let Some(chunk) = rest.next().await {
             let Ok(chunk) = chunk else { return };
-            // A reader may be done before the end of its file.
+            // A reader may close its channel before the end of its file. The remaining chunks are then discarded.
             let _ = chunk_sender.send(chunk).await;
         }
     }

@@ -1,6 +1,12 @@
-//! Forwards of a network.
+//! The routes for network forwards. A forward sends the traffic for an external listen address to instances inside a
+//! network.
+//!
+//! Each route has its path, the clients that may call it (`Access`), the right that they need, its handler and its
+//! summary. The chained calls describe the request and the response. `Access::Projects` admits all trusted clients,
+//! including restricted ones, which have access only to some projects.
 
 use basalt_service::network::forward::{create, delete, get, list, patch, put};
+// This module has the wire types of both load balancers and forwards.
 use basalt_types::balance as wire;
 
 use crate::route::{Access, Need, ProjectFeature, Route};

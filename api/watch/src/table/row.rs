@@ -1,4 +1,5 @@
-//! Converts instances and their samples to what the table shows.
+//! Builds the rows of the live table of instances, from the cluster state and from samples (`LiveState`), which are the
+//! latest measurements of running guests.
 
 use basalt_model::instance::{Cause, Engine, Instance, Intent, Kind, Phase, Placement};
 use basalt_model::keys::instance as keys;
@@ -12,7 +13,8 @@ use basalt_types::watch::{Backup, Row, Usage};
 /// Maximum number of addresses in a row. A guest can give itself any number.
 const MAX_ADDRESSES: usize = 16;
 
-/// Renders an instance. `addresses` is `None` if there is no sample of its guest.
+/// Renders an instance. `addresses` is `None` if there is no sample of its guest. `protection` is the assessment of
+/// its failover, standby copies and backups.
 pub(super) fn build_row(
     view: &StateView,
     instance: &Instance,
@@ -23,6 +25,7 @@ pub(super) fn build_row(
     let config_text = |key: &str| view.config_value(&instance.project, spec, key).unwrap_or_default();
     let status = render::status(view, instance);
     let is_running = matches!(status, Status::Running | Status::Frozen);
+    // `key_for` completes a family of keys: this is the key `user.tags`.
     let tags = config_text(&keys::USER.key_for("tags")).split(|c: char| c == ',' || c.is_whitespace());
     Row {
         id: instance.id.to_string(),
@@ -61,7 +64,7 @@ pub(super) fn build_row(
     }
 }
 
-/// Corrects a row for a member without a quorum, which knows the state of its own guests only.
+/// Corrects a row while this member has no quorum. The member then knows the state of its own guests only.
 pub(super) fn without_quorum(row: Row, instance: &Instance, local_member: NodeId) -> Row {
     let Some((owner, _)) = instance.placement.owner() else { return row };
     if owner == local_member {
@@ -89,6 +92,7 @@ fn member_name(view: &StateView, node: NodeId) -> Option<String> {
     view.members.get(&node).map(|member| member.name.to_string())
 }
 
+/// Returns the word for the change that the instance is undergoing, or an empty text if there is none.
 fn activity(instance: &Instance) -> &'static str {
     match (instance.desired_run.intent, &instance.placement) {
         (Intent::Deleted, _) => "deleting",
@@ -119,15 +123,17 @@ fn error_text(view: &StateView, instance: &Instance) -> String {
 fn backup_status(view: &StateView, instance: &Instance) -> Option<Backup> {
     let key = keys::BACKUPS_TARGET;
     let target = key.read(view.config_value(&instance.project, &instance.spec, key.name()))?;
-    let target_only = Backup { target: target.to_string(), ..Backup::default() };
-    let Some(series) = view.backup_series.get(&(VolumeId::from(instance.id), target)) else { return Some(target_only) };
+    let without_results = Backup { target: target.to_string(), ..Backup::default() };
+    let Some(series) = view.backup_series.get(&(VolumeId::from(instance.id), target)) else {
+        return Some(without_results);
+    };
     Some(Backup {
         last_success: series.last_good_at().map(clock::to_rfc3339),
         error: series.last_attempt.as_ref().and_then(|last_attempt| last_attempt.failure.clone()).unwrap_or_default(),
         // A trial is a test restore of one of the backups.
         last_trial: series.last_trial_restore.as_ref().map(|trial| clock::to_rfc3339(trial.ended_at)),
         trial_error: series.last_trial_restore.as_ref().and_then(|trial| trial.failure.clone()).unwrap_or_default(),
-        ..target_only
+        ..without_results
     })
 }
 
@@ -135,7 +141,7 @@ fn backup_status(view: &StateView, instance: &Instance) -> Option<Backup> {
 pub(super) fn global_addresses(live_state: &LiveState) -> Vec<String> {
     let mut interfaces: Vec<_> = live_state.interfaces.iter().collect();
     // Interfaces of configured devices come before those that the guest has created, such as a bridge for its own
-    // containers.
+    // containers. The latter have no counterpart on the host.
     interfaces.sort_by_key(|interface| interface.host_interface_name.is_empty());
     let addresses = interfaces.into_iter().flat_map(|interface| &interface.addresses);
     let addresses = addresses.map(|(ip, prefix)| render::address(*ip, *prefix));
@@ -145,9 +151,11 @@ pub(super) fn global_addresses(live_state: &LiveState) -> Vec<String> {
     global_addresses.into_iter().map(|address| address.address).collect()
 }
 
+/// Returns the resource use that the table shows for an instance. `standby_age` is the age of its newest standby
+/// copy, in seconds.
 pub(super) fn usage(id: InstanceId, live_state: Option<&LiveState>, standby_age: Option<u64>) -> Usage {
     let rates = live_state.and_then(|live_state| live_state.rates);
-    // Zero means that it has not been measured.
+    // A size of zero means that the size has not been measured.
     let measured_bytes = |field: fn(&LiveState) -> u64| live_state.map(field).filter(|bytes| *bytes > 0);
     Usage {
         id: id.to_string(),

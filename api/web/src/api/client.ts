@@ -1,9 +1,10 @@
+// Sends requests to the API, and turns its responses into data or into an `ApiError`.
 import { createStore } from "../store";
 import { connection, observe } from "./connection";
 import type { ApiRequest, Editable } from "./request";
 import type { ErrorCause, Operation } from "./types";
 
-/** A refusal or a failure, in the server's words. The status is 0 if no HTTP status applies. */
+/** A refused or failed request, with the server's message if there is one. `status` is 0 if no HTTP status applies. */
 export class ApiError extends Error {
   readonly status: number;
   override readonly cause: ErrorCause | undefined;
@@ -23,17 +24,21 @@ export function hasStatus(error: unknown, ...statuses: number[]): boolean {
   return error instanceof ApiError && statuses.includes(error.status);
 }
 
-/** The second secret of a login; the first is a cookie that scripts cannot read. */
+/**
+ * The key in `localStorage` of the "proof", a secret of the login session that is sent with each request. The session's
+ * other secret is a cookie that scripts cannot read.
+ */
 export const PROOF = "basalt.proof";
 
-/** Counts the signs that the login has ended or lost rights. */
+/** Counts the responses with status 401 or 403. Each suggests that the login session has ended or has lost rights. */
 export const doubts = createStore(0);
 
-/** The one place that takes the server's word for a type. */
+/** Parses JSON from the server. The result is assumed to have the type `T`, and is not validated. */
 export function decode<T>(text: string): T {
   return JSON.parse(text) as T;
 }
 
+/** The JSON object that wraps every API response. `metadata` is the result, or the operation if `type` is "async". */
 interface Envelope<T> {
   type: string;
   error?: string;
@@ -44,7 +49,7 @@ interface Envelope<T> {
 export interface Answer<T> {
   data: T;
   etag: string;
-  /** Set if the request started one; `data` is then the same. */
+  /** The operation that the request has started, if any. `data` is then the same object. */
   operation: Operation | undefined;
 }
 
@@ -52,12 +57,12 @@ export function headersOf({ body, headers }: ApiRequest): Record<string, string>
   const proof = localStorage.getItem(PROOF);
   const type = body instanceof Blob ? "application/octet-stream" : "application/json";
   // A browser sends each character of a header as one byte, and the server expects UTF-8.
-  const bytes = (text: string) => String.fromCharCode(...new TextEncoder().encode(text));
-  const own = Object.fromEntries(Object.entries(headers ?? {}).map(([name, value]) => [name, bytes(value)]));
-  return { ...(proof && { "X-Basalt-Proof": proof }), ...(body !== undefined && { "Content-Type": type }), ...own };
+  const toUtf8Bytes = (text: string) => String.fromCharCode(...new TextEncoder().encode(text));
+  const encoded = Object.fromEntries(Object.entries(headers ?? {}).map(([name, value]) => [name, toUtf8Bytes(value)]));
+  return { ...(proof && { "X-Basalt-Proof": proof }), ...(body !== undefined && { "Content-Type": type }), ...encoded };
 }
 
-/** Reads an envelope, and throws if it is a refusal. */
+/** Parses the body of a response, and throws an `ApiError` if the request has failed. */
 export function unwrap<T>(status: number, text: string, etag = ""): Answer<T> {
   let envelope: Envelope<T>;
   try {
@@ -70,7 +75,10 @@ export function unwrap<T>(status: number, text: string, etag = ""): Answer<T> {
   return { data: envelope.metadata, etag, operation: envelope.type === "async" ? envelope.metadata : undefined };
 }
 
-/** Returns the response itself, for content that is not JSON, such as a log or a screenshot. Throws refusals. */
+/**
+ * Sends a request and returns the unparsed response, for content that is not JSON, such as a log or a screenshot.
+ * Throws an `ApiError` if the request fails.
+ */
 export async function fetchRaw(request: ApiRequest, signal?: AbortSignal): Promise<Response> {
   const { method, url, body } = request;
   const payload = body instanceof Blob ? body : (JSON.stringify(body) ?? null);
@@ -80,22 +88,27 @@ export async function fetchRaw(request: ApiRequest, signal?: AbortSignal): Promi
     const advice = method === "get" ? "" : ": check whether the change was made before you repeat it";
     throw new ApiError(`The server did not answer${advice}`);
   });
-  // The instance watch reports the recovery, and knows more about the cause.
+  // This header means that the member's data may be out of date. Only the change from "live" to "stale" is recorded
+  // here. All other changes come from the websocket that watches the instances, which also reports a lost quorum.
   if (response.headers.has("x-basalt-stale") && connection.get().state === "live") observe("stale");
   if (!response.ok) unwrap(response.status, await response.text());
   return response;
 }
 
-/** Sends a request. It does not wait for an operation: `perform` does. */
+/** Sends a request. If the request starts an operation, this does not wait for its end; use `perform` for that. */
 export async function send<T>(request: ApiRequest<T>, signal?: AbortSignal): Promise<Answer<T>> {
   const response = await fetchRaw(request, signal);
   return unwrap(response.status, await response.text(), response.headers.get("etag") ?? "");
 }
 
-/** Attempts at an edit while others keep changing the object. */
+/** The maximum number of attempts at a read-modify-write while other clients keep changing the object. */
 const EDIT_ATTEMPTS = 3;
 
-/** Like `send`. An edit is applied to the object as it is now, and only to that version. */
+/**
+ * Like `send`, but a request with a `revise` function is a read-modify-write: it reads the object, lets `revise`
+ * compute the body, and sends that with the object's ETag. If the object has changed meanwhile (status 412), it starts
+ * again.
+ */
 export async function sendChange<T>(change: ApiRequest<T>): Promise<Answer<T>> {
   if (!change.revise) return send(change);
   for (let attempt = 1; ; attempt++) {

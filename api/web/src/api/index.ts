@@ -1,3 +1,5 @@
+// What the rest of the web console uses to call the API. `decode` parses JSON, and `fetchRaw` returns an unparsed
+// response. `perform` sends a request and waits for its operation, whose progress it reports to an `Observer`.
 export { ApiError, decode, fetchRaw, hasCause, hasStatus, send } from "./client";
 export { useConnection, useReadOnly } from "./connection";
 export { followEvents } from "./events";

@@ -13,15 +13,15 @@ export interface ApiRequest<Result = unknown> {
   headers?: Record<string, string>;
   /**
    * Makes the request a read-modify-write. The object is read first, and this function returns the body for that
-   * version or throws a `Conflict`. The request then carries that version's ETag. `body` only records what would be
-   * sent without concurrent changes.
+   * version or throws a `Conflict`. The request then carries that version's ETag. The field `body` is not sent in this
+   * case: it only records what would be sent without concurrent changes.
    */
   revise?: (current: Editable) => unknown;
   /** Never set. It only carries the type of the response's `metadata`. */
   result?: Result;
 }
 
-/** An instance or a profile, as the server returns it. */
+/** The fields of an instance or a profile that `revise` works on, as the server returns them. */
 export interface Editable {
   config: Record<string, string>;
   devices: Record<string, Record<string, string>>;
@@ -41,6 +41,7 @@ export type Path<M extends Method> = {
   [P in keyof paths]: paths[P][M] extends { responses: unknown } ? P : never;
 }[keyof paths];
 
+/** The parameters that a route takes in the place `Name`, "path" or "query"; `unknown` if it takes none there. */
 type ParametersIn<Route, Name extends string> = Route extends { parameters: { [_ in Name]?: infer Fields } }
   ? [NonNullable<Fields>] extends [never]
     ? unknown

@@ -1,6 +1,10 @@
-// Websockets to the API. A browser cannot set their headers, so the login's second secret (the "proof") is sent as a
-// subprotocol.
+// Websockets to the API. A login session has two secrets: a cookie, and the "proof", which other requests send in a
+// header. A browser cannot set the headers of a websocket, so here the proof is sent as a subprotocol.
 import { decode, PROOF } from "./client";
+
+const CONNECT_TIMEOUT_MS = 15_000;
+const MIN_RETRY_DELAY_MS = 250;
+const MAX_RETRY_DELAY_MS = 3000;
 
 /** The URL and the subprotocols of a websocket of the API, for a library that opens it. */
 export function socketTarget(url: string) {
@@ -46,12 +50,12 @@ export function listen<T>(path: string, { onMessage, onOpen, onBreak, idleTimeou
   const handleBreak = () => {
     close();
     // The delay has jitter, because all browsers lose their connection to a member at the same time.
-    setTimer(Math.min(250 * 2 ** failures, 3000) * (1 + Math.random() / 2), connect);
+    setTimer(Math.min(MIN_RETRY_DELAY_MS * 2 ** failures, MAX_RETRY_DELAY_MS) * (1 + Math.random() / 2), connect);
     onBreak?.(failures++);
   };
   const connect = () => {
     socket = openSocket(path);
-    setTimer(15_000, handleBreak);
+    setTimer(CONNECT_TIMEOUT_MS, handleBreak);
     socket.onclose = handleBreak;
     socket.onopen = () => {
       failures = 0;

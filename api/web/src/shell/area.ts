@@ -9,7 +9,7 @@ import type { Need, Permissions } from "../api";
 export interface Requirements {
   /** A permission that is required on the server or in any project. With a list, any one of them suffices. */
   need?: Need | Need[];
-  /** The required entry of `api_extensions`. */
+  /** An API extension that the server must list in its `api_extensions`. */
   extension?: string;
 }
 
@@ -21,9 +21,9 @@ export function meetsRequirements(
 }
 
 export interface PageRoute extends Requirements {
-  /** Such as `/networks/$name`. */
+  /** The URL pattern, such as `/networks/$name`, in which `$` marks a parameter. */
   path: string;
-  /** The module's default export is the page. */
+  /** Imports the module whose default export is the page. */
   load: () => Promise<{ default: ComponentType }>;
   /** The page of `node/docs` that the help button opens, such as `instances.md#images`. */
   manual: string;
@@ -53,11 +53,14 @@ export interface PaletteEntry {
   to?: string;
   /** Additional text that is shown and searched, such as the project or addresses. */
   detail?: string;
-  /** The actions that the palette offers for the object. */
+  /** The actions that the palette offers, and the object (`target`) on which they act. */
   offers?: { target: Target; actions: readonly OfferedAction<Target>[] };
 }
 
-/** Builds the `offers` field of a palette entry. */
+/**
+ * Builds the `offers` field of a palette entry. It checks that the actions accept this type of object, and then casts
+ * them to the general type.
+ */
 export function paletteActions<T extends Target>(target: T, actions: readonly OfferedAction<NoInfer<T>>[]) {
   return { target, actions: actions.map((action) => eraseTargetType<T>(action)) };
 }
@@ -66,6 +69,6 @@ export function paletteActions<T extends Target>(target: T, actions: readonly Of
 export interface Area {
   routes: PageRoute[];
   nav?: NavEntry[];
-  /** The module's default export is a hook, which runs while the palette is open. */
+  /** Imports a module whose default export is a React hook. The hook returns the entries while the palette is open. */
   palette?: () => Promise<{ default: () => PaletteEntry[] }>;
 }

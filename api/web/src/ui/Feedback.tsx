@@ -1,4 +1,5 @@
-// Notices, empty and loading states, and notifications.
+// Notices, empty and loading states, and notifications. Their text passes through `escapeNode`, which replaces
+// invisible characters with visible escapes.
 import { CircleAlert, CircleCheck, Info, type LucideIcon, TriangleAlert, X } from "lucide-react";
 import type { ReactNode } from "react";
 import { createStore } from "../store";
@@ -8,18 +9,21 @@ import { withManualLinks } from "./manual-links";
 import { escapeNode, revealInDialog } from "./Text";
 
 const ICONS = { good: CircleCheck, info: Info, warning: TriangleAlert, bad: CircleAlert };
+const SUCCESS_VISIBLE_MS = 4000;
 
 interface NoticeProps {
   tone?: keyof typeof ICONS;
   title?: string | undefined;
   children?: ReactNode;
-  /** A `compact` button with the remedy. */
+  /** A button that resolves the problem. It should have the `compact` style. */
   action?: ReactNode;
   onDismiss?: (() => void) | undefined;
 }
 
+/** Shows a message in a box. In a long dialog, an error is scrolled into view (`revealInDialog`). */
 export function Notice({ tone = "info", title, children, action, onDismiss }: NoticeProps) {
   const Icon = ICONS[tone];
+  const keepsLineBreaks = true;
   return (
     <div
       ref={tone === "bad" ? revealInDialog : undefined}
@@ -30,7 +34,7 @@ export function Notice({ tone = "info", title, children, action, onDismiss }: No
       <Icon />
       <div className="grow">
         {title && <strong>{escapeNode(title)}</strong>}
-        {withManualLinks(escapeNode(children, true))}
+        {withManualLinks(escapeNode(children, keepsLineBreaks))}
       </div>
       {action}
       {onDismiss && <Button icon={X} label="Dismiss" variant="quiet" compact onPress={onDismiss} />}
@@ -71,7 +75,7 @@ export function Empty({
   );
 }
 
-/** A loading placeholder. It appears after 200 ms, so that fast responses cause no flicker. */
+/** A loading placeholder. The style sheet delays it by 200 ms, so that fast responses cause no flicker. */
 export function Skeleton() {
   return (
     <div className="skeleton" role="status" aria-busy aria-label="Loading">
@@ -120,7 +124,7 @@ function dismiss(id: number) {
 export function notify(title: string, error?: unknown) {
   const id = ++lastId;
   notifications.set([...notifications.get(), { id, title, error }]);
-  if (!error) setTimeout(() => dismiss(id), 4000);
+  if (!error) setTimeout(() => dismiss(id), SUCCESS_VISIBLE_MS);
 }
 
 export function Notifications() {

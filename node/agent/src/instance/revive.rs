@@ -8,7 +8,9 @@ use crate::Context;
 use crate::instance::autostart;
 use crate::instance::plan::Desired;
 
-/// Requests the start of a paused guest that was killed at lease expiry. Otherwise it would be reported as stopped.
+/// Requests the start of a paused guest that was killed at lease expiry. Without that request, the guest would be
+/// reported as stopped. `Intent::Frozen` means that the user wants the guest paused.
+///
 /// Returns the result of the instance's pass, or `None` if the pass should continue as usual.
 pub(super) async fn restart_if_killed_while_paused(
     ctx: &Context,
@@ -22,6 +24,8 @@ pub(super) async fn restart_if_killed_while_paused(
     if !has_ended_paused(desired, &guest) {
         return None;
     }
+    // The start is not requested if the user has made a newer request, or if the instance's `boot.autostart` forbids
+    // it.
     match autostart::try_request_start(ctx, instance.id, desired.run_request.request_number, desired.autostart).await {
         Ok(will_start) => will_start.then_some(Pass::Again),
         Err(error) if error.is_transient() => Some(Pass::RetryLater(error)),
@@ -32,7 +36,8 @@ pub(super) async fn restart_if_killed_while_paused(
     }
 }
 
-/// Whether a guest that was paused, or about to be, has stopped during this boot. For earlier boots, see `autostart`.
+/// Whether a guest that was paused, or about to be, has stopped during the host's current boot and may be restarted.
+/// The module `autostart` handles the guests that stopped because the host rebooted.
 fn has_ended_paused(desired: &Desired, guest: &GuestStatus) -> bool {
     let was_running = desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.is_running_or_frozen());
     let is_paused = desired.run_request.intent == Intent::Frozen && was_running;
@@ -72,7 +77,9 @@ mod tests {
         let starts = |intent: Intent, guest: GuestStatus| {
             let mut web = web.clone();
             web.desired_run.intent = intent;
-            has_ended_paused(&for_instance(&ClusterState::default(), &web, NodeId(1), true).unwrap(), &guest)
+            let has_restart_budget = true;
+            let desired = for_instance(&ClusterState::default(), &web, NodeId(1), has_restart_budget).unwrap();
+            has_ended_paused(&desired, &guest)
         };
         assert!(starts(Intent::Frozen, ended.clone()));
         assert!(!starts(Intent::Frozen, GuestStatus { state: State::Frozen, ..ended.clone() }), "it is still there");

@@ -1,4 +1,4 @@
-//! New root volumes of instances, and the volumes that they replace.
+//! Describes the root volume that the agent must create for an instance.
 
 use basalt_model::ClusterState;
 use basalt_model::device::Root;
@@ -8,7 +8,8 @@ use basalt_storage::NewVolume;
 
 use crate::instance::plan::Desired;
 
-/// Describes the root volume to create for an instance. A volume that it replaces stays until the new one is complete.
+/// Describes the root volume to create for an instance. `desired` is the instance's desired state on this member. If
+/// the new volume replaces an obsolete one, the obsolete volume is kept until the new one is complete.
 pub(crate) fn new_volume_spec(view: &ClusterState, instance: &Instance, desired: &Desired, root: &Root) -> NewVolume {
     NewVolume { may_replace: desired.replaces_root_volume, ..new_root_volume(view, instance, desired.epoch, root) }
 }
@@ -44,6 +45,7 @@ mod tests {
 
     #[test]
     fn root_volumes_follow_the_defaults_of_their_pool() {
+        // `Accounting` says whether snapshots count towards a volume's size, and whether that size is reserved.
         let accounting = |config: &[(&str, &str)]| {
             let mut state = ClusterState::default();
             let pool = Pool { config: map(config), ..testing::pool("p") };

@@ -15,7 +15,8 @@ use crate::process::{is_in_same_namespace, split_nul_separated};
 pub(super) struct Daemon {
     pub(super) pid: i32,
     args: Vec<String>,
-    /// The value of the environment variable `TAG_VARIABLE`: the bridge, and the settings that dnsmasq was started for.
+    /// The tag that Basalt gives each dnsmasq in the environment variable `TAG_VARIABLE`. Its first word is the name of
+    /// the bridge, and the rest identifies the settings that dnsmasq was started for.
     environment_tag: Option<String>,
     /// Whether the process is in the agent's network namespace.
     in_our_namespace: bool,
@@ -51,6 +52,7 @@ pub(super) fn find(pid_file: &Path, bridge: &IfName) -> io::Result<Vec<Daemon>> 
     Ok(daemons)
 }
 
+/// Reads the details of a process from /proc. Returns `None` unless it is a dnsmasq in the agent's pid namespace.
 fn inspect(pid: i32) -> Option<Daemon> {
     let command = split_nul_separated(&fs::read(format!("/proc/{pid}/cmdline")).ok()?);
     let (program, args) = command.split_first()?;
@@ -69,8 +71,8 @@ fn inspect(pid: i32) -> Option<Daemon> {
     Some(Daemon { pid, args: args.to_vec(), environment_tag: tag, in_our_namespace: is_in_same_namespace(pid, "net") })
 }
 
-/// Whether a process still runs. An exiting process counts, because its sockets are still open although its argument
-/// list is empty; a zombie has no sockets left.
+/// Whether a process still runs. A process that is exiting counts as running, because its sockets are still open,
+/// although its argument list is already empty. A zombie does not count, because it has no sockets left.
 pub(super) fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name, which is in parentheses and may contain any character.

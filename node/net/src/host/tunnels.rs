@@ -1,7 +1,8 @@
 //! The GRE and VXLAN tunnels that users configure as ports of a bridge.
 //!
-//! Their names are recorded before they are created, so that other programs' interfaces are left alone. A tunnel whose
-//! settings differ is recreated: the kernel can change few of them.
+//! The name of each tunnel is recorded in a file before the tunnel is created. Only recorded tunnels are changed or
+//! deleted, so other programs' interfaces are left alone. A tunnel whose settings differ from the configuration is
+//! recreated, because the kernel can change only a few settings of an existing tunnel.
 
 use std::io;
 use std::net::IpAddr;
@@ -16,7 +17,8 @@ use crate::{BridgeSpec, Error, IfName, Link};
 /// The file in a bridge's state directory that lists the names of its tunnels.
 const TUNNELS_FILE: &str = "tunnels";
 
-/// Creates as many tunnels as possible, and returns the first error.
+/// Makes the tunnels of a bridge match `spec`. If one tunnel fails, the others are still set up, and the first error is
+/// returned.
 pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
     let recorded_names = state.read(TUNNELS_FILE)?.unwrap_or_default();
     if spec.tunnels.is_empty() && recorded_names.is_empty() {
@@ -24,7 +26,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     }
     let links = netlink::links().await.map_err(netlink_error(&spec.name, "list all interfaces"))?;
     let is_local_address = |ip: IpAddr| links.iter().flat_map(|link| &link.addresses).any(|address| address.ip == ip);
-    let is_free = |name: &IfName| {
+    let is_name_available = |name: &IfName| {
         let is_recorded = recorded_names.lines().any(|line| line == name.as_str());
         links.iter().find(|link| link.name == name.as_str()).is_none_or(|link| is_recorded && is_tunnel(link))
     };
@@ -32,7 +34,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     let mut result = Ok(());
     // All hosts have the same specification. Skip tunnels whose local address is not on this host.
     for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local_address.is_none_or(is_local_address)) {
-        if is_free(name) {
+        if is_name_available(name) {
             ports.push((name, tunnel))
         } else {
             result = result.and(Err(tunnel_error(spec, name, "cannot be created: another interface has its name")))
@@ -108,8 +110,8 @@ async fn ensure_tunnel(
     mtu_result.map_err(|error| to_error(format!("cannot have an MTU of {mtu}, so lower the bridge's: {error}")))
 }
 
-/// Returns the index of the interface that carries a VXLAN tunnel, if it is configured or the remote address is a
-/// multicast group, for which the kernel has no route.
+/// Returns the index of the interface that carries a VXLAN tunnel: the configured interface or, for a multicast group,
+/// to which the kernel has no route, the interface of the default route. `None` leaves the choice to the kernel.
 async fn underlay_interface(tunnel: &Tunnel, links: &[Link]) -> Result<Option<u32>, String> {
     let Protocol::Vxlan { interface, .. } = &tunnel.protocol else { return Ok(None) };
     if let Some(name) = interface {

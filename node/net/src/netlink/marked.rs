@@ -1,4 +1,5 @@
-//! Routing by packet mark: each mark has a rule, and a table with the same number that has one default route.
+//! Routing by packet mark: for each mark, a routing policy rule selects the routing table whose id equals the mark.
+//! That table has only a default route.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,10 +10,11 @@ use rtnetlink::{RouteMessageBuilder, RuleMessageBuilder};
 
 use super::{dump, with_socket};
 
-/// After the local table, and before the rules of VPN programs.
+/// The priority of the rules. They are evaluated after the rule for the kernel's `local` table, and before the rules of
+/// VPN programs.
 const PRIORITY: u32 = 84;
 
-/// Packets with this mark go to this gateway.
+/// A route that sends the packets with `mark` to `gateway`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MarkedRoute {
     pub(crate) mark: u32,

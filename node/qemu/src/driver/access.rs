@@ -17,11 +17,12 @@ use basalt_vm::console;
 use super::{Host, QemuDriver};
 use crate::vsock;
 
-/// Time limit for QEMU to report whether its guest is paused. Listing instances waits for it.
+/// Time limit for QEMU to report whether its guest is paused. It is short, because a listing of instances waits for the
+/// answer.
 const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Host {
-    /// Client of a guest's agent, which may not be running.
+    /// Returns a client for a VM's guest agent, without checking that the guest agent runs.
     ///
     /// Fails with [`Error::NoAgent`] while the task that makes the first contact with the guest agent (module
     /// `contact`) is still waiting for it.
@@ -31,6 +32,7 @@ impl Host {
         }
         let record = self.read_vm_record(id)?;
         let directory = self.directory(id);
+        // The VM's vsock is provided either by the helper program `vhost-device-vsock` or by the host's kernel.
         let transport = if vsock::uses_helper(directory.path()) {
             Transport::HelperSocket(vsock::guest_socket(directory.path()))
         } else {
@@ -47,15 +49,17 @@ impl Host {
 }
 
 impl QemuDriver {
+    /// Returns the guest's runtime directory, or [`Error::NotFound`] if the guest does not exist on this host.
     fn require_directory(&self, id: InstanceId) -> Result<Directory, Error> {
         self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         Ok(self.directory(id))
     }
 
-    /// Client of the agent in a guest that runs and is not paused.
+    /// Returns a client for the guest agent. Fails unless the guest runs and is not paused.
     pub(super) async fn require_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let vm = self.require_running(id).await?;
-        if self.query_state(id, vm).await.0 == State::Frozen {
+        let (state, _problem) = self.query_state(id, vm).await;
+        if state == State::Frozen {
             return Err(Error::Frozen { id });
         }
         self.host.guest_agent(id)
@@ -65,6 +69,7 @@ impl QemuDriver {
     /// requests of users.
     pub(super) async fn wait_for_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let ping_agent = || async move {
+            // The guard delays any pause of the VM until this call to the guest agent has ended.
             let _pause_guard = self.host.agent_calls.block_pauses(id).await;
             self.require_guest_agent(id)
                 .await?
@@ -77,7 +82,8 @@ impl QemuDriver {
         self.require_guest_agent(id).await
     }
 
-    /// Returns the interfaces that the guest agent reports, or those that the host sees if the agent does not respond.
+    /// Returns the network interfaces and metrics that the guest agent reports. If the guest agent does not respond,
+    /// returns the interfaces that the host sees, with a `process_count` of 0, which means unknown.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         self.require_running(id).await?;
         let links_from_host = || Links::Reported { links: self.host_links(id), process_count: 0, guest_metrics: None };
@@ -106,6 +112,8 @@ impl GuestFiles for QemuDriver {
         self.require_guest_agent(id).await.ok()?.quiesce().await
     }
 
+    /// Makes the guest sync the file `replacement` and copy the extended attributes of the file `existing` to it.
+    /// Returns whether renaming `replacement` over `existing` would then change only the file's content.
     async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool {
         let Ok(agent) = self.require_guest_agent(id).await else { return false };
         agent.prepare_replacement(existing, replacement).await

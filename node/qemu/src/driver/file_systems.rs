@@ -13,19 +13,22 @@ use super::QemuDriver;
 use super::vm_record::VmRecord;
 use crate::hardware::{Device, FileSystem, name_in_guest};
 
-/// A script that takes longer is killed, in time for the waiting client to see the error. On a busy host, loading the
-/// guest's driver takes many seconds.
+/// Time limit for the scripts below. It is short enough that the waiting API client still sees the error, and long
+/// enough for the guest to load its virtiofs driver, which takes many seconds on a busy host.
 const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(40);
-/// The arguments are the source, the path and the options. The mount fails until the guest has bound a hot-plugged device.
+/// Mounts a directory unless it is mounted already. The arguments are the source (the virtiofs tag), the mount point
+/// and the options. The script retries, because mounting fails until the guest's driver has bound a hot-plugged device.
 const MOUNT_SCRIPT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
     mkdir -p "$2" || exit
     for try in $(seq 20); do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
     mount -t virtiofs -o "$3" "$1" "$2""#;
-/// Unmounts only if the source is mounted. If the guest could not mount it, another file system may be at the path.
+/// Unmounts a directory, with the same arguments. It first checks that the source is mounted: if the guest could not
+/// mount the source, another file system may be at the mount point, and must stay.
 const UNMOUNT_SCRIPT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
 
 /// Returns the directories that a guest's agent mounts when it starts, with parents before their children.
 pub(super) fn guest_mounts(guest: &GuestSpec) -> Vec<Mount> {
+    // A disk device with a `path` is a shared directory, and `path` is its mount point in the guest.
     let mut directory_disks: Vec<&Disk> = guest.disks.iter().filter(|disk| disk.path.is_some()).collect();
     directory_disks.sort_by(|a, b| a.path.cmp(&b.path));
     let to_mount = |disk: &Disk| Mount {
@@ -69,7 +72,8 @@ impl QemuDriver {
     }
 
     /// Unmounts the directories that are about to be unplugged: those in neither `desired_devices` nor
-    /// `unavailable_names`. Updates the mount list for the guest agent, and returns the desired directories.
+    /// `unavailable_names`. The latter names the devices that are configured but currently unusable, which stay as they
+    /// are. Updates the mount list for the guest agent, and returns the desired directories.
     pub(super) async fn unmount_removed_directories(
         &self,
         guest: &GuestSpec,
@@ -101,7 +105,8 @@ impl QemuDriver {
         let mut errors = Vec::new();
         for directory in directories {
             let reason = match self.run_mount_script(id, MOUNT_SCRIPT, directory).await {
-                // An agent mounts all directories when it starts, and a paused guest has no new ones.
+                // These two errors are harmless. A guest agent that is not running yet mounts all directories when it
+                // starts, and `check_mountable` refuses to add a directory to a paused guest.
                 Ok(0) | Err(Error::NoAgent { .. } | Error::Frozen { .. }) => continue,
                 Ok(code) => format!("exit code {code}"),
                 Err(error) => error.to_string(),

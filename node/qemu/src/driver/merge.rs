@@ -1,8 +1,9 @@
 //! Decides whether a VM can have private (not shared) memory, and enables kernel same-page merging (KSM), which stores
 //! identical pages of several VMs only once.
 //!
-//! The kernel merges only private memory. So such a VM cannot have vhost-user devices, whose helper programs map its
-//! memory.
+//! The kernel merges only private memory. A VM with private memory cannot have vhost-user devices, because their helper
+//! programs must map the VM's memory. Such devices are virtiofs directories, and a vsock that the program
+//! `vhost-device-vsock` provides instead of the kernel (`Vsock::Helper`).
 
 use std::path::Path;
 
@@ -12,14 +13,15 @@ use basalt_runtime::fs;
 use crate::hardware::Devices;
 use crate::vsock::Vsock;
 
-/// Controls whether the kernel merges pages.
+/// Controls whether the kernel merges pages: 0 stops merging, 1 starts it, and 2 also unmerges all pages.
 pub(super) const KSM_RUN_PATH: &str = "/sys/kernel/mm/ksm/run";
 
 /// Contains 2 if overcommit is disabled. The kernel then accounts for all private memory, including the unused address
 /// space that VMs reserve for memory hot-plug.
 pub(super) const OVERCOMMIT_PATH: &str = "/proc/sys/vm/overcommit_memory";
 
-/// Whether a VM that boots with these devices can have private memory. `overcommit` is the content of [`OVERCOMMIT_PATH`].
+/// Whether a VM that boots with these devices can have private memory. `overcommit` is the content of
+/// [`OVERCOMMIT_PATH`].
 pub(super) fn can_be_private(vm: &Vm, devices: &Devices, vsock: &Vsock, overcommit: &str) -> bool {
     // `raw.qemu` may add vhost-user devices.
     let needs_shared_memory =
@@ -81,8 +83,8 @@ mod tests {
         use crate::hardware::{Device, FileSystem};
 
         let plain = Vm { private_memory: true, ..Vm::default() };
-        let none = Devices::at_start(Vec::new());
-        assert!(can_be_private(&plain, &none, &Vsock::Kernel, "0\n"));
+        let no_devices = Devices::at_start(Vec::new());
+        assert!(can_be_private(&plain, &no_devices, &Vsock::Kernel, "0\n"));
         let directory = FileSystem { name: "data".into(), source: "/srv".into(), path: "/srv".into(), readonly: false };
         assert!(!can_be_private(
             &plain,
@@ -90,14 +92,14 @@ mod tests {
             &Vsock::Kernel,
             "0\n"
         ));
-        assert!(!can_be_private(&plain, &none, &Vsock::Helper("/x".into()), "0\n"));
-        assert!(!can_be_private(&plain, &none, &Vsock::Kernel, "2\n"));
+        assert!(!can_be_private(&plain, &no_devices, &Vsock::Helper("/x".into()), "0\n"));
+        assert!(!can_be_private(&plain, &no_devices, &Vsock::Kernel, "2\n"));
         for vm in [
             Vm::default(),
             Vm { huge_pages: true, ..plain.clone() },
             Vm { raw_qemu: Some("-device vhost-user-blk-pci".into()), ..plain.clone() },
         ] {
-            assert!(!can_be_private(&vm, &none, &Vsock::Kernel, "0\n"), "{vm:?}");
+            assert!(!can_be_private(&vm, &no_devices, &Vsock::Kernel, "0\n"), "{vm:?}");
         }
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   source                                              target
 //!     bitmap `changes` on the root disk                   -incoming defer, -S
-//!     copies changed blocks repeatedly   == disk ======>  NBD server on its disks: see `changes`
+//!     copies changed blocks repeatedly   == disk ======>  NBD server on its disks (module `changes`)
 //!     migrate, pause-before-switchover   == memory ====>  migrate-incoming
 //!     paused: copies the last changes    == disk ======>
 //!     migrate-continue                   == memory ====>  completed: paused, ready to run
@@ -18,6 +18,7 @@ mod changes;
 pub mod holder;
 mod multifd;
 mod nbd;
+// Explains what prevents a running VM from resuming on another member.
 mod obstacles;
 mod receive;
 // Builds the spec and hardware of a VM that resumes with its memory.
@@ -62,7 +63,7 @@ use send::StateAfterAbort;
 
 /// Name of the dirty bitmap that tracks the blocks written since a disk was last copied.
 const DIRTY_BITMAP_NAME: &str = "changes";
-/// The shortest and the longest interval for polling QEMU about a step for which no event is handled.
+/// The shortest and the longest interval for polling QEMU, in steps whose end is not detected by a QMP event.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which the migration is queried if no event arrives. Polling reports the progress, and covers lost
@@ -70,14 +71,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that a connection copies at once.
 const COPY_BUFFER_BYTES: usize = 256 << 10;
-/// Sent on the disk's connection once the source uses it.
+/// The byte that the source sends on a disk's connection when it begins to use that connection.
 const DISK_READY_BYTE: u8 = 1;
 /// File name of the socket that carries the changed blocks of the disks.
 const DISK_SOCKET: &str = "disk.sock";
 /// Name of the root disk device.
 const ROOT: &str = "root";
 
-/// Values of `Description::vsock_provider`: the provider of the VM's vsock.
+/// Values of `Description::vsock_provider`: the host's kernel, or the helper program `vhost-device-vsock`.
 const KERNEL_VSOCK: &str = "kernel";
 const HELPER_VSOCK: &str = "program";
 
@@ -98,6 +99,7 @@ struct Description {
     /// The provider of the VM's vsock: `KERNEL_VSOCK`, `HELPER_VSOCK` or `none`.
     #[serde(rename = "vsock")]
     vsock_provider: String,
+    /// The facts that the driver stores about a started VM, such as its devices and its memory size.
     #[serde(rename = "machine")]
     vm_record: VmRecord,
 }
@@ -123,7 +125,8 @@ fn non_root_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
     })
 }
 
-/// Returns the connections for the memory, and those for the disks with the names of their devices, the root disk first.
+/// Returns the connections for the memory, and those for the disks with the names of their devices, the root disk
+/// first.
 fn split_connections(connections: MigrationStreams) -> (MemoryConnections, Vec<DiskConnection>) {
     let memory_connections = MemoryConnections {
         main: connections.memory_stream,
@@ -157,7 +160,8 @@ fn socket_pair() -> std::io::Result<(std::fs::File, UnixStream)> {
     Ok((std::fs::File::from(std::os::fd::OwnedFd::from(qemu_end)), UnixStream::from_std(agent_end)?))
 }
 
-/// The progress of an ongoing migration; `None` once it is in the awaited state.
+/// Returns QEMU's report on a migration while that is in progress, `None` once it has reached `awaited_state`, and the
+/// reason if it has failed or was cancelled.
 fn progress_unless_in_state(migration: Migration, awaited_state: &str) -> Result<Option<Migration>, String> {
     match migration.status.as_deref() {
         Some(status) if status == awaited_state => Ok(None),
@@ -184,6 +188,8 @@ impl QemuDriver {
             let mut qmp = self.connect_qmp(id).await?;
             qmp.run(&Cont {}).await?;
             if incoming_record.is_some() {
+                // QEMU announces the VM's MAC addresses five times, so that switches learn their new location. The
+                // other values are the delays between the announcements, in milliseconds.
                 let rounds = json!({ "initial": 50, "max": 550, "rounds": 5, "step": 50 });
                 qmp.run(&AnnounceSelf { rounds }).await?;
             }
@@ -191,6 +197,7 @@ impl QemuDriver {
         };
         resume_commands.await.map_err(qmp_error(id, "resume"))?;
         if let Some(incoming_record) = incoming_record {
+            // For a short time, let requests wait for the guest agent to answer again instead of failing.
             self.resumed_guests.expect_agent(id, process);
             let incoming_record = VmRecord { awaits_first_resume: false, ..incoming_record };
             incoming_record.write(&self.directory(id)).map_err(step_error(id, "write the record"))?;
@@ -205,8 +212,8 @@ impl QemuDriver {
         Ok(matches!(run_state, RunState::FinishMigrate | RunState::Postmigrate))
     }
 
-    /// Checks that a VM's disk matches what the target will create. Otherwise, its writes would be lost, or go to
-    /// another disk.
+    /// Checks that the running VM has `disk` attached as it is configured, which is how the target will attach it.
+    /// Otherwise, the guest's writes would be lost, or go to another disk.
     fn check_disk(&self, id: InstanceId, disk: &Disk) -> Result<(), Error> {
         let devices = self.host.read_vm_record(id)?.devices;
         let is_same_disk =
@@ -230,9 +237,11 @@ impl QemuDriver {
         Ok(Description { machine_type, qemu_version: (major, minor), processor, vsock_provider: vsock, vm_record })
     }
 
-    /// Explains why this host cannot resume a VM.
+    /// Returns the reason why this host cannot resume the described VM, or `None` if it can.
     async fn find_resume_obstacle(&self, source_description: &Description) -> Result<Option<String>, Error> {
-        let local_description = self.describe_on_this_host(source_description.vm_record.clone(), String::new()).await?;
+        let unused_machine_type = String::new();
+        let local_description =
+            self.describe_on_this_host(source_description.vm_record.clone(), unused_machine_type).await?;
         Ok(resume_obstacle(source_description, &local_description, self.cached_host_cpu().await?.as_deref()))
     }
 
@@ -251,6 +260,7 @@ impl QemuDriver {
             let mut qmp = self.connect_qmp(id).await?;
             let machine_type = qmp.run(&QomGet { path: "/machine", property: "type" }).await?;
             let blockers = qmp.run(&QueryMigrate {}).await?.blocked_reasons;
+            // `has_grown` tells whether memory has been hot-plugged into the VM since it started.
             let growth =
                 MemoryGrowth { uses_kvm: qmp.run(&QueryKvm {}).await?.enabled, has_grown: has_grown(&mut qmp).await? };
             Ok((machine_type, blockers, growth, count_processors(&mut qmp).await?))
@@ -303,6 +313,7 @@ impl Migratable for QemuDriver {
         serde_json::to_string(&description).map_err(|error| Error::Host(error.to_string()))
     }
 
+    /// Checks that a paused VM can be migrated without being resumed.
     async fn check_paused(&self, id: InstanceId) -> Result<(), Error> {
         if vsock::uses_helper(self.directory(id).path()) {
             return Err(Error::Unsupported(paused_move_refusal(VSOCK_NEEDS_RUNNING_GUEST)));
@@ -317,6 +328,8 @@ impl Migratable for QemuDriver {
         }
     }
 
+    /// Returns, as JSON, the record of the virtual hardware that a VM keeps across starts. `None` if there is no record
+    /// for `version`, the VM's `hardware.version`.
     async fn hardware(&self, state_directory: &Path, version: Option<&str>) -> Result<Option<String>, Error> {
         let read_error = |error: std::io::Error| Error::Host(format!("cannot {READ_HARDWARE_STEP}: {error}"));
         let Some(hardware_record) = HardwareRecord::read(state_directory, version).map_err(read_error)? else {
@@ -348,6 +361,7 @@ impl Migratable for QemuDriver {
         self.check_machine_type(&program, &hardware_record.machine_type).await
     }
 
+    /// Starts a new dirty bitmap for the disk `volume`, or for the root disk if `volume` is `None`.
     async fn track_writes(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
         match self.require_running(id).await {
             // A stopped VM does not write to its disks, so there is nothing to track.
@@ -379,7 +393,7 @@ impl Migratable for QemuDriver {
     /// Starts to buffer the packets that logical networks send to the incoming VM, by bringing up its interfaces.
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.read_vm_record(id)?.devices;
-        // Interfaces on bridges stay down, because they have no filters on this host yet.
+        // Interfaces on bridges stay down, because their packet filters are not installed on this host yet.
         let logical_interfaces =
             devices.iter().flat_map(Devices::interfaces).filter(|interface| interface.bridge.is_none());
         self.bring_up_interfaces(id, logical_interfaces.collect()).await

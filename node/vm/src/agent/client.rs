@@ -1,10 +1,13 @@
-//! Connections to the agent in a guest.
+//! Connections to the guest agent of a VM. In this module, "agent" always means the guest agent.
 //!
-//! ```text
-//!   Transport::Kernel   socket of the family vsock to (context id, 8443)                         \
-//!   Transport::Socket   basalt-vmm's Unix socket: "CONNECT 8443\n", "OK ...\n", then bytes        +--> TLS --> HTTP/1.1
-//!   Transport::Program  vhost-device-vsock's socket: the same, kept open until the guest answers /
-//! ```
+//! The agent speaks HTTP/1.1 over TLS on vsock port 8443. There are three ways to reach that port:
+//!
+//! - [`Transport::Kernel`]: an `AF_VSOCK` socket, connected to the guest's context id.
+//! - [`Transport::VmmSocket`]: the Unix socket of `basalt-vmm`. The client sends `CONNECT 8443\n` and receives
+//!   `OK ...\n`, after which the socket carries the guest's stream.
+//! - [`Transport::HelperSocket`]: the Unix socket of `vhost-device-vsock`, with the same handshake. The socket is kept
+//!   open until the guest answers.
+//!
 //! Each call opens its own connection. TLS sessions are resumed, so keeping connections open would save little.
 
 use std::io;
@@ -39,12 +42,13 @@ use super::port::{PORT, connect_through_helper, connect_through_socket};
 
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The largest answer in bytes; the longest real one is the state of a guest with many interfaces. Parsing a hostile
-/// answer can take many times as much memory.
+/// Maximum size of a response in bytes. The longest legitimate response is the state of a guest with many interfaces.
+/// The limit is low, because parsing a hostile response can take many times its size in memory.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 /// Largest message on a websocket in bytes. Agents send at most 128 KiB.
 const MAX_MESSAGE_SIZE: usize = 4 << 20;
-/// Statuses with which an agent refuses the websocket of an operation that has ended, or that it has removed.
+/// An agent runs each command as an operation, which waits for a limited time until the client attaches its websockets.
+/// These are the statuses with which the agent refuses a websocket after the operation has ended or has been removed.
 const EXPIRED_STATUSES: [StatusCode; 2] = [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::NOT_FOUND];
 
 type Stream = TlsStream<UnixStream>;
@@ -76,7 +80,7 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// The envelope of all answers.
+/// The JSON object that wraps every response. `metadata` is the result.
 #[derive(Deserialize)]
 struct Envelope<T> {
     #[serde(default)]
@@ -109,10 +113,12 @@ impl Client {
         with_deadline(deadline, path, request).await
     }
 
+    /// Like [`Self::exchange`], but a response without a result is an error.
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
         self.exchange(method, path, body).await?.ok_or_else(|| Error::failed(path, "an empty answer"))
     }
 
+    /// Sends one request on a new connection, and returns the result in the response, if it has one.
     async fn exchange<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<Option<T>, Error> {
         let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
         let (mut sender, connection) = self.open_http(path).await?;
@@ -149,6 +155,8 @@ impl Client {
         with_deadline(deadline, path, upgrade_connection).await
     }
 
+    /// Opens a websocket to a process in the guest. [`Error::AttachTimedOut`] means that the agent has stopped waiting
+    /// for the websocket, and has not started the process.
     pub(super) async fn websocket(&self, path: &str, deadline: Duration) -> Result<WebSocket, Error> {
         let open_websocket = async {
             let config = WebSocketConfig::default()
@@ -162,7 +170,8 @@ impl Client {
                     Err(Error::AttachTimedOut)
                 }
                 // The agent closed TLS properly, without a response. It has abandoned the upgrade, so it cannot have
-                // started the process. A broken connection proves nothing, and is reported as an I/O error instead.
+                // started the process. After a broken connection, in contrast, the process may have started, so that
+                // case is reported as an I/O error.
                 Err(tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete)) => Err(Error::AttachTimedOut),
                 Err(error) => Err(Error::failed("attach to a process", error)),
             }
@@ -223,7 +232,7 @@ fn tls_config(keys: &Keys) -> Result<ClientConfig, BoxError> {
 }
 
 async fn connect_vsock(context_id: u32) -> io::Result<UnixStream> {
-    // The kernel gives up after two seconds.
+    // `connect` blocks, but the kernel's timeout for vsock connections ends it after two seconds.
     let connect_task = spawn_blocking("vsock", move || {
         let socket = socket(AddressFamily::Vsock, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
         connect(std::os::fd::AsRawFd::as_raw_fd(&socket), &VsockAddr::new(context_id, PORT))?;

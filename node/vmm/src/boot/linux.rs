@@ -16,12 +16,18 @@ use crate::memory::{self, Memory};
 use crate::protocol::MAX_COMMAND_LINE;
 
 const SETUP_MAGIC: u32 = u32::from_le_bytes(*b"HdrS");
+/// Offset in a bzImage at which `SETUP_MAGIC` ends.
+const SETUP_MAGIC_END: usize = 0x206;
+/// The required value of the header's `boot_flag`.
+const BOOT_SECTOR_SIGNATURE: u16 = 0xaa55;
+/// The flag `XLF_KERNEL_64` in the header's `xloadflags`.
 const HAS_64_BIT_ENTRY: u16 = 1;
 /// Offset of the 64-bit entry point in a loaded bzImage.
 const ENTRY_OFFSET: u64 = 0x200;
 const UNKNOWN_LOADER: u8 = 0xff;
 const E820_RAM: u32 = 1;
 const E820_RESERVED: u32 = 2;
+const COPY_BUFFER_BYTES: usize = 256 << 10;
 
 /// A kernel, and what it is started with.
 pub(super) struct LinuxBoot<'a> {
@@ -52,7 +58,7 @@ impl ReadVolatile for GuestMemorySource<'_> {
         &mut self,
         target: &mut VolatileSlice<'_, B>,
     ) -> Result<usize, VolatileMemoryError> {
-        let mut buffer = vec![0; target.len().min(256 << 10)];
+        let mut buffer = vec![0; target.len().min(COPY_BUFFER_BYTES)];
         let mut read_bytes = 0;
         loop {
             let chunk_length = buffer.len().min(target.len() - read_bytes);
@@ -77,14 +83,15 @@ struct LoadedKernel {
 
 fn load_kernel(memory: &Memory, mut file: GuestMemorySource<'_>) -> Result<LoadedKernel> {
     let not_a_kernel_message = "the kernel is neither a bzImage nor an ELF file for x86-64";
-    let mut file_start = [0; 0x206];
+    let mut file_start = [0; SETUP_MAGIC_END];
     file.rewind().and_then(|()| file.read_exact(&mut file_start)).map_err(|_| anyhow!(not_a_kernel_message))?;
     let load_error = |error| anyhow!("the kernel is damaged, or limits.memory is too small for it ({error})");
-    // A 64-bit ELF file for x86-64 (`EM_X86_64` is 62).
+    // A 64-bit ELF file for x86-64: bytes 18 and 19 are `e_machine`, and `EM_X86_64` is 62.
     if file_start.starts_with(b"\x7fELF\x02") && file_start[18..20] == [62, 0] {
         let load_info = Elf::load(memory, None, &mut file, Some(GuestAddress(KERNEL_START))).map_err(load_error)?;
+        // An ELF file has no setup header, so build a minimal one.
         let header = setup_header {
-            boot_flag: 0xaa55,
+            boot_flag: BOOT_SECTOR_SIGNATURE,
             header: SETUP_MAGIC,
             initrd_addr_max: i32::MAX as u32,
             ..Default::default()
@@ -102,7 +109,8 @@ fn load_kernel(memory: &Memory, mut file: GuestMemorySource<'_>) -> Result<Loade
 }
 
 impl LinuxBoot<'_> {
-    /// Returns the address at which the kernel begins.
+    /// Writes the kernel, the RAM disks, the command line and the boot parameters into the guest's memory. Returns the
+    /// kernel's entry point.
     pub(super) fn load(mut self, memory: &Memory) -> Result<u64> {
         ensure!(
             self.arguments.len() <= MAX_COMMAND_LINE,
@@ -112,11 +120,13 @@ impl LinuxBoot<'_> {
             load_kernel(memory, GuestMemorySource(self.kernel))?;
         let initrd_sizes =
             self.initrds.iter_mut().map(|file| file.seek(SeekFrom::End(0))).collect::<io::Result<Vec<_>>>()?;
+        // The RAM disks are concatenated, and each is padded to a multiple of 4 bytes.
         let initrd_bytes = initrd_sizes
             .iter()
             .fold(0u64, |initrd_bytes, size| initrd_bytes.saturating_add(size.saturating_add(3) & !3));
         let memory_bytes = memory::size(memory);
         let initrd_limit = memory_bytes.min(MMIO_START).min(u64::from(header.initrd_addr_max) + 1);
+        // Two spare pages leave room to align the RAM disks to a page boundary.
         let needed_bytes = kernel_end.saturating_add(initrd_bytes).saturating_add(2 * PAGE_BYTES);
         ensure!(
             needed_bytes <= initrd_limit,
@@ -147,6 +157,8 @@ impl LinuxBoot<'_> {
 
 fn boot_parameters(hdr: setup_header, memory_bytes: u64) -> boot_params {
     let mut parameters = boot_params { hdr, acpi_rsdp_addr: ACPI_TABLES, ..boot_params::default() };
+    // The start, size and type of each range in the memory map. The addresses from `MMIO_START` to `HIGH_MEMORY`
+    // (4 GiB) belong to devices, so the RAM that does not fit below them continues at `HIGH_MEMORY`.
     let ranges = [
         (0, RESERVED_START, E820_RAM),
         (RESERVED_START, KERNEL_START - RESERVED_START, E820_RESERVED),

@@ -35,8 +35,11 @@ const STATUS_UNSUPPORTED: u8 = 2;
 
 const SECTOR_BYTES: u64 = 512;
 const QUEUE_SIZE: u16 = 256;
-/// The maximum size of a buffer in bytes, and the maximum number of buffers in a request.
+/// The index of the device's only queue.
+const REQUEST_QUEUE: usize = 0;
+/// The maximum size of a segment, which is one data buffer of a request.
 const MAX_SEGMENT_BYTES: usize = 128 << 10;
+/// The maximum number of segments in a request. Its header and its status take two further descriptors.
 const MAX_SEGMENTS: usize = QUEUE_SIZE as usize - 2;
 const MAX_DISCARD_SECTORS: u32 = 1 << 21;
 /// Time for which unused I/O allowance accumulates, and can be spent in a burst.
@@ -46,7 +49,7 @@ pub(crate) struct Block {
     disk: Arc<Disk>,
     /// Space for one segment, and a spare page so that the segment can be page-aligned.
     buffer: Vec<u8>,
-    /// When the limits allow the next request of each direction.
+    /// When the disk's I/O rate limits allow the next read and the next write, indexed by `Direction`.
     next_allowed_at: [Instant; 2],
 }
 
@@ -55,7 +58,7 @@ impl Block {
         Block { disk, buffer: vec![0; MAX_SEGMENT_BYTES + PAGE_BYTES as usize], next_allowed_at: [Instant::now(); 2] }
     }
 
-    /// Returns how long a request has to wait. If it may run now, charges it to the limits and returns `None`.
+    /// Returns how long a request has to wait. If it may run now, counts it against the rate limits and returns `None`.
     fn delay_or_charge(&mut self, direction: Direction, bytes: usize) -> Option<Duration> {
         let limits = self.disk.limits();
         let index = direction as usize;
@@ -96,6 +99,7 @@ impl Block {
     }
 
     fn discard(&self, chain: &mut Chain<'_>) -> io::Result<()> {
+        // `struct virtio_blk_discard_write_zeroes`: the first sector (8 bytes), the sector count (4), and flags (4).
         let range: [u8; 16] = chain.readable.read_header().map_err(|_| io::ErrorKind::InvalidInput)?;
         let length = little_endian_number(&range[8..12]).min(MAX_DISCARD_SECTORS.into()) * SECTOR_BYTES;
         self.disk.discard(
@@ -113,7 +117,9 @@ impl Device for Block {
     fn kind(&self) -> DeviceKind {
         DeviceKind {
             name: "disk",
+            // The VIRTIO device id of a block device.
             id: 2,
+            // The PCI class and subclass "other mass storage controller".
             class: 0x0180,
             queue_count: 1,
             queue_size: QUEUE_SIZE,
@@ -126,7 +132,9 @@ impl Device for Block {
     }
 
     fn config(&self) -> Vec<u8> {
-        // Geometry, block size, topology and the number of queues are not offered. Discards are one range of whole pages.
+        // The fields of `struct virtio_blk_config` that follow the capacity. The five zeros cover the geometry, block
+        // size, topology and number of queues, which are not offered. The last two words limit a discard to 1 range,
+        // aligned to 8 sectors (one page).
         let words = [MAX_SEGMENT_BYTES as u32, MAX_SEGMENTS as u32, 0, 0, 0, 0, 0, MAX_DISCARD_SECTORS, 1, 8];
         (self.disk.size() / SECTOR_BYTES)
             .to_le_bytes()
@@ -136,14 +144,15 @@ impl Device for Block {
     }
 
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
-        while let Some(mut chain) = queues.pop(0)? {
+        while let Some(mut chain) = queues.pop(REQUEST_QUEUE)? {
+            // The header has the request's type (4 bytes), a reserved field (4), and the first sector (8).
             let header: [u8; 16] = chain.readable.read_header()?;
             let status_address = chain.writable.take_last_byte().context("a request has no space for its status")?;
             let result = match little_endian_number(&header[..4]) {
                 kind @ (REQUEST_READ | REQUEST_WRITE) => {
                     let direction = if kind == REQUEST_READ { Direction::Read } else { Direction::Write };
                     if let timeout @ Some(_) = self.delay_or_charge(direction, direction.data_buffers(&chain).len()) {
-                        queues.put_back(0);
+                        queues.put_back(REQUEST_QUEUE);
                         return Ok(Wait { timeout, ..Wait::default() });
                     }
                     self.transfer(direction, little_endian_number(&header[8..]), &mut chain)
@@ -158,10 +167,11 @@ impl Device for Block {
                 Err(error) if error.get_ref().is_some_and(|cause| cause.is::<DiskShrunkError>()) => {
                     return Err(error.into());
                 }
-                // A failed flush does not match this arm: the host has dropped the pages by then, so a retry would only
-                // seem to succeed.
+                // The host's storage is full: pause the guest, and retry the request when it resumes. A failed flush
+                // never gets here, because `sync` returns another kind of error. The host has dropped the unwritten
+                // pages by then, so a retried flush would only seem to succeed.
                 Err(error) if is_storage_full(&error) => {
-                    queues.put_back(0);
+                    queues.put_back(REQUEST_QUEUE);
                     let reason = format!(
                         "the host has no room for its disk {}: free some space, then resume it",
                         self.disk.name()
@@ -172,7 +182,7 @@ impl Device for Block {
                 Err(_) => STATUS_FAILED,
             };
             queues.memory.write_obj(status_code, status_address)?;
-            queues.finish(0, &chain)?;
+            queues.finish(REQUEST_QUEUE, &chain)?;
         }
         Ok(Wait::default())
     }

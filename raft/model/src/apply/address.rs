@@ -2,7 +2,8 @@
 //! span the cluster are stored in the cluster state, and released together with their instance.
 //!
 //! A `Port` is an interface together with its network. A fixed address is one that the user configured;
-//! `Port::fixed_addresses` holds the fixed IPv4 and IPv6 addresses, in that order.
+//! `Port::fixed_addresses` holds the fixed IPv4 and IPv6 addresses, in that order. `Rejected::Stale` refuses a command
+//! that was planned for an outdated state, so that its proposer plans again.
 
 // Addresses on bridges that span the cluster.
 pub(super) mod span;
@@ -31,6 +32,7 @@ type InterfaceKey = (InstanceId, String);
 /// # Errors
 /// Refuses a fixed address that another interface has, and an interface for which a bridge has no address left.
 pub(super) fn update_instance_addresses(state: &mut ClusterState, instance: &Instance) -> Outcome {
+    // The check takes the state before and after a change. Only the instance changes here, so both are the same.
     fixed::check(state, state, instance)?;
     if state.nic_addresses.is_empty() && !state.networks.values().any(port::has_stored_addresses) {
         return Ok(());
@@ -42,9 +44,10 @@ pub(super) fn update_instance_addresses(state: &mut ClusterState, instance: &Ins
         let address = addresses_to_keep(port);
         for ip in address.addresses() {
             let field = address_field(port, ip);
-            // An address may pass from one device of the instance to another, as when a device is renamed.
-            let holder = state.nics_by_address.get(&(address.network.clone(), ip));
-            if state.feature_level < LEVEL_10 || holder.is_none_or(|(id, _)| *id != instance.id) {
+            // From feature level 10, an address may pass from one device of the instance to another, as when a device
+            // is renamed.
+            let current_interface = state.nics_by_address.get(&(address.network.clone(), ip));
+            if state.feature_level < LEVEL_10 || current_interface.is_none_or(|(id, _)| *id != instance.id) {
                 check_free(state, &address.network, ip, &interface)
                     .map_err(|conflict| conflict.into_refusal(instance, &field))?;
             }
@@ -70,8 +73,8 @@ fn store_addresses(
     addresses: Vec<(InterfaceKey, NicAddress)>,
     last_assigned: BTreeMap<NetworkKey, Ipv4Addr>,
 ) {
-    for (holder, address) in addresses.into_iter().filter(|(_, address)| address.addresses().next().is_some()) {
-        assign_address(state, holder, address);
+    for (interface, address) in addresses.into_iter().filter(|(_, address)| address.addresses().next().is_some()) {
+        assign_address(state, interface, address);
     }
     for (id, ip) in last_assigned {
         if let Some(network) = state.networks.get_mut(&id) {
@@ -81,6 +84,7 @@ fn store_addresses(
     }
 }
 
+/// Returns the name by which errors refer to the setting for `ip`, such as `devices.eth0.ipv4.address`.
 fn address_field(port: &Port<'_>, ip: IpAddr) -> String {
     format!(
         "devices.{}.{}",
@@ -136,8 +140,8 @@ fn check_free(
     interface: &InterfaceKey,
 ) -> Result<(), AddressConflict> {
     match state.nics_by_address.get(&(network.clone(), ip)) {
-        Some(holder) if holder != interface => {
-            let (id, device) = holder.clone();
+        Some(current_interface) if current_interface != interface => {
+            let (id, device) = current_interface.clone();
             let instance = state.instances.get(&id).map(|i| (i.project.clone(), i.name.clone()));
             Err(AddressConflict { ip, device, instance })
         }
@@ -145,33 +149,35 @@ fn check_free(
     }
 }
 
-fn assign_address(state: &mut ClusterState, holder: InterfaceKey, address: NicAddress) {
+fn assign_address(state: &mut ClusterState, interface: InterfaceKey, address: NicAddress) {
     for ip in address.addresses() {
-        state.nics_by_address.insert((address.network.clone(), ip), holder.clone());
+        state.nics_by_address.insert((address.network.clone(), ip), interface.clone());
     }
-    state.nic_addresses.insert(holder, address);
+    state.nic_addresses.insert(interface, address);
 }
 
-fn release_address(state: &mut ClusterState, holder: &InterfaceKey) {
-    let Some(address) = state.nic_addresses.get(holder).cloned() else { return };
+fn release_address(state: &mut ClusterState, interface: &InterfaceKey) {
+    let Some(address) = state.nic_addresses.get(interface).cloned() else { return };
     for ip in address.addresses() {
         state.nics_by_address.remove(&(address.network.clone(), ip));
     }
-    state.nic_addresses.remove(holder);
+    state.nic_addresses.remove(interface);
 }
 
 /// Releases all addresses of an instance.
 pub(super) fn release(state: &mut ClusterState, id: InstanceId) {
+    // The map is ordered by instance id, so the instance's entries lie between its id and the next higher one.
     let next_id = InstanceId(Uuid::from_u128(id.0.as_u128().saturating_add(1)));
     let rows = state.nic_addresses.range((id, String::new())..=(next_id, String::new()));
     let interfaces: Vec<InterfaceKey> =
-        rows.map(|(holder, _)| holder.clone()).filter(|(instance_id, _)| *instance_id == id).collect();
-    for holder in interfaces {
-        release_address(state, &holder);
+        rows.map(|(interface, _)| interface.clone()).filter(|(instance_id, _)| *instance_id == id).collect();
+    for interface in interfaces {
+        release_address(state, &interface);
     }
 }
 
-/// Assigns the addresses that the network controller chose for interfaces.
+/// Assigns the addresses that the leader's network controller chose for interfaces. Invalid allocations are skipped;
+/// the command is refused only if all of them are invalid.
 pub(super) fn allocate(state: &mut ClusterState, allocations: &[Allocation]) -> Outcome {
     let mut first_error = None;
     let mut has_assigned_any = false;
@@ -181,13 +187,13 @@ pub(super) fn allocate(state: &mut ClusterState, allocations: &[Allocation]) -> 
             Err(why) => first_error = first_error.or(Some(why)),
             Ok((address, is_fixed)) => {
                 has_assigned_any = true;
-                let holder = (allocation.instance, allocation.device.clone());
-                release_address(state, &holder);
+                let interface = (allocation.instance, allocation.device.clone());
+                release_address(state, &interface);
                 if let (Some(ip), false) = (address.ipv4, is_fixed) {
                     last_assigned.insert(allocation.network.clone(), ip);
                 }
                 if address.ipv4.is_some() || address.ipv6.is_some() {
-                    assign_address(state, holder, address);
+                    assign_address(state, interface, address);
                 }
             }
         }
@@ -247,7 +253,8 @@ fn check_fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -
     }
 }
 
-/// Assigns the addresses that the network controller chose for a router.
+/// Assigns the addresses that the network controller chose for the router of the logical network `id`. They are on the
+/// network's uplink, the network through which it reaches the outside.
 pub(super) fn allocate_uplink(
     state: &mut ClusterState,
     id: &NetworkKey,

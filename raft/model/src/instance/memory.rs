@@ -26,12 +26,13 @@ impl Memory {
 }
 
 impl Spec {
-    /// Returns the id of the saved memory that belongs to the disk with this configuration, if any.
+    /// Returns the id of the VM's saved memory, if it has any. The memory belongs to the root disk of the instance or
+    /// snapshot that has this spec.
     pub fn saved_memory_id(&self) -> Option<Uuid> {
         VOLATILE_LAST_STATE_MEMORY.of(&self.config)
     }
 
-    /// Returns the config keys that describe the saved memory, to be set on a copy of this disk.
+    /// Returns the config keys that describe the saved memory, with their values, to be set on a copy of the root disk.
     pub fn saved_memory_keys(&self) -> impl Iterator<Item = (String, String)> {
         let keys =
             self.saved_memory_id().map(|_| [VOLATILE_LAST_STATE_MEMORY.name(), VOLATILE_LAST_STATE_MEMORY_SIZE.name()]);

@@ -1,4 +1,8 @@
 //! Restores a volume from a backup.
+//!
+//! A backup stores the changes since an earlier backup, its base. The new volume is built as a sequence of states
+//! (versions of its content), one for each backup in the chain. `begin_state` starts a state, and returns the directory
+//! or disk (`Attached`) to which the changes are written.
 
 use basalt_model::VolumeId;
 use basalt_storage::delta::{self, ReceiverContent, State};
@@ -28,10 +32,12 @@ impl Repository {
         should_verify: bool,
         progress: &Progress,
     ) -> Result<(), Error> {
+        // From here on, requests to the backup target wait for the end of an outage instead of failing.
         self.store.begin_transfer();
         // The requested backup and all its bases, the full backup first.
         let chain = chain::chain(&self.list_backups(series).await?, guid)?;
-        let mut build = match store.streams.build(new_volume, None).await? {
+        let base_snapshot = None;
+        let mut build = match store.streams.build(new_volume, base_snapshot).await? {
             BuildStart::AlreadyComplete(_) => return Ok(()),
             BuildStart::New(build) => build,
         };
@@ -42,8 +48,9 @@ impl Repository {
         progress.set_total(manifests.iter().map(|manifest| manifest.changes.bytes).sum());
         for (number, (backup, manifest)) in chain.iter().zip(manifests).enumerate() {
             // Each backup after the first starts from the content that the previous one has left.
-            let attached = build.begin_state(number > 0, manifest.disk_bytes).await?;
-            // A stream is stored in parts, and a backup without changes has none.
+            let keeps_content = number > 0;
+            let attached = build.begin_state(keeps_content, manifest.disk_bytes).await?;
+            // `count` is the number of parts in which the changes are stored. A backup without changes has no parts.
             if manifest.changes.count > 0 {
                 let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
                 let mut reader = InspectReader::new(reader, |bytes: &[u8]| progress.add(bytes.len() as u64));
@@ -51,6 +58,7 @@ impl Repository {
                 let apply_changes = async move {
                     let unpack_progress = Progress::new();
                     delta::receive_changes(ERROR_CONTEXT, &attached, &mut reader, &unpack_progress).await?;
+                    // Pass on the number of Btrfs subvolumes that were restored as plain directories.
                     progress.record_flattened_subvolumes(unpack_progress.flattened_subvolumes());
                     check_end_of_stream(&mut reader).await
                 };
@@ -62,9 +70,11 @@ impl Repository {
         }
         if should_verify && let Some(newest_backup) = chain.last() {
             // Begin a state with the restored content, only to read it.
-            let attached = build.begin_state(true, None).await?;
+            let (keeps_content, new_size) = (true, None);
+            let attached = build.begin_state(keeps_content, new_size).await?;
             self.verify_restored(series, newest_backup, &attached).await?;
-            // The check has passed, so earlier damage was repaired or temporary.
+            // The check has passed. If a backup of the chain is marked as damaged, the damage was repaired or
+            // temporary.
             if let Err(error) =
                 self.remove_damage_marks(series, |guid| chain.iter().any(|backup| backup.guid == guid)).await
             {
@@ -85,6 +95,7 @@ impl Repository {
         let (writer, mut reader) = tokio::io::duplex(BUFFER_SIZE);
         let name = format!("{}/{DESCRIPTION_PREFIX}", manifest::data_directory(series, backup.guid));
         let (mut differences_writer, mut differences_reader) = tokio::io::duplex(BUFFER_SIZE);
+        // Compute the changes from the described content to the restored content. If the two match, nothing is written.
         let compare = async move {
             delta::send_changes(ReceiverContent::DescribedOriginal(&mut reader), &state, &mut differences_writer).await
         };

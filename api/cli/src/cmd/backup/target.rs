@@ -72,7 +72,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 async fn list(client: &Client, output: Output) -> Result<()> {
     let targets = client.list::<BackupTarget>().await?;
     output.print_list(&targets, || {
-        // Scripts read CSV by position, so it keeps its six columns.
+        // CSV has only the first six columns, without STATUS, because scripts depend on the positions of its fields.
         let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
         let headings = ["NAME", "DRIVER", "LOCATION", "DESCRIPTION", "FAILING", "VERIFIED AT", "STATUS"];
         let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));

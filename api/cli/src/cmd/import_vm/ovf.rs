@@ -15,13 +15,16 @@ use super::xml::Element;
 const CPU: &str = "3";
 const MEMORY: &str = "4";
 const IDE: &str = "5";
+const SCSI: &str = "6";
 const NIC: &str = "10";
 const CD: &str = "15";
 const DVD: &str = "16";
 const DISK: &str = "17";
+const OTHER_STORAGE_CONTROLLER: &str = "20";
+const GRAPHICS: &str = "24";
 /// Resource types that are skipped without a warning, because every Basalt VM has its own: disk controllers, empty CD
 /// drives and the display.
-const BUILT_IN_TYPES: &[&str] = &[IDE, "6", "20", CD, DVD, "24"];
+const BUILT_IN_TYPES: &[&str] = &[IDE, SCSI, OTHER_STORAGE_CONTROLLER, CD, DVD, GRAPHICS];
 /// Resource types that are not imported, with their descriptions for the warning.
 const OMITTED_DEVICES: &[(&str, &str)] = &[
     ("14", "a floppy drive"),
@@ -34,7 +37,8 @@ const OMITTED_DEVICES: &[(&str, &str)] = &[
 const OLD_WINDOWS_NAMES: &[&str] =
     &["windows7", "2008", "vista", "longhorn", "2003", "winnet", "winxp", "windowsxp", "2000"];
 
-/// Reads a description.
+/// Parses the XML text of an OVF description. Whatever cannot be imported is noted with `Vm::record_omitted`, for a
+/// warning to the user.
 ///
 /// # Errors
 /// The error text continues a sentence that begins with the file name.
@@ -60,7 +64,8 @@ pub(super) fn read(text: &str) -> Result<Vm> {
         match item.text_of("ResourceType") {
             CPU => vm.cpu_count = quantity(),
             MEMORY => {
-                let unit = unit_bytes(item.text_of("AllocationUnits"), 1 << 20);
+                let default_unit_bytes = 1 << 20;
+                let unit = unit_bytes(item.text_of("AllocationUnits"), default_unit_bytes);
                 vm.memory_bytes = quantity().and_then(|count| count.checked_mul(unit));
             }
             NIC => add_nic(&mut vm, item, virtualbox),
@@ -68,6 +73,8 @@ pub(super) fn read(text: &str) -> Result<Vm> {
             CD | DVD if !item.text_of("HostResource").is_empty() => vm.record_omitted("the CD in its drive"),
             _ if model.contains("vtpm") => add_tpm(&mut vm),
             _ if model.contains("pcipassthrough") => vm.record_omitted("a PCI device"),
+            // Skip the built-in types silently, except for a virtual GPU. Also skip VMCI, VMware's channel between
+            // host and guest.
             resource_type
                 if BUILT_IN_TYPES.contains(&resource_type) && !model.contains("vgpu") || model == "vmware.vmci" => {}
             resource_type => match OMITTED_DEVICES.iter().find(|(kind, _)| *kind == resource_type) {
@@ -85,14 +92,15 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     if let Some(virtualbox) = virtualbox {
         add_virtualbox_settings(&mut vm, virtualbox);
     }
-    // The boot disk comes first, and cannot be an empty disk.
+    // The first disk becomes the boot disk, which must have content. So move the first disk with a file to the front.
     if let Some(boot_index) = vm.disks.iter().position(|disk| !disk.source.is_empty()) {
         vm.disks[..=boot_index].rotate_right(1);
     }
     Ok(vm)
 }
 
-/// Returns the hardware items of the default deployment configuration. An appliance may offer several sizes.
+/// Returns the hardware items of the default deployment configuration. A description may offer several configurations,
+/// such as a small and a large VM.
 fn hardware_items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a Element> {
     let configurations = envelope
         .find("DeploymentOptionSection")
@@ -206,6 +214,7 @@ fn add_nic(vm: &mut Vm, item: &Element, virtualbox: Option<&Element>) {
     let mac = parse_mac(item.text_of("Address")).or_else(|| parse_mac(adapter?.attribute("MACAddress")));
     let number = (vm.nics.len() + 1).to_string();
     let network = item.text_of("Connection").to_owned();
+    // `AutomaticAllocation` says whether the interface is connected when the VM starts.
     if parse_bool(item.text_of("AutomaticAllocation")) == Some(false) {
         return vm.add_disconnected_nic(&number, mac, network);
     }

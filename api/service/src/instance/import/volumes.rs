@@ -1,4 +1,8 @@
-//! Finds the storage volumes of an instance in a backup file.
+//! Relates the storage volumes that an instance's backup file mentions to the uploaded files and to existing volumes.
+//!
+//! The `Index` is the description of the backup in that file. Its `config.container` is the saved instance, also for a
+//! VM. Its `volumes` are the storage volumes that were exported with the instance, and its `volume_ids` identify all
+//! volumes that the instance and its snapshots referred to.
 
 use basalt_model::volume::{CustomVolume, Origin};
 use basalt_model::{MemberName, NodeId, PoolName, ProjectName, StateView, VolumeName, keys};
@@ -9,8 +13,8 @@ use crate::error::Error;
 
 pub(super) const IMPORT_WITHOUT_VOLUMES_HINT: &str = "basalt import --without-volumes";
 
-/// Checks that `files` are those of the volumes that `index` lists. If there are no files, the volumes are removed from
-/// the list, and the result describes them as omitted.
+/// Checks that `files` are the backup files of the volumes that `index` lists. If there are no files, removes the
+/// volumes from `index`. Returns a text for each volume that is thus omitted from the import.
 pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> Result<Vec<String>, Error> {
     if files.is_empty() {
         let describe_omission =
@@ -24,9 +28,9 @@ pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> R
     Ok(Vec::new())
 }
 
-/// Returns a member that owns all of the instance's existing volumes, preferring `local_member`. This is needed because
-/// the LXD and Incus clients cannot name a member. If the request includes volume files, the exported volumes are
-/// ignored, because they are restored as new volumes.
+/// Returns a member that owns all of the instance's existing volumes, preferring `local_member`. The server must choose
+/// this member because the LXD and Incus clients cannot name one for an import. If the request includes volume files,
+/// the exported volumes are ignored, because they are restored as new volumes.
 pub fn member_owning_volumes(
     view: &StateView,
     project: &ProjectName,
@@ -55,14 +59,17 @@ pub fn member_owning_volumes(
 /// original instance, if it exists, uses the volumes of another project.
 pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &CustomVolume) -> bool {
     let Some(saved_instance) = &index.config.container else { return false };
-    // A deleted project may have used the volumes of the default project.
+    // `volume_project` returns the project whose volumes a project uses: its own, or those of the default project. For
+    // a deleted project this is unknown, so it may have used `volume`.
     let uses_other_volumes =
         |project: &ProjectName| view.projects.contains_key(project) && view.volume_project(project) != volume.project;
     let was_not_attached = if index.volume_ids.is_empty() {
+        // Earlier releases did not record the ids. Only a volume whose content was sent by another program or server
+        // (`Origin::External`) is then ruled out, and only if the saved instance's project could not have used it.
         volume.origin == Origin::External
             && ProjectName::new(index.project()).is_ok_and(|project| uses_other_volumes(&project))
     } else {
-        // A move gives a volume a new id.
+        // A move gives a volume a new id, so a moved volume may have been attached under its old id.
         let was_moved = matches!(&volume.origin, Origin::Copy(copy) if copy.replaces_source);
         !was_moved && !index.volume_ids.contains(&volume.id.to_string())
     };

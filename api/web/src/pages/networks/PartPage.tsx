@@ -1,4 +1,5 @@
-// The pages of ACLs, address sets, zones, records, forwards, load balancers and peerings.
+// The page of one part of the network configuration: an ACL, address set, DNS zone, DNS record, forward, load balancer
+// or peering. A `Kind` describes one such type of object, with its actions.
 import { List } from "lucide-react";
 import type { ComponentProps } from "react";
 import type { ObjectEditor } from "../../actions";
@@ -13,6 +14,8 @@ import { ObjectTable } from "../objects/ObjectTable";
 
 type EditorOptions = Partial<ComponentProps<typeof ObjectEditor>>;
 
+// The input fields of one entry in a list. A `rare` field is shown only in entries that already have a value for it.
+// `as` parses the text as a number or as a comma-separated list.
 const ACL_RULE_FIELDS: EntryField[] = [
   { name: "action", label: "Action", options: ["allow", "allow-stateless", "drop", "reject"] },
   { name: "protocol", label: "Protocol", options: ["", "tcp", "udp", "icmp4", "icmp6"] },
@@ -43,6 +46,10 @@ const DNS_ENTRY_FIELDS: EntryField[] = [
   { name: "ttl", label: "TTL in seconds", placeholder: "Default", as: "number" },
 ];
 
+/**
+ * Returns the options of an editor that has an additional (`extra`) form control for each list in the object. In a
+ * `ListSpec`, `name` is the object's field, `entry` is the noun for one entry, and `parts` are the fields of an entry.
+ */
 function editorWithLists(...specs: ListSpec[]): EditorOptions {
   return {
     fields: ["description", "config", ...specs.map(({ name }) => name)],
@@ -143,11 +150,12 @@ function Records({ zone, project }: { zone: string; project: string }) {
 }
 
 export default function PartPage() {
-  const id = useParam("kind");
+  const kindId = useParam("kind");
   const name = useParam("name");
+  // The query parameter `in` names the network or zone that contains the object.
   const [parent] = useSearchParam("in");
   const { project } = useProject();
-  const kindPage = Object.hasOwn(KINDS_BY_ID, id) ? KINDS_BY_ID[id] : undefined;
+  const kindPage = Object.hasOwn(KINDS_BY_ID, kindId) ? KINDS_BY_ID[kindId] : undefined;
   if (!kindPage || Boolean(kindPage.parentKind) !== Boolean(parent)) return <NotFound />;
   const parentCrumbs = [{ label: "Networks", to: "/networks" }];
   if (kindPage.parentKind)

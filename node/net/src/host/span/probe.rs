@@ -1,8 +1,9 @@
 //! Tests the tunnels to other members with real packets.
 //!
 //! The VXLAN tunnels of all networks share their addresses, their UDP port and their firewall rules with the relay, the
-//! tunnel that carries forwarded traffic between members. The probe uses the relay, because only there does the other
-//! member itself answer. It uses ARP, which host firewalls do not see.
+//! tunnel that carries forwarded traffic between members. The probe uses the relay, because each member has its own
+//! address there (`Endpoint`), whereas on a network's bridge all members have the same addresses. The probe sends ARP
+//! requests, which host firewalls do not see.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,8 +20,8 @@ const ATTEMPTS: usize = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Host {
-    /// Sends packets of the full size from `member`, which is this host, to `peers`; both are member ids. Returns the
-    /// peers that do not answer; none if this host has no tunnels.
+    /// Sends packets of the tunnel's full MTU from `member`, which is this host, to `peers`; both are member ids.
+    /// Returns the peers that do not answer; none if this host has no tunnels.
     pub async fn find_unreachable_peers(&self, member: u64, peers: BTreeSet<u64>) -> Result<BTreeSet<u64>, Error> {
         let name = relay::interface();
         let Some(link) = find_link(&name).await? else { return Ok(BTreeSet::new()) };

@@ -1,4 +1,5 @@
-//! Copies the changed blocks of a disk: repeatedly while the VM runs, and a last time while it is paused.
+//! Copies the changed blocks of a disk to the migration target: repeatedly while the VM runs, and a last time while it
+//! is paused. In this module, a node is always a block node of QEMU.
 //!
 //! ```text
 //!   first block node, which the VM uses     bitmap `changes`: all writes since the last copy
@@ -26,13 +27,13 @@ use crate::qmp::{
     QmpError, QueryJobs, Transaction,
 };
 
-/// Name of the node for the target's root disk, and of the job that copies to it.
+/// Name of the node for the root disk on the migration target, and of the job that copies to it.
 const TARGET_ROOT_NODE: &str = "new-home";
 /// Name of the second node of the root disk.
 const SECOND_ROOT_NODE: &str = "old-home";
 
-/// Returns the read-only variant of a disk, from which its changes are copied. It is `Medium::SharedDisk`, so that QEMU
-/// does not lock it.
+/// Returns the read-only variant of a disk, from which its changes are copied. It is marked as `Medium::SharedDisk`
+/// only so that QEMU does not lock the file, which the first node has open too.
 pub(super) fn read_only_twin(drive: &Drive) -> Drive {
     Drive { readonly: true, medium: Medium::SharedDisk, ..drive.clone() }
 }
@@ -42,8 +43,8 @@ pub(super) fn read_only_twin(drive: &Drive) -> Drive {
 pub(super) enum SecondNodeSource {
     /// The raw disk, opened again.
     File(File),
-    /// The name of the node for the disk's top layer, or for its remote disk. Opening a layer again would miss the
-    /// metadata that QEMU has cached.
+    /// The name of an existing node: that of the disk's top qcow2 layer, or that of a disk on remote storage. A qcow2
+    /// layer cannot be opened again, because the new node would miss the metadata that QEMU has cached.
     Node(String),
 }
 
@@ -52,7 +53,7 @@ pub(super) enum SecondNodeSource {
 pub(super) struct IncrementalCopy {
     /// QEMU's control socket.
     pub(super) qmp_socket: PathBuf,
-    /// Name in the instance's configuration. The target exports the disk under this name.
+    /// The disk's device name in the instance's configuration. The target exports the disk under this name.
     pub(super) device: String,
 }
 
@@ -67,8 +68,9 @@ impl IncrementalCopy {
         self.node_name(SECOND_ROOT_NODE, "here-")
     }
 
-    /// Returns `root_name` for the root disk. The first node of a disk is named by `name_in_guest`. For a disk other
-    /// than the root disk, `prefix` replaces the prefix of that name, because the name may already have QEMU's maximum
+    /// Returns the name of an additional node of this disk: `root_name` for the root disk, and otherwise the name of
+    /// the first node with `prefix` in place of `incus_`. `name_in_guest` returns the name of the first node,
+    /// `incus_DEVICE`. The prefix is replaced instead of added, because that name may already have QEMU's maximum
     /// length.
     fn node_name(&self, root_name: &str, prefix: &str) -> String {
         if self.device == ROOT {
@@ -82,7 +84,7 @@ impl IncrementalCopy {
         Qmp::connect(&self.qmp_socket, CONNECT_TIMEOUT).await
     }
 
-    /// Connects QEMU to the target's disk at `server`, and adds the second node for the local `disk`.
+    /// Connects QEMU to the target's disk on the NBD socket `server`, and adds the second node for the local `disk`.
     pub(super) async fn connect(&self, server: &Path, disk: &Drive, source: &SecondNodeSource) -> Result<(), QmpError> {
         let mut qmp = self.connect_qmp().await?;
         self.cancel_and_disconnect(&mut qmp).await?;
@@ -103,7 +105,7 @@ impl IncrementalCopy {
             }
             SecondNodeSource::Node(top_node_name) => {
                 let mut node = with_node_name(disk.raw_node_over(top_node_name.as_str().into()));
-                // The copy would otherwise forbid writes to the layer.
+                // Without `force-share`, the backup job would forbid the VM's writes to the layer.
                 node["force-share"] = true.into();
                 qmp.run(&BlockdevAdd { node }).await?;
             }
@@ -111,7 +113,8 @@ impl IncrementalCopy {
         qmp.run(&BlockDirtyBitmapAdd { node: self.second_node(), name: DIRTY_BITMAP_NAME }).await.map(drop)
     }
 
-    /// Copies the changed blocks once, at most `rate_limit` bytes per second. The inner error is that of the backup job.
+    /// Copies the changed blocks once, at most `rate_limit` bytes per second. The inner error is that of the backup
+    /// job.
     pub(super) async fn copy_dirty_blocks(&self, rate_limit: Option<u64>) -> Result<Result<(), String>, QmpError> {
         let mut job = json!({
             "job-id": self.target_node(), "device": self.second_node(), "target": self.target_node(), "sync": "bitmap", "bitmap": DIRTY_BITMAP_NAME,
@@ -122,8 +125,8 @@ impl IncrementalCopy {
         }
         let mut qmp = self.connect_qmp().await?;
         if self.find_job(&mut qmp).await?.is_some() {
-            // An abandoned job still runs. Update its rate limit, because the VM may have been paused and must not wait
-            // for a throttled job.
+            // The job of an earlier, abandoned call still runs, and must end first. Update its rate limit, because the
+            // VM may have been paused since and must not wait for a throttled job. A speed of 0 means no limit.
             let speed = rate_limit.unwrap_or(0);
             match qmp.run(&BlockJobSetSpeed { device: self.target_node(), speed }).await {
                 // The job has just ended.
@@ -192,7 +195,8 @@ impl IncrementalCopy {
         self.disconnect(qmp).await
     }
 
-    /// Disconnects QEMU from the target, whose disk is then completely written.
+    /// Removes the two additional nodes, if they exist. This disconnects QEMU from the target, after all pending writes
+    /// to the target's disk have completed.
     pub(super) async fn disconnect(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
         for node_name in [self.target_node(), self.second_node()] {
             qmp.run_removal(&BlockdevDel { node_name }).await?;

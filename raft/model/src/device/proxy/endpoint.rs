@@ -1,4 +1,4 @@
-//! The `listen` and `connect` addresses of proxies.
+//! The `listen` and `connect` addresses of proxy devices.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::device::disk::is_absolute_without_parent;
 
-/// An address with its ports, or a unix socket. Stored as users write it.
+/// An address with its ports, or a unix socket. It is serialized as the text that users write, such as `tcp:[::]:80`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Stored", into = "String")]
 pub enum Endpoint {
@@ -20,7 +20,8 @@ pub enum Endpoint {
     Unix(String),
 }
 
-/// The serialized forms of an endpoint that running proxy processes may have.
+/// The serialized forms of an endpoint. The older form must stay readable, because a proxy process that an earlier
+/// release has started may still be running.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
@@ -29,7 +30,7 @@ enum Stored {
     Single(BTreeMap<String, String>),
 }
 
-/// Ports of one address.
+/// An IP address with a list of TCP or UDP ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ports {
     pub ip: IpAddr,

@@ -54,7 +54,7 @@ pub(crate) struct Import {
     target: Option<String>,
 }
 
-/// Files that volumes are made from.
+/// The types of file from which a volume can be imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
     Backup,
@@ -63,6 +63,8 @@ enum Format {
 
 pub(super) async fn create(context: &Context, client: &Client, args: Create) -> Result<()> {
     let pairs = pairs::parse(&args.pairs)?;
+    // The request may also be given on standard input. `Volume::default()` tells the parser which further fields to
+    // accept and ignore: those that `show` prints.
     let stdin_fields: Post = edit::read_optional_object(&Volume::default())?;
     let content_type = match args.content {
         Some(Content::Filesystem) => "filesystem".to_owned(),
@@ -87,7 +89,9 @@ pub(super) async fn import(context: &Context, client: &Client, args: Import) -> 
     let client = client.with_target(target.as_deref());
     let is_iso = file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("iso"));
     if format.unwrap_or(if is_iso { Format::Iso } else { Format::Backup }) == Format::Backup {
-        let name = upload(context, &client, Path::volumes(&pool), &file, new_name.as_deref(), None).await?;
+        // The API path already names the pool.
+        let pool_header = None;
+        let name = upload(context, &client, Path::volumes(&pool), &file, new_name.as_deref(), pool_header).await?;
         return context.report_success(format!("Created storage volume {name}"));
     }
     let name_from_file = || file.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
