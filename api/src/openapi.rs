@@ -38,7 +38,7 @@ mod tests {
     fn no_two_types_share_a_name() {
         let document = document::document();
         let names = document["components"]["schemas"].as_object().unwrap().keys();
-        // A name ending in a digit was generated, because two types have the same name.
+        // If two types have the same name, `schemars` appends a number to the name of one of them.
         let numbered_names: Vec<_> = names.filter(|n| n.ends_with(|c: char| c.is_ascii_digit())).collect();
         assert!(numbered_names.is_empty(), "give these a #[schemars(rename)]: {numbered_names:?}");
     }

@@ -1,10 +1,9 @@
 //! The members' part of failover. The leader decides on a failover in `basalt_controller::failover`.
 //!
-//! ```text
-//!   owner    fencing: stops its guests before its lease expires
-//!   standby  takeover: makes its standby copies the volumes of the instance group
-//!   owner    preserve: on its return, keeps each old volume under a new name
-//! ```
+//! 1. `fencing`: the isolated owner stops its guests before its lease expires.
+//! 2. `takeover`: a member with standby copies turns them into the volumes of the instance group.
+//! 3. `preserve`: when the former owner returns, it keeps each of its old volumes under a new name, because they may
+//!    hold changes that the standby copies lacked.
 
 pub mod fencing;
 pub mod preserve;

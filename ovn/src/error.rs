@@ -36,9 +36,9 @@ pub enum Error {
 /// The reason for a refusal, as reported by the database.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Refusal {
-    /// The index of the operation that failed; `None` if it is the transaction as a whole.
+    /// The index of the OVSDB operation that failed; `None` if the transaction failed as a whole.
     pub operation_index: Option<usize>,
-    /// A description of that operation: `insert Logical_Switch`.
+    /// A description of that operation, such as `insert Logical_Switch`.
     pub operation_description: String,
     /// The error as in RFC 7047: `constraint violation`, `timed out`, ...
     pub error: String,
@@ -71,7 +71,8 @@ impl Error {
         }
     }
 
-    /// Whether a `wait` in the transaction failed because another client wrote first.
+    /// Whether a `wait` operation, a precondition of the transaction, failed because another client wrote first. OVSDB
+    /// reports a failed `wait` as "timed out".
     pub fn is_conflict(&self) -> bool {
         self.refusal().is_some_and(|r| r.error == "timed out")
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the replicated state cannot be opened, bootstrapped or served. `damage` describes the damage.
+/// Why the replicated state cannot be opened, bootstrapped or served. The `damage` fields say what is corrupt.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The log or a snapshot on disk is corrupt. The damaged state is never served; the message says how to continue.
@@ -39,10 +39,10 @@ pub enum Error {
     /// A certificate or key is invalid.
     #[error(transparent)]
     Pki(#[from] crate::pki::Error),
-    /// The consensus engine refused to start, or stopped.
+    /// The Raft library refused to start, or stopped.
     #[error("the consensus engine stopped: {0}")]
     Engine(String),
-    /// A metric is registered already: two members share one registry.
+    /// A metric is already registered. This happens if two members in one process share a Prometheus registry.
     #[error("metrics cannot be registered")]
     Metrics(#[from] prometheus::Error),
 }

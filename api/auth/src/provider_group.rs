@@ -10,6 +10,7 @@ use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
 use basalt_types::network::Rename;
 
+// Decides which groups the caller may manage. A caller may grant only groups whose permissions it has itself.
 use crate::reach;
 
 /// Returns the URL of a mapping. The name is escaped, because the provider chooses it and it may contain slashes and
@@ -42,7 +43,7 @@ pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
     let groups = reach::find_grantable_groups(&call, &body.groups)?;
     let command = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
     call.propose(Command::Access(command)).await?;
-    call.publish_event("identity-provider-group-created", location.clone(), None);
+    call.publish_event("identity-provider-group-created", location.clone(), /* project */ None);
     outcome::created(&location)
 }
 

@@ -1,4 +1,4 @@
-//! Responses of members, before their content is decoded.
+//! The HTTP response of a member's API, before its body is decoded.
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};

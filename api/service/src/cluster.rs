@@ -1,7 +1,7 @@
 //! Requests about the cluster as a whole: create, join, leave, and replace its certificates.
 
 pub mod ca_rotation;
-// Checks the plan of an evacuation, restore or fence that a client has reviewed.
+// Checks a plan that a client has reviewed: to evacuate a member, to move its instances back, or to fence it.
 mod confirmed;
 mod evacuation;
 mod fence;
@@ -46,6 +46,7 @@ pub async fn put(call: Call, body: Put) -> Outcome {
             Some(_) => Err(Error::Refused("This server is already part of a cluster".into())),
         };
     }
+    // A ticket is the parsed content of a join token.
     let ticket = token.map(|text| parse_join_token(&text)).transpose()?;
     let requested_name = match (&ticket, body.server_name.is_empty()) {
         (Some(ticket), true) => ticket.name.to_string(),
@@ -68,7 +69,7 @@ pub async fn put(call: Call, body: Put) -> Outcome {
     match ticket {
         None => call.continue_in_operation(new_operation("Creating cluster"), |call, _| async move {
             call.ports.membership.bootstrap(request).await?;
-            call.publish_event("cluster-enabled", "/1.0/cluster".into(), None);
+            call.publish_event("cluster-enabled", "/1.0/cluster".into(), /* project */ None);
             Ok(Map::new())
         }),
         Some(ticket) => call.continue_in_operation(new_operation("Joining cluster"), |call, _| async move {
@@ -85,7 +86,8 @@ fn new_operation(description: &'static str) -> OperationSpec {
 /// Checks the address that this host has detected for itself before it joins a cluster.
 ///
 /// # Errors
-/// The address is a loopback address, which the other members could not reach.
+/// The detected address is a loopback address, which the other members could not reach. It is accepted if the API
+/// listens on a specific address (`listen`), which the operator has then chosen.
 fn check_own_address(listen: SocketAddr, detected_address: String) -> Result<String, Error> {
     let is_loopback =
         detected_address.parse::<SocketAddr>().is_ok_and(|detected_address| detected_address.ip().is_loopback());
@@ -122,7 +124,7 @@ async fn leave(call: Call) -> Outcome {
         return Err(Error::Refused("the last member cannot leave its cluster".into()));
     }
     call.continue_in_operation(new_operation("Leaving cluster"), |call, _| async move {
-        call.ports.membership.remove(call.local_member_id(), false).await?;
+        call.ports.membership.remove(call.local_member_id(), /* force */ false).await?;
         Ok(Map::new())
     })
 }

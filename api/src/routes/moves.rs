@@ -1,4 +1,5 @@
-//! Instance moves in progress, whether a user or the cluster started them.
+//! Instance moves in progress, whether a user or the cluster started them. The routes are open to clients that are
+//! restricted to some projects (`Access::Projects`).
 
 use basalt_model::instance::{Instance, Move};
 use basalt_service::moves::{COLLECTION_URL, delete, get, to_wire};
@@ -29,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn list(call: HttpCall) -> Reply {
     let projects = call.listed_projects()?;
-    // The unsettled instances are those without an owner, moving, or being evacuated.
+    // `needing_controller` is an index of the instances that are moving, are being evacuated, or have no owner.
     let visible_instances =
         call.view.instances.needing_controller().filter(|instance| projects.contains(&instance.project));
     let moves: Vec<(&Instance, &Move)> =

@@ -1,5 +1,5 @@
 //! `/1.0/instance-watch` streams the list of instances and its changes. `/1.0/instance-plan` previews the placement of
-//! a new instance.
+//! a new instance. Both are open to clients that are restricted to some projects (`Access::Projects`).
 
 use std::time::Duration;
 
@@ -55,14 +55,14 @@ async fn watch(call: HttpCall) -> Reply {
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
     let listener = call.api.instance_table.listen(&call)?;
-    // Ends the stream when the caller loses its rights.
-    let rights_lease = call.rights_lease();
+    // This handle detects when the caller loses its access rights, which ends the stream.
+    let caller_rights = call.rights_lease();
     let shutdown = call.tasks.spawner.shutdown().clone();
     Ok(upgrade.max_message_size(MAX_RECEIVED_BYTES).max_frame_size(MAX_RECEIVED_BYTES).on_upgrade(
         move |socket| async move {
             tokio::select! {
                 biased;
-                () = rights_lease.wait_until_ended() => {}
+                () = caller_rights.wait_until_ended() => {}
                 () = shutdown.cancelled() => {}
                 () = stream_changes(socket, listener) => {}
             }

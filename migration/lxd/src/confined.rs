@@ -1,9 +1,9 @@
 //! Runs rsync in a mount namespace that exposes one volume and nothing else of this host.
 //!
 //! ```text
-//!  agent --stdin, stdout--> PROGRAM rsync JOB: a root of its own --exec--> rsync ... /volume/
+//!  agent --stdin, stdout--> `basaltd rsync ROOT JOB`, which changes to a new root --exec--> rsync ... /volume/
 //!                             /volume   directories of the volume, as the other server expects them
-//!                             /usr ...  the program itself, read-only
+//!                             /usr ...  the host's programs and libraries, including rsync, read-only
 //! ```
 //! A receiving rsync writes whatever the other server (LXD or Incus) sends, so it must not be able to read or write
 //! anything outside the volume. All mounts disappear with the process, even if the agent is killed.
@@ -34,6 +34,7 @@ pub(super) const VOLUME_PATH: &str = "/volume/";
 const SYSTEM_DIRECTORIES: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
 /// Time limit of one rsync process. A lost connection ends the process much earlier.
 const DEADLINE: Duration = Duration::from_secs(14 * 24 * 3600);
+/// An omitted argument of mount(2).
 const NONE: Option<&str> = None;
 
 /// Runs rsync on this host.
@@ -90,7 +91,8 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "rsync: the agent starts this itself"));
     };
     let job: Job = serde_json::from_str(job)?;
-    // rsync must not inherit these descriptors, and they may occupy the numbers that `files::REMOTE_SHELL` needs.
+    // Close the file descriptors inherited from the agent. rsync must not get them, and they may occupy the numbers 3
+    // and 4, which `duplicate_connection` needs.
     basalt_runtime::inherited::close_files()?;
     if job.is_sender {
         duplicate_connection()?;
@@ -105,7 +107,8 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
     })
 }
 
-/// Moves the connection to the descriptors that [`files::REMOTE_SHELL`] uses, so that rsync's own output cannot corrupt it.
+/// Moves the connection from stdin and stdout to the descriptors 3 and 4, so that rsync's own output cannot corrupt it.
+/// The sending rsync reaches these descriptors through its remote shell command, [`files::REMOTE_SHELL`].
 fn duplicate_connection() -> io::Result<()> {
     // The duplicates become descriptors 3 and 4, as no others are open.
     fcntl(io::stdin(), FcntlArg::F_DUPFD(3))?;

@@ -1,18 +1,21 @@
 //! Copies instances and volumes to and from other servers (Basalt, LXD and Incus) with LXD's migration protocol. The
 //! messages are in [`crate::protocol`].
 //!
-//! ```text
-//!  API --Payload-> send ---> headers, index ---> a Basalt transfer session, if the other side is Basalt
-//!                                          '---> rsync and disks
-//!  API <-Incoming- receive: headers, index ---> IncomingVolumes --agent--> Build: state by state
-//! ```
-//! **Invariants.** User-supplied addresses are checked like those of image servers. The other server is not trusted,
-//! and neither is rsync, which that server controls: see [`confined`]. Another cluster gets only the volume that it was
-//! offered. **Failure.** The side that fails reports the reason to the other. No part of a volume is visible until all
-//! of it has been received.
+//! Both sides first exchange headers, which negotiate the format, and the index, which describes the instance or volume
+//! (the payload). `send` then sends the data with rsync or as raw disks, or in Basalt's own transfer protocol if the
+//! other server is Basalt too. `receive` passes the incoming data through `IncomingVolumes` to the agent, which builds
+//! the volume from each snapshot in turn, and finally from the current content.
+//!
+//! **Invariants.** Users may name only servers whose addresses are also allowed for image servers. The other server
+//! is not trusted, and neither is rsync, which that server controls: see [`confined`]. Another cluster gets only the
+//! volume that it was offered.
+//!
+//! **Failure.** The side that fails reports the reason to the other. No part of a volume is visible until all of it has
+//! been received.
 
 // Runs rsync in a mount namespace that exposes only one volume.
 mod confined;
+// Serves a single volume to another Basalt cluster that copies it.
 mod export;
 mod index;
 // Connects the two websockets to the other server.
@@ -46,6 +49,7 @@ pub use confined::{COMMAND, Rsync, run};
 /// servers.
 #[derive(Debug)]
 pub struct NodeMigrations {
+    /// Opens outbound connections, and checks that their addresses are allowed.
     pub remotes: Arc<NodeRemotes>,
     pub sender: Arc<VolumeSender>,
     pub incoming_volumes: Arc<IncomingVolumes>,
@@ -55,7 +59,7 @@ pub struct NodeMigrations {
 #[async_trait]
 impl Migrations for NodeMigrations {
     fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError> {
-        self.remotes.check_address(&link::url(peer, "")?)
+        self.remotes.check_address(&link::url(peer, /* secret */ "")?)
     }
 
     async fn send(

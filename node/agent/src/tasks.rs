@@ -1,9 +1,10 @@
 //! Tasks that each reconcile one object: an instance or a storage volume.
 //!
 //! ```text
-//!   wake --> pass --Again--> pass --Done--> sleep until the next wake
-//!             ^ '--Later--> pause, longer each time --.    '--Gone--> the task ends
-//!             '---------------------------------------'
+//!   wake-up --> pass --Done--------> sleep until the next wake-up
+//!                    --Again-------> the next pass, at once
+//!                    --RetryLater--> the next pass, after a pause that grows each time
+//!                    --Gone--------> the task ends, because the object no longer exists on this host
 //! ```
 //! A wake-up contains no data. One that arrives during a pass triggers another pass.
 
@@ -49,8 +50,8 @@ impl<K: Ord + Copy> Tasks<K> {
         Some(notify)
     }
 
-    /// Removes the task's entry, unless the entry belongs to a newer task. Returns `false` if the task was woken since
-    /// its last pass: then it must continue.
+    /// Unregisters the task whose wake-up signal is `notify`, unless a newer task is registered for `id`. Returns
+    /// `false` if the task was woken since its last pass: then it must continue.
     fn try_retire(&self, id: K, notify: &Arc<Notify>) -> bool {
         // The lock keeps others from waking the task between the check and the removal.
         let mut tasks = self.0.lock();
@@ -81,7 +82,7 @@ pub(super) async fn run<K, W, F>(
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     // Start of the current temporary problem.
     let mut failing_since = None;
-    // Each error is logged only once: after a boot it may persist until somebody mounts a disk.
+    // A repeated error is logged only once, because it may last long, such as until somebody mounts a missing disk.
     let mut last_logged_error: Option<StepError> = None;
     loop {
         tokio::select! {
@@ -127,8 +128,8 @@ pub(super) async fn run<K, W, F>(
     }
 }
 
-/// Proposes a command. A rejection because the state has changed since the plan is not an error: the next pass makes a
-/// new plan.
+/// Proposes a command. It is not an error if the command is rejected because the state has changed since the pass read
+/// it: the next pass decides again from the new state.
 pub(super) async fn propose_ignoring_stale(ctx: &Context, command: Command) -> Result<(), StepError> {
     match ctx.cluster.propose(command).await {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),

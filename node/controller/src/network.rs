@@ -2,17 +2,18 @@
 //! replicated state.
 //!
 //! ```text
-//!  version | northbound change, reconnect | timer
+//!  a pass starts on a change of the state or of the database, on a reconnection, or on a timer
 //!        v
 //!  missing addresses --propose--> state                  chosen here, checked by apply
 //!        v
 //!  topology of the state --reconcile--> database         one transaction for each network that differs
 //!        v
 //!  findings --> warnings                                 the database is unreachable, or refuses a network
-//!  version of the state that was written --> responses   of requests that changed a network: they wait for it
+//!  version of the state that was written --> API         requests that change a network wait for it before responding
 //! ```
 //! **Failure.** Nothing is lost while the database is unreachable: the first pass after the outage writes all changes
-//! made during it. Two leaders cannot write at once: see `basalt_ovn::marker`.
+//! made during it. Two leaders cannot write at once, because each transaction first checks a row that holds the Raft
+//! term of the latest leader: see `basalt_ovn::marker`.
 
 mod connection;
 // Synchronizes the northbound database with the replicated state.
@@ -37,7 +38,7 @@ pub use written::{Refusals, WrittenVersion};
 use crate::metrics::NetworkMetrics;
 use crate::{Controller, Wake};
 
-/// Time between two passes without any change.
+/// Time between two passes while nothing changes.
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Warning messages about current problems, by cause.
@@ -48,12 +49,12 @@ pub type Findings = BTreeMap<Cause, String>;
 pub struct LogicalNetworks {
     cluster: Arc<dyn Cluster>,
     dependencies: Dependencies,
-    /// The term in which this member leads; the database refuses a leader of an earlier one.
+    /// The Raft term in which this member leads. The database refuses writes from the leader of an earlier term.
     term: u64,
     synchronizer: Option<NorthboundSynchronizer>,
 }
 
-/// The database, and the consumers of results.
+/// The connector to the northbound database, and the places to which a pass reports its results.
 #[derive(Debug)]
 struct Dependencies {
     connector: Connector,
@@ -89,9 +90,9 @@ impl Controller for LogicalNetworks {
         if allocate_addresses(&*self.cluster, &view).await {
             view = self.cluster.view();
         }
-        let pause = synchronizer.synchronize(&self.dependencies, &view, self.term).await;
-        // Changes made close together are written together: each transaction costs northd some time.
-        Wake::on_change(PERIOD).with_minimum_delay(pause).ignoring_up_to(view.version)
+        let minimum_delay = synchronizer.synchronize(&self.dependencies, &view, self.term).await;
+        // The delay collects changes that are made close together into one pass, as each transaction costs northd time.
+        Wake::on_change(PERIOD).with_minimum_delay(minimum_delay).ignoring_up_to(view.version)
     }
 
     async fn wait_for_event(&self) {
@@ -112,14 +113,14 @@ impl Controller for LogicalNetworks {
     }
 }
 
-/// Proposes missing addresses; returns whether there were any.
+/// Proposes an address for each interface and router that lacks one. Returns whether any address was missing.
 async fn allocate_addresses(cluster: &dyn Cluster, view: &StateView) -> bool {
     let commands = address::allocation_commands(view);
     let has_missing_addresses = !commands.is_empty();
     for command in commands {
         match cluster.propose(Command::Network(command)).await {
             Ok(_) => {}
-            // Lost a race: the next pass sees the current state.
+            // The state has changed since the address was chosen. The next pass chooses again.
             Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "address allocation rejected"),
             Err(error) => {
                 tracing::warn!(%error, "cannot propose addresses; trying again");

@@ -1,4 +1,5 @@
-//! Exec and console: processes inside a running guest, with their standard streams as plain file descriptors.
+//! The traits for access to a running guest: to programs inside it, and to its console, files and screen. The standard
+//! streams of programs and consoles are plain file descriptors.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -15,7 +16,7 @@ use crate::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecRequest {
     pub command: Vec<String>,
-    /// The whole environment; nothing is inherited from the agent.
+    /// The whole environment; nothing is inherited from `basaltd`.
     pub environment: BTreeMap<String, String>,
     /// Working directory. Default: `/root` for root, if it exists on both guest and host; otherwise `/`.
     pub cwd: Option<String>,
@@ -28,7 +29,8 @@ pub struct ExecRequest {
 /// The host's ends of a process's standard streams.
 #[derive(Debug)]
 pub enum GuestIo {
-    /// Both directions of a terminal: the master of a pseudo-terminal, or a socket to one in the guest.
+    /// Both directions of a terminal: the master of a pseudo-terminal, or a socket that leads to a pseudo-terminal in
+    /// the guest.
     Terminal(OwnedFd),
     Pipes {
         stdin: OwnedFd,
@@ -82,7 +84,8 @@ pub trait GuestFiles: Send + Sync {
     /// Opens a stream on which the guest serves its files over SFTP version 3, as its root user.
     ///
     /// # Errors
-    /// [`Error::NotRunning`] when the guest is not running, [`Error::NoAgent`] when its agent does not answer.
+    /// [`Error::NotRunning`] when the guest is not running, [`Error::NoAgent`] when its guest agent does not
+    /// answer.
     async fn sftp(&self, id: InstanceId) -> Result<Box<dyn ByteStream>, Error>;
 
     /// Flushes and freezes the guest's file systems. `None` if the guest does not support that.
@@ -106,8 +109,8 @@ pub trait GuestScreen: Send + Sync {
     /// Returns the Unix socket on which the guest's screen, keyboard and mouse are served in this protocol.
     ///
     /// # Errors
-    /// [`Error::NotRunning`] when the guest is not running, [`Error::Unsupported`] when its screen is not served; the text
-    /// says how to change that.
+    /// [`Error::NotRunning`] when the guest is not running, [`Error::Unsupported`] when its screen is not served in
+    /// this protocol. The error's text then says how to enable the screen.
     async fn screen_socket(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error>;
 
     /// Returns what the screen shows, as a PNG image.

@@ -1,8 +1,9 @@
 //! The AppArmor profile of a container.
 //!
 //! LXC can generate a profile for each container, which it compiles at every start. Ordinary containers instead share
-//! one profile, which the agent loads. The shared profile allows nothing that the generated profile would deny them:
-//! the generated profile does not separate unprivileged containers by their labels either.
+//! one profile, which the agent loads. The shared profile allows nothing that a generated profile would deny them. In
+//! particular, sharing one AppArmor label costs no isolation, because generated profiles do not use their labels to
+//! separate unprivileged containers either.
 
 use std::path::PathBuf;
 
@@ -19,7 +20,7 @@ const SHARED_PROFILE_TEXT: &str = include_str!("apparmor/shared.profile");
 const BASE_ABSTRACTION_PATH: &str = "/etc/apparmor.d/abstractions/lxc/container-base";
 /// Where the kernel lists the loaded profiles.
 const LOADED_PROFILES_PATH: &str = "/sys/kernel/security/apparmor/profiles";
-/// Complements the seccomp rule, which sees neither 32-bit programs nor io_uring.
+/// Denies vsock sockets. The container's seccomp filter denies them too, but 32-bit programs and io_uring bypass it.
 const DENY_VSOCK_RULE: &str = "deny network vsock,";
 
 /// Which profiles a host can load.
@@ -33,13 +34,14 @@ pub(crate) enum Support {
 }
 
 impl Support {
-    /// Returns the support of a host that has AppArmor and its parser.
+    /// Returns which profiles this host can load, given that it has AppArmor and `apparmor_parser`.
     pub(crate) fn with_parser() -> Self {
         if fs::exists(BASE_ABSTRACTION_PATH) { Support::WithSharedProfile } else { Support::GeneratedProfilesOnly }
     }
 
-    /// Whether a container gets the shared profile. Privileged ones need their own label, nesting needs rules that
-    /// depend on the version of LXC, and the raw keys may add rules.
+    /// Whether a container gets the shared profile. Privileged containers need their own label, nesting needs rules
+    /// that depend on the version of LXC, and the keys `raw.lxc` and `raw.apparmor` may add rules. The shared profile
+    /// denies vsock, so it also does not suit a container whose seccomp settings allow vsock.
     pub(crate) fn uses_shared_profile(self, container: &Container) -> bool {
         self == Support::WithSharedProfile
             && !container.privileged
@@ -49,7 +51,7 @@ impl Support {
             && seccomp::denies_vsock(&container.low_level)
     }
 
-    /// The keys and values for a container's config.
+    /// Returns the AppArmor keys and values for a container's LXC configuration.
     pub(crate) fn settings(self, container: &Container) -> Vec<(&'static str, &str)> {
         if self == Support::None {
             return Vec::new();

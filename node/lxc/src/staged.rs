@@ -1,14 +1,16 @@
-//! Staging mounts: bind mounts that the host prepares for a guest, with a disk's options or of a path within its
-//! source.
+//! Staging mounts: bind mounts that the host prepares, and that a container then mounts in place of a disk's source
+//! (the host path of a disk device). A disk needs one if it has mount options, or exposes only a path in its source.
 //!
 //! ```text
 //!   /srv/data --bind--> /run/basalt/mounts/GUEST/single,noexec=!srv!data --LXC or `mount`--> the guest
 //!                       GUEST: its runtime directory, as in !var!lib!basalt!lxc!<id>. A tmpfs is mounted there.
 //! ```
-//! LXC mounts disks with the guest's rights, which cannot exclude submounts, change all options, or reach a directory
-//! that is closed to the guest. The guest could also undo the options that LXC sets, including `ro`. A staging mount's
-//! name encodes all its settings. So a config with its path is a complete record of the disk, and a changed disk is a
-//! different mount. The mount stays until the guest stops, because the guest may reboot without the agent.
+//! LXC mounts disks with the guest's privileges, so it cannot exclude submounts, change every option, or reach a
+//! directory that the guest may not enter. The guest could also undo the options that LXC sets, including `ro`.
+//!
+//! A staging mount's name encodes all its settings. An LXC configuration file that contains the mount's path therefore
+//! describes the disk completely, and a changed disk gets a different mount. The mount stays until the guest stops,
+//! because the guest may reboot, and mount it again, without the agent taking part.
 //!
 //! **Invariants.** This module never removes a file, as the files belong to users. Mounts are only detached, and the
 //! empty mount points disappear with their tmpfs. Each mount has all its options before it is attached. Mount events
@@ -38,6 +40,7 @@ use crate::mount_attributes::add_flags;
 const STAGING_ROOT: &str = "/run/basalt/mounts";
 /// The longest name of a file, in bytes.
 const MAX_FILE_NAME_BYTES: usize = 255;
+/// An omitted argument of mount(2).
 const NONE: Option<&str> = None;
 
 /// Resolve flags that keep a lookup inside a disk's source, which guests can write to.
@@ -47,7 +50,8 @@ const RESOLVE_WITHIN_SOURCE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_XDEV);
 
 /// Returns the host path that a guest mounts for a disk: the disk's source or, if the disk has options that only the
-/// host can set, its staging mount. `runtime_directory` is that of the guest, here and below.
+/// host can set, its staging mount. Throughout this module, `runtime_directory` is the LXC driver's directory for
+/// the guest.
 pub(crate) fn mount_source(runtime_directory: &Path, disk: &Disk) -> Result<PathBuf, Error> {
     match staging_name(disk) {
         None => Ok(disk.source.clone()),
@@ -75,7 +79,7 @@ pub(crate) async fn mount_all(runtime_directory: &Path, guest: &GuestSpec) -> Ve
     failures
 }
 
-/// Removes the mounts of a guest that its `config` does not have.
+/// Removes the staging mounts of a guest that `config`, the text of its LXC configuration, does not refer to.
 pub(crate) fn remove_unused(runtime_directory: &Path, config: &str) -> io::Result<()> {
     let directory = staging_directory(runtime_directory);
     let entries = match fs::read_dir(&directory) {
@@ -96,7 +100,7 @@ pub(crate) fn remove_unused(runtime_directory: &Path, config: &str) -> io::Resul
     Ok(())
 }
 
-/// Removes all mounts of a guest.
+/// Removes all staging mounts of a guest.
 pub(crate) fn remove_all(runtime_directory: &Path) -> io::Result<()> {
     let directory = staging_directory(runtime_directory);
     unmount_all(&directory)?;
@@ -126,7 +130,7 @@ fn staging_name(disk: &Disk) -> Option<String> {
 }
 
 /// Whether two sources of a read-only disk differ only in whether a staging mount or LXC makes the disk read-only.
-/// Release 0.1.0 left that to LXC, and its running guests keep those mounts.
+/// In release 0.1.0, LXC made disks read-only, and guests that were started by that release still have such mounts.
 pub(crate) fn is_same_but_for_read_only(first_source: &Path, second_source: &Path) -> bool {
     let writable_name = |source: &Path| {
         let name = source.file_name().unwrap_or_default().to_string_lossy();
@@ -141,7 +145,7 @@ pub(crate) fn is_same_but_for_read_only(first_source: &Path, second_source: &Pat
     writable_name(first_source) == writable_name(second_source)
 }
 
-/// Returns the mount options of a disk, with the one that `readonly` stands for.
+/// Returns the mount options of a disk, including `ro` if the disk is `readonly`.
 fn mount_flags(disk: &Disk) -> Vec<MountFlag> {
     let mut flags = disk.options.flags.clone();
     if disk.readonly && !flags.contains(&MountFlag::ReadOnly) {
@@ -155,7 +159,7 @@ fn exposes_whole_source(disk: &Disk) -> bool {
     disk.subpath.as_os_str().is_empty()
 }
 
-/// Whether the guest sees a directory.
+/// Whether the disk gives the guest a directory, as opposed to a single file.
 pub(crate) fn exposes_directory(disk: &Disk) -> bool {
     if exposes_whole_source(disk) {
         fs::is_dir(&disk.source)
@@ -186,7 +190,7 @@ fn open_subpath(disk: &Disk) -> io::Result<OwnedFd> {
     })
 }
 
-/// Turns a path into the name of a file that needs no escapes in a config, nor in the kernel's list of mounts.
+/// Turns a path into a file name that needs no escapes in an LXC configuration, nor in the kernel's list of mounts.
 fn escape_as_file_name(path: &str) -> String {
     let escape = |character: char| match character {
         '/' => "!".to_owned(),
@@ -220,8 +224,8 @@ async fn mount_disk_at(
     } else {
         is_directory(&open_subpath(disk)?)?
     };
-    let [_, group] = device_file::host_ids_of_root(container);
-    ensure_staging_tmpfs(mount_point.parent().unwrap_or(mount_point), group)?;
+    let [_root_uid, root_gid] = device_file::host_ids_of_root(container);
+    ensure_staging_tmpfs(mount_point.parent().unwrap_or(mount_point), root_gid)?;
     let creation_result =
         if is_dir { fs::create_dir(mount_point) } else { block_in_place(|| File::create_new(mount_point)).map(drop) };
     match creation_result {
@@ -237,9 +241,11 @@ async fn mount_disk_at(
     Ok(block_in_place(|| move_mount(&tree, "", CWD, mount_point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH))?)
 }
 
-/// Creates the directory for a guest's staging mounts; the guest's root has this `group` on the host. The mount points
-/// exist only in its tmpfs. So in a mount namespace without the mounts, such as an earlier agent's, a rebooting guest
-/// fails to start instead of getting empty directories.
+/// Creates the directory for a guest's staging mounts, and mounts a tmpfs on it. `group` is the host gid of the guest's
+/// root user.
+///
+/// The mount points exist only in the tmpfs. If a guest reboots in a mount namespace that lacks the staging mounts,
+/// such as that of an earlier agent process, it therefore fails to start instead of getting empty directories.
 fn ensure_staging_tmpfs(directory: &Path, group: Option<u32>) -> io::Result<()> {
     block_in_place(|| {
         if !is_mounted(directory)? {
@@ -249,7 +255,7 @@ fn ensure_staging_tmpfs(directory: &Path, group: Option<u32>) -> io::Result<()> 
             let options = format!("mode=710{group}");
             mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
         }
-        // Make it private: otherwise guests that have the host's /run as a disk would receive all mounts.
+        // Unless the tmpfs is private, the staging mounts propagate to guests that have the host's /run as a disk.
         Ok(mount(NONE, directory, NONE, MsFlags::MS_PRIVATE, NONE)?)
     })
 }
@@ -273,11 +279,13 @@ fn build_detached_mount(
 ) -> io::Result<OwnedFd> {
     let is_non_recursive = disk.options.is_non_recursive;
     let flags = mount_flags(disk);
-    let is_restricted = flags.iter().any(|flag| flag.restricts());
+    // The restricting flags are `ro`, `nodev`, `noexec` and `nosuid`.
+    let has_restricting_flag = flags.iter().any(|flag| flag.restricts());
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     if !is_non_recursive && Path::new(STAGING_ROOT).starts_with(disk.source.canonicalize()?) {
-        // A disk of the host's `/` would include the mounts of all other guests, and each such disk would double them.
+        // A recursive mount of a source such as the host's `/` would include the staging mounts of all other guests, so
+        // each such disk would double the number of mounts.
         for directory in fs::read_dir(STAGING_ROOT)? {
             let directory = directory?.path();
             if !mount_point.starts_with(&directory) {
@@ -285,12 +293,12 @@ fn build_detached_mount(
             }
         }
     }
-    if is_restricted && !is_non_recursive {
+    if has_restricting_flag && !is_non_recursive {
         unmount_volumes(runtime_directory, &disk.source)?;
     }
     let recursion_flag = if is_non_recursive { MsFlags::empty() } else { MsFlags::MS_REC };
-    // Keep this open until it is mounted. Open it only after `unshare`: the kernel refuses to bind a file from the old
-    // mount namespace.
+    // The descriptor must stay open until the subpath is mounted. It must be opened after `unshare`, because the kernel
+    // refuses to bind a file from the old mount namespace.
     let subpath_descriptor = if exposes_whole_source(disk) { None } else { Some(open_subpath(disk)?) };
     let source = subpath_descriptor
         .as_ref()
@@ -299,12 +307,13 @@ fn build_detached_mount(
     if !flags.is_empty() {
         add_flags(open_tree(CWD, mount_point, OpenTreeFlags::OPEN_TREE_CLOEXEC)?, &flags)?;
     }
-    if is_non_recursive || is_restricted {
-        // Otherwise, later mounts below the source would appear, and without these options.
+    if is_non_recursive || has_restricting_flag {
+        // Stop propagation, or later mounts below the source would appear in the guest, without the disk's options.
         mount(NONE, mount_point, NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     }
-    // The root of a privileged guest is that of the host, which need not have user namespaces.
-    if is_restricted && !is_privileged {
+    // The options are not locked for a privileged guest: its root user is the host's root, and its host may lack the
+    // user namespaces that locking requires.
+    if has_restricting_flag && !is_privileged {
         lock_options()?;
     }
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
@@ -330,9 +339,11 @@ fn unmount_volumes(runtime_directory: &Path, source: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves this thread into a mount namespace whose mount options are locked. The kernel locks them only in a copy for
-/// another user namespace, which a multi-threaded process cannot create. Hot-plugged and id-mapped disks reach their
-/// guest without such a copy.
+/// Moves this thread into a mount namespace whose mount options are locked, so that a guest cannot clear them.
+///
+/// The kernel locks the options only when it copies a mount namespace for another user namespace. Hot-plugged and
+/// id-mapped disks reach their guest without such a copy, so the copy is made here. A helper process makes it, because
+/// a multi-threaded process cannot create a user namespace.
 #[expect(clippy::disallowed_methods, reason = "the process must inherit the mounts of this very thread")]
 fn lock_options() -> io::Result<()> {
     let mut helper = Command::new("/usr/bin/unshare")
@@ -344,7 +355,7 @@ fn lock_options() -> io::Result<()> {
     let mut enter_namespace = || -> io::Result<()> {
         let input = helper.stdin.as_mut().ok_or(ErrorKind::BrokenPipe)?;
         let output = helper.stdout.as_mut().ok_or(ErrorKind::BrokenPipe)?;
-        // The echo shows that the namespaces exist.
+        // Once `cat` echoes a byte, `unshare` has created the namespaces.
         input.write_all(b"\n")?;
         output.read_exact(&mut [0])?;
         Ok(setns(File::open(&namespace_path)?, CloneFlags::CLONE_NEWNS)?)
@@ -355,7 +366,7 @@ fn lock_options() -> io::Result<()> {
     result.map_err(|error| io::Error::other(format!("cannot lock its options in a user namespace: {error}")))
 }
 
-/// Reads a path as in fstab(5), or in the kernel's list of mounts.
+/// Decodes the octal escapes in a path from fstab(5), or from the kernel's list of mounts.
 pub(crate) fn unescape(path: &str) -> String {
     path.replace("\\011", "\t").replace("\\012", "\n").replace("\\040", " ").replace("\\134", "\\")
 }
@@ -382,7 +393,7 @@ mod tests {
 
     #[test]
     fn the_name_says_all_about_a_mount() {
-        let of = |path: &str, options: &MountOptions| {
+        let source_for = |path: &str, options: &MountOptions| {
             let device = "data".to_owned();
             let path = path.into();
             let options = options.clone();
@@ -390,13 +401,13 @@ mod tests {
             mount_source(Path::new("/var/lib/my node/lxc/c1"), &disk)
         };
         let plain = MountOptions { propagation: Some("private"), ..MountOptions::default() };
-        assert_eq!(of("/srv/a", &plain).unwrap(), Path::new("/srv/a"));
+        assert_eq!(source_for("/srv/a", &plain).unwrap(), Path::new("/srv/a"));
         let flags = vec![MountFlag::NoAtime, MountFlag::NoExec];
         let options = MountOptions { is_non_recursive: true, flags, ..plain };
         let directory = "/run/basalt/mounts/!var!lib!my%20node!lxc!c1";
         let name = "single,noatime,noexec=!srv!a%20%21%25";
-        assert_eq!(of("/srv/a !%", &options).unwrap(), Path::new(directory).join(name));
-        let refused = of(&format!("/{}", "long/".repeat(50)), &options).unwrap_err().to_string();
+        assert_eq!(source_for("/srv/a !%", &options).unwrap(), Path::new(directory).join(name));
+        let refused = source_for(&format!("/{}", "long/".repeat(50)), &options).unwrap_err().to_string();
         assert!(refused.starts_with("device data: source: the path is too long"), "{refused}");
     }
 

@@ -1,7 +1,8 @@
 //! The HTTP proxy between this node and image servers (`core.proxy_https`), and the hosts that are reached without it.
 //!
-//! The proxy receives server names, since it may allow servers by name, and resolves them itself. Names that this node
-//! can also resolve are checked here as without a proxy; the proxy must check the others.
+//! The proxy receives a server's name and resolves it itself, because its own rules may allow servers by name. If this
+//! node can resolve the name too, it refuses forbidden addresses before connecting, as it does without a proxy. For
+//! other names, only the proxy can check the address.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -105,14 +106,14 @@ mod tests {
                 ("core.proxy_ignore_hosts", ignored_hosts),
             ]))
         };
-        let some = proxies("example.org, .lab,192.0.2.0/24,2001:db8::1");
+        let with_exceptions = proxies("example.org, .lab,192.0.2.0/24,2001:db8::1");
         for direct in
             ["example.org", "images.example.org", "lab", "a.lab", "192.0.2.7", "2001:db8::1", "localhost", "127.0.0.1"]
         {
-            assert_eq!(some.for_host(direct), None, "{direct}");
+            assert_eq!(with_exceptions.for_host(direct), None, "{direct}");
         }
         for host in ["notexample.org", "example.org.evil", "198.51.100.1", "2001:db8::2"] {
-            assert_eq!(some.for_host(host).map(|proxy| proxy.port), Some(3128), "{host}");
+            assert_eq!(with_exceptions.for_host(host).map(|proxy| proxy.port), Some(3128), "{host}");
         }
         assert!(proxies("").for_host("example.org").is_some() && proxies("*").for_host("example.org").is_none());
         assert!(Proxies::default().for_host("example.org").is_none());

@@ -2,14 +2,15 @@
 //! shutdown.
 //!
 //! ```text
-//!  spawn ------------> running --> done                     (guard dropped)
-//!                         | panic --> Log: logged | Fatal, Restart: shutdown cancelled
+//!  spawn ------------> running --> done
+//!                         '--panic--> logged; unless `OnPanic::Log`, the shutdown begins
 //!  spawn_restarting -> running --> Ok: done
 //!                         ^  | panic, Err --> wait (backoff) --.
 //!                         '-------------------- unless stopping '
 //! ```
-//! Tasks are asked to stop through the shutdown's cancellation token; none is aborted. Each holds a guard, which marks
-//! work that the shutdown must wait for. [`Supervisor::drain`] waits, and names those that did not stop.
+//! `Shutdown::cancel` begins the shutdown: it asks the tasks to stop through a cancellation token, and aborts none.
+//! Each task holds a guard, which marks work that the shutdown must wait for. The shutdown's gate is the set of these
+//! guards. [`Supervisor::drain`] waits for the tasks, and names those that did not stop.
 
 use std::future::Future;
 use std::time::Duration;
@@ -30,12 +31,12 @@ type Attempt = BoxFuture<'static, Result<(), BoxError>>;
 /// Reaction to a task's panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnPanic {
-    /// The program cannot continue without it: everything is asked to stop.
+    /// The program cannot continue without the task, so all tasks are asked to stop.
     Fatal,
     /// The task must keep running. A one-shot future cannot be created again, so for [`Supervisor::spawn`] this is
     /// `Fatal` (the service manager then restarts the program); see [`Supervisor::spawn_restarting`].
     Restart,
-    /// Log it, and nothing else.
+    /// The panic is only logged.
     Log,
 }
 
@@ -46,13 +47,13 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor whose tasks `shutdown` waits for, and whose fatal tasks cancel it.
+    /// Creates a supervisor. `shutdown` waits for its tasks, and begins when a task with `OnPanic::Fatal` panics.
     pub fn new(shutdown: Shutdown) -> Self {
         Self { shutdown }
     }
 
-    /// A supervisor for a component that is stopped and waited for separately. Its fatal tasks stop only that
-    /// component.
+    /// Creates a supervisor for a component that is stopped and waited for separately. A fatal panic of one of its
+    /// tasks stops only that component.
     pub fn child(&self) -> Self {
         Self::new(self.shutdown.child())
     }
@@ -66,7 +67,7 @@ impl Supervisor {
         self.spawn_boxed(name, on_panic, Box::pin(future));
     }
 
-    /// Not generic, so that its code and that of tokio's task exist once.
+    /// This function is not generic, so that it and tokio's task code are compiled once, not for each type of future.
     fn spawn_boxed(&self, name: &'static str, on_panic: OnPanic, future: BoxFuture<'static, ()>) {
         let guard = self.shutdown.guard(name);
         let shutdown = self.shutdown.clone();
@@ -116,7 +117,7 @@ impl Supervisor {
                 }
                 let delay = backoff.next_delay();
                 warn!(task = name, reason, ?delay, "task failed; restarting it");
-                // Nothing is lost when either arm is dropped.
+                // Both arms are cancel-safe.
                 tokio::select! {
                     () = token.cancelled() => {}
                     () = tokio::time::sleep(delay) => {}
@@ -131,13 +132,13 @@ impl Supervisor {
         &self.shutdown
     }
 
-    /// Waits until all tasks and guards are gone. It does not ask them to stop: cancel the shutdown first. The error
-    /// names the tasks and guards that remain at the deadline.
+    /// Waits until all tasks and guards are gone. It does not ask them to stop: call `Shutdown::cancel` first. The
+    /// error names the tasks and guards that remain at the deadline.
     pub async fn drain(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
         self.shutdown.wait_until_finished(deadline).await
     }
 
-    /// Number of tasks and guards.
+    /// Returns the number of guards that are held, by running tasks or by other work.
     pub fn running_count(&self) -> usize {
         self.shutdown.gate().len()
     }

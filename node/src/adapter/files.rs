@@ -1,5 +1,6 @@
 //! Access to the files of this member's guests and storage volumes. The host accesses those of containers and volumes
-//! directly, and those of virtual machines through the guest agent.
+//! directly, and those of virtual machines through the guest agent. A `Tree` selects whose files are accessed: those of
+//! an instance, a storage volume or a snapshot.
 
 // Refuses writes to storage volumes that are about to be replaced or moved.
 mod kept;
@@ -27,8 +28,9 @@ use super::guests;
 /// Forwards each call to the implementation for volumes, or for the guest's kind.
 #[derive(Debug)]
 pub struct AllFiles {
-    /// Also serves storage volumes and snapshots.
+    /// Direct access to the files of containers, and also to those of storage volumes and snapshots.
     containers: NodeFiles,
+    /// Access to the files of virtual machines, which their guest agents serve over SFTP.
     vms: ServedFiles<GuestAgents>,
 }
 
@@ -68,6 +70,7 @@ impl AllFiles {
 struct GuestAgents {
     cluster: Arc<dyn Cluster>,
     drivers: Drivers,
+    /// Tracks the guests that this member has paused for its own work, such as a migration.
     pause_locks: Arc<PauseLocks>,
 }
 
@@ -102,6 +105,7 @@ impl Files for AllFiles {
             return self.files_for(tree, path)?.open(tree, path, options).await;
         }
         let file = self.writable_files_for(tree, path)?.open(tree, path, options).await?;
+        // `CheckedFile` repeats `check_writable` for later writes, because the file may stay open for a long time.
         Ok(Arc::new(CheckedFile { file, tree, cluster: Arc::clone(&self.containers.cluster) }))
     }
 
@@ -122,6 +126,7 @@ impl Files for AllFiles {
     }
 
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
+        // This call only checks that `from` may be accessed.
         self.files_for(tree, from)?;
         self.writable_files_for(tree, to)?.rename(tree, from, to, replace).await
     }
@@ -138,6 +143,8 @@ impl Files for AllFiles {
         self.files_for(tree, path)?.readlink(tree, path).await
     }
 
+    /// Has a VM's guest sync the replacement file, and copy the extended attributes of the existing file to it. Returns
+    /// whether renaming the replacement over the existing file would then change only the content.
     async fn prepare_replacement(&self, tree: Tree, existing_path: &Path, replacement_path: &Path) -> bool {
         let Tree::Instance(id) = tree else { return false };
         let view = self.containers.cluster.view();

@@ -17,7 +17,7 @@ use basalt_runtime::Shutdown;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The actual phase of a guest. It applies only while `report`, the outdated report, is still the latest.
+/// The actual phase of a guest. The correction applies only while `outdated_report` is the instance's latest report.
 #[derive(Debug)]
 struct Correction {
     outdated_report: Report,
@@ -36,14 +36,15 @@ impl CorrectedCluster {
         CorrectedCluster { cluster, corrections: ArcSwap::default() }
     }
 
-    /// Keeps the corrections current until shutdown. The agent cannot do this: it does not start without a quorum.
+    /// Keeps the corrections current until shutdown. The tasks that normally observe guests (`basalt_agent`) cannot do
+    /// this, because they do not start without a quorum.
     pub async fn watch(self: Arc<Self>, drivers: Drivers, leases: Arc<Leases>, shutdown: Shutdown) {
         let watch_loop = async {
             let mut was_isolated = false;
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                // The lease also ends for a member that receives the leader's messages, but whose own messages do not
-                // arrive.
+                // The lease check detects a member that still receives the leader's messages, but whose own messages do
+                // not arrive: its view is current, but its lease ends.
                 let is_isolated = self.cluster.raft_status().is_view_stale || !leases.is_held();
                 // Require two consecutive checks, so that a brief election causes no corrections.
                 let corrections =

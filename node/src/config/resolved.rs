@@ -13,25 +13,31 @@ use tracing_subscriber::filter::LevelFilter;
 
 use super::Raw;
 
-/// Engine that runs guests.
+/// Selects real or simulated guests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Engine {
+    /// All real engines: LXC, QEMU and `basalt-vmm`.
     Lxc,
-    /// Simulated guests, held in memory and in a file in the state directory: for many nodes on one host.
+    /// Simulated guests, held in memory and in a file in the state directory, so that one host can run many nodes.
     Fake,
 }
 
-/// Typed, complete settings.
+/// The validated settings, with the defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     pub state_dir: PathBuf,
+    /// The address of the public API.
     pub listen: SocketAddr,
+    /// The address for traffic between members.
     pub cluster_listen: SocketAddr,
+    /// The group whose users may use the API's unix socket, in addition to root.
     pub socket_group: Option<Gid>,
     pub engine: Engine,
     pub log_filter: String,
     pub cgroup_prefix: String,
+    /// Additional certificate authorities to trust for image servers, backup targets and other services.
     pub image_ca_file: Option<PathBuf>,
+    /// The directory with the keys of backup targets.
     pub backup_keys_dir: PathBuf,
     pub web_dir: PathBuf,
     /// Raft's heartbeat interval.
@@ -159,8 +165,8 @@ fn find_group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
 /// Examples of log filters, for messages.
 const FILTER_EXAMPLES: &str = "such as info or info,basalt_raft=debug";
 
-/// Returns a warning about a filter that silences most of the program, perhaps by mistake: a single word that is not a
-/// level is the name of a module, and without a level for the others, only that module is logged.
+/// Returns a warning about a log filter that silences most of the program, perhaps by mistake. In a filter, a word that
+/// is not a log level names a module. Unless the filter also has a default level, no other module is logged.
 fn log_warning(filter: &str) -> Option<String> {
     let words = || filter.split(',').map(str::trim).filter(|part| !part.is_empty() && !part.contains(['=', '[']));
     let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();

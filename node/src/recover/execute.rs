@@ -1,5 +1,7 @@
-//! Executes a recovery plan: proposes its commands, and waits until members have met the prerequisites of the following
-//! commands. An unrecoverable volume does not block others. After a crash, a new search finds the remaining work.
+//! Executes a recovery plan, which adds the instances and volumes that were found in the members' pools to a cluster
+//! that does not know them. Each step either proposes a command, or waits for a pool or an instance that later commands
+//! depend on. An unrecoverable volume does not block others. If a crash interrupts the plan, the next recovery searches
+//! the pools again and finds the remaining volumes.
 
 use std::time::Duration;
 

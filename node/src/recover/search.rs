@@ -1,5 +1,7 @@
 //! Searches this member's pools for volumes that the cluster does not know. A recovery record is a file in a volume's
-//! directory, with the cluster's entry for the volume.
+//! directory, with a copy of the volume's entry in the replicated state.
+//!
+//! A member holds a volume of a shared pool if the search of its own pools finds the volume with its current epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,7 +23,7 @@ use super::record::Record;
 
 const NO_RECORD: &str = "it has no record";
 
-/// A pool that the cluster does not know on a member, or knows at another location.
+/// A pool on a member that the cluster does not know, or that the cluster expects at another location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewPool {
     pub name: PoolName,
@@ -48,8 +50,8 @@ pub struct UnknownVolume {
     /// recovery will take ownership.
     pub epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
-    /// If its guest is running, the number of that guest's start, as in the instance's `run.start_number`. Guests keep
-    /// running when the cluster's state is lost.
+    /// If the volume's guest is running: the value that the instance's counter of starts (`Run::start_number`) had when
+    /// the guest was started. Guests keep running when the cluster's state is lost.
     #[serde(rename = "running")]
     pub running_start_number: Option<u64>,
     /// The volume's recovery record.
@@ -77,8 +79,8 @@ pub struct Search {
 
 impl Search {
     /// Looks for unknown volumes in the cluster's pools, in the pools that the operator has named, and in pools that an
-    /// earlier cluster has left in the state directory. A pool whose previous state directory has been lost is taken
-    /// over.
+    /// earlier cluster has left in the state directory. A pool that belonged to a lost state directory is assigned to
+    /// this member's state directory.
     pub async fn run(&self, named_pools: &[NewPool]) -> SearchResult {
         let view = self.cluster.view();
         let mut result = SearchResult::default();
@@ -138,13 +140,13 @@ impl Search {
         volumes_to_adopt
     }
 
-    /// Makes this member the holder of a shared volume. Otherwise its agent would treat the volume as not yet created.
+    /// Claims a volume in a shared pool for this member. Without the claim, the member's agent would treat the volume
+    /// as not yet created.
     pub(super) async fn adopt(&self, volume: &UnknownVolume) -> Result<(), StepError> {
         // The volume may have been created during the search. Adopting it would then cut off its running guest from the
         // storage.
         let latest_state = self.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-        // With the lowest epoch, this tells whether the cluster knows the volume, or has deleted it.
-        if latest_state.may_remove_volume_data(volume.id, Epoch::default()) {
+        if is_known_or_deleted(&latest_state, volume.id) {
             return Ok(());
         }
         let pool = self.pools.shared_pools().remove(&volume.pool).ok_or("its storage pool was deleted")?;
@@ -198,7 +200,7 @@ impl Search {
     async fn inspect_volume(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> UnknownVolume {
         let id = volume.id;
         let record_status = match store.volumes.open(id).await {
-            Ok(Some(attached_volume)) => read(attached_volume.volume_directory(), id).await,
+            Ok(Some(attached_volume)) => read_record(attached_volume.volume_directory(), id).await,
             Ok(None) => RecordStatus::Unavailable { why: NO_RECORD.into() },
             Err(error) => RecordStatus::Unavailable { why: StepError::from(error).to_string() },
         };
@@ -228,6 +230,13 @@ impl Search {
     }
 }
 
+/// Whether the cluster knows a volume, or has deleted it. Either way, the volume must not be recovered.
+fn is_known_or_deleted(state: &ClusterState, id: VolumeId) -> bool {
+    // Data may be removed if its volume was deleted, or is known with the same or a later epoch. The lowest epoch makes
+    // that comparison true for every known volume.
+    state.may_remove_volume_data(id, Epoch::default())
+}
+
 /// Returns the unknown volumes in a shared pool, except those that `held_volumes` lists with their current epoch.
 async fn unheld_volumes(
     view: &ClusterState,
@@ -236,14 +245,15 @@ async fn unheld_volumes(
     held_volumes: &BTreeSet<(VolumeId, Epoch)>,
 ) -> Result<Vec<UnknownVolume>, StepError> {
     let mut volumes = Vec::new();
-    for id in pool.stored_ids().await?.into_iter().filter(|id| !view.may_remove_volume_data(*id, Epoch::default())) {
+    for id in pool.stored_ids().await?.into_iter().filter(|id| !is_known_or_deleted(view, *id)) {
         let Some(stored_volume) =
             pool.open_stored(id).await?.filter(|stored_volume| !held_volumes.contains(&(id, stored_volume.epoch)))
         else {
             continue;
         };
+        // The volume's `view` gives read-only access to its files.
         let record_status = match stored_volume.view {
-            Ok(read_only_view) => read(read_only_view.volume_directory(), id).await,
+            Ok(read_only_view) => read_record(read_only_view.volume_directory(), id).await,
             Err(error) => RecordStatus::Unavailable { why: StepError::from(error).to_string() },
         };
         let pool = name.clone();
@@ -254,7 +264,7 @@ async fn unheld_volumes(
     Ok(volumes)
 }
 
-async fn read(volume_directory: &Path, id: VolumeId) -> RecordStatus {
+async fn read_record(volume_directory: &Path, id: VolumeId) -> RecordStatus {
     let directory = volume_directory.to_owned();
     let task_result = spawn_blocking("read record", move || Record::read(&directory, id)).await;
     match task_result.map_err(|panic| panic.to_string()).and_then(|result| result.map_err(|error| error.to_string())) {

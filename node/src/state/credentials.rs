@@ -8,6 +8,7 @@ use basalt_model::{ClusterState, Generation, Timestamp};
 
 /// Disables all identities. Returns those that were enabled, each with its name.
 pub(super) fn disable_all_identities(state: &mut ClusterState, now: Timestamp) -> Vec<(IdentityId, String)> {
+    // A trusted certificate may have no identity record. Give it one, because only that record can mark it as disabled.
     for certificate in state.certificates.values() {
         let id = IdentityId::new(Method::Tls, &certificate.fingerprint);
         let record = state.access.identities.get(&id).cloned().unwrap_or_else(|| Identity {

@@ -15,12 +15,12 @@ pub struct Tap {
     #[serde(rename = "host_name")]
     pub host_interface_name: String,
     pub mtu: Option<u32>,
-    /// `None` on a logical network.
+    /// The Linux bridge that the tap is a port of; `None` if it has none, as on a logical network.
     pub bridge: Option<String>,
-    /// Commands that connect it to a userspace switch: program and arguments of each.
+    /// The commands, each a program and its arguments, that add the tap to an Open vSwitch with a userspace datapath.
     #[serde(rename = "registration")]
     pub switch_registration_commands: Vec<Vec<String>>,
-    /// Its VLANs on the bridge.
+    /// The tap's VLANs on the bridge.
     #[serde(default, skip_serializing_if = "Vlans::is_default")]
     pub vlans: Vlans,
 }
@@ -30,6 +30,7 @@ impl Tap {
     pub fn from_nic(nic: &Nic) -> Result<Self, Error> {
         let is_allowed_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         let host_name = nic.host_interface_name.clone();
+        // Linux limits interface names to 15 bytes.
         if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(is_allowed_byte) {
             return Err(Error::Unsupported(format!("device {}: interface name {host_name:?}", nic.device)));
         }
@@ -58,8 +59,8 @@ impl Tap {
 
     /// Makes the tap for an engine that runs as `user`. It stays until [`Self::remove`].
     pub async fn create(&self, runner: &dyn CommandRunner, user: u32) -> Result<(), ExecError> {
-        // A tap's owner controls access to it, so udev makes `/dev/net/tun` accessible to all users. A host without
-        // udev may not have done so.
+        // The engine must be able to open `/dev/net/tun`. udev normally makes it accessible to all users, which is safe
+        // because each tap admits only its own user. On a host without udev, the device may still be restricted.
         if let Err(error) = runner.run(Invocation::new("chmod").args(["a+rw", "/dev/net/tun"])).await {
             tracing::debug!(%error, "cannot make the tun device accessible to all users");
         }
@@ -119,8 +120,8 @@ impl Tap {
         runner.run(Invocation::new("ip").args(arguments)).await.map(drop)
     }
 
-    /// Returns the commands that make the tap a new port in its VLANs. The tap is down meanwhile, because the bridge
-    /// first puts it into `default_vlan_id`.
+    /// Returns the commands that add the tap to `bridge` afresh, and configure its VLANs. The tap is down meanwhile,
+    /// because the bridge first puts every new port into the VLAN `default_vlan_id`, which may be the wrong one.
     fn vlan_commands(&self, bridge: &str, default_vlan_id: Option<u16>) -> Vec<Invocation> {
         let name = self.host_interface_name.as_str();
         let link_command = |change: [&str; 2]| Invocation::new("ip").args(["link", "set", "dev", name]).args(change);
@@ -136,7 +137,8 @@ impl Tap {
         commands
     }
 
-    /// The guest's interface of this name, as the host sees it: without addresses.
+    /// Returns the state and counters of the guest's interface `name`, as read from the tap. The result has no IP
+    /// addresses, because the host cannot see them.
     pub fn guest_link(&self, name: &str, mac: Mac) -> Link {
         let directory = Path::new("/sys/class/net").join(&self.host_interface_name);
         let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap_or_default();
@@ -167,7 +169,7 @@ impl Tap {
 /// Returns the VLAN that a bridge gives to new ports, if any.
 ///
 /// # Errors
-/// The bridge does not filter VLANs: it would accept those of a port, and ignore them.
+/// The bridge does not filter VLANs. Such a bridge would accept the VLAN settings of a port, but ignore them.
 fn default_vlan(bridge: &str) -> Result<Option<u16>, ExecError> {
     let settings = Path::new("/sys/class/net").join(bridge).join("bridge");
     let read = |name: &str| fs::read_to_string(settings.join(name)).ok()?.trim().parse::<u16>().ok();
@@ -178,7 +180,8 @@ fn default_vlan(bridge: &str) -> Result<Option<u16>, ExecError> {
     Ok(read("default_pvid").filter(|id| *id != 0))
 }
 
-/// Registers a new interface with a userspace switch, in two transactions: within one, the switch would see no change.
+/// Returns the commands that register a new interface with a userspace switch: they delete any old port of that name,
+/// and add the port again. These are two transactions, because the switch would see no change if both were in one.
 fn registration_commands(interface: &str, switch_port: &SwitchPort) -> Vec<Vec<String>> {
     let vsctl = || {
         Invocation::new("ovs-vsctl")

@@ -1,5 +1,8 @@
 //! Compares one column of a row in the OVN northbound database with its desired value, and plans the changes. A row is
 //! "managed" if it has Basalt's tag. A unit is the object that a row belongs to, such as a network or an ACL.
+//!
+//! A `Row` is a desired row, and an `ActualRow` is a row in the database. Desired rows have no UUIDs: each has a key, a
+//! text that Basalt chooses, by which other desired rows refer to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +56,7 @@ pub(super) fn plain_changes(
     let default;
     let desired = match row.value(column.name) {
         Some(Value::Plain(datum)) => datum,
-        // This is the case for most columns of most rows, so it must not allocate.
+        // Most columns of most rows have no desired value and already hold the default, so this arm avoids allocating.
         Some(Value::Refs(_)) | None if actual.is_some_and(|datum| column.kind.is_default(datum)) => return None,
         Some(Value::Refs(_)) | None => {
             default = column.kind.default_datum();
@@ -94,7 +97,7 @@ pub(super) fn reference_changes<'a>(
     actual_row: ActualRow<'_>,
     resolver: &ReferenceResolver<'a>,
 ) -> ReferenceChanges<'a> {
-    // Sorted, as sets of atoms are.
+    // The UUIDs come from an ordered set, so they are sorted for the binary search below.
     let actual: Vec<Uuid> = actual_row.column(column.name).into_iter().flat_map(Datum::uuids).collect();
     let mut is_desired = vec![false; actual.len()];
     let mut changes = ReferenceChanges::default();
@@ -123,8 +126,8 @@ pub(super) fn reference_changes<'a>(
 }
 
 impl<'a> ReferenceResolver<'a> {
-    /// The reference to the row with a key. If the row is new, its unit is added to `units`.
-    /// The reference to a new row is its temporary name in the transaction.
+    /// Returns a reference to the row with this key. For an existing row, the reference is its UUID. For a new row, it
+    /// is the row's temporary name in the transaction, and the row's unit is added to `units`.
     fn resolve(&self, table: Table, key: &'a str, units: &mut BTreeSet<&'a str>) -> Option<Atom> {
         if let Some(uuid) = self.actual.uuid(table, key) {
             return Some(Atom::Uuid(uuid));

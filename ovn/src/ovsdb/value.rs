@@ -5,8 +5,8 @@
 //! ["set", [a, b]]           Datum::Set                      ["named-uuid", "row1"]    a row of this transaction
 //! ["map", [[k, v], ..]]     Datum::Map
 //! ```
-//! A scalar is a set of one, because the protocol does not distinguish them. A real without a fraction becomes an
-//! integer, which is how the server writes it. So values are equal here if they are equal in the database.
+//! A scalar is represented as a set of one atom, because the protocol does not distinguish the two. A real without a
+//! fraction becomes an integer, as the server writes it. So values are equal here if they are equal in the database.
 
 mod json;
 

@@ -1,4 +1,4 @@
-//! Queries on the cluster state, and the snapshot of the state that readers hold.
+//! Queries on the cluster state, and `StateView`, the immutable copy of the state that readers hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -17,7 +17,7 @@ use crate::{
     PeerName, PoolName, ProjectName, SetKey, Version, VolumeId, keys,
 };
 
-/// Snapshot of the state at one version. Cheap to clone; never changes.
+/// An immutable copy of the state at one version. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct StateView {
     pub version: Version,
@@ -54,7 +54,7 @@ impl ClusterState {
 
     /// Returns the instance with this name.
     pub fn instance(&self, project: &ProjectName, name: &InstanceName) -> Option<&Instance> {
-        // The index is keyed by pairs; building one clones two short strings.
+        // The key of the index is an owned pair, so the lookup has to clone both names, which are short.
         let id = self.instance_names.get(&(project.clone(), name.clone()))?;
         self.instances.get(id)
     }
@@ -80,7 +80,8 @@ impl ClusterState {
         self.members.values().find(|m| m.name == *name)
     }
 
-    /// Whether this is the default group and it is not stored yet, so that it implicitly contains every member.
+    /// Whether `group` is the default cluster group (a group of members) and has no stored record yet. Such a group
+    /// implicitly contains every member.
     pub fn is_implicit_default_group(&self, group: &str) -> bool {
         group == DEFAULT_GROUP && !self.cluster_groups.keys().any(|name| name.as_str() == DEFAULT_GROUP)
     }
@@ -156,7 +157,10 @@ impl ClusterState {
     /// Returns the expanded devices, parsed. Devices that do not parse are omitted (apply refuses them).
     pub fn parsed_devices(&self, project: &ProjectName, spec: &Spec) -> Vec<(String, Device)> {
         let devices = self.expanded_devices(project, spec);
-        devices.into_iter().filter_map(|(name, p)| device::parse(&p).ok().map(|d| (name, d))).collect()
+        devices
+            .into_iter()
+            .filter_map(|(name, config)| device::parse(&config).ok().map(|parsed| (name, parsed)))
+            .collect()
     }
 
     /// Returns the names of the devices that are network interfaces.
@@ -184,8 +188,8 @@ impl ClusterState {
         self.root_disk(project, spec).map(|root| root.pool)
     }
 
-    /// Whether the object exists that a device of the project refers to. Host bridges and paths count as existing,
-    /// because only their member can check them.
+    /// Whether the object exists that a device of the project refers to. Parts of a host (bridges, interfaces, the
+    /// member's own network, paths and hardware) count as existing, because only their member can check them.
     pub(crate) fn has_referenced_object(&self, project: &ProjectName, reference: Reference<'_>) -> bool {
         match reference {
             Reference::Pool(pool) => self.pools.contains_key(pool),
@@ -202,8 +206,8 @@ impl ClusterState {
 
     /// Returns the URLs of objects that use a network: instances, profiles, and networks that have it as their uplink.
     pub fn network_user_urls(&self, network: &NetworkKey) -> Vec<String> {
-        // Members of earlier releases do not count interfaces that name a managed bridge as their `parent`, and all
-        // members must agree on whether a network may be removed.
+        // Below feature level 9, an interface that names a managed bridge as its `parent` does not count as a user.
+        // Earlier releases do not count it, and all members must agree on whether a network may be removed.
         let counts_parent_bridges = self.feature_level >= LEVEL_9;
         let mut users = self.device_user_urls(|project, device| {
             let nic = device.nic().filter(|nic| counts_parent_bridges || nic.network().is_some());
@@ -222,7 +226,10 @@ impl ClusterState {
     /// Returns the URLs of objects that use an access control list: networks, instances, profiles, and other lists
     /// whose rules refer to it.
     pub fn acl_user_urls(&self, acl: &AclKey) -> Vec<String> {
-        let networks = self.networks.values().filter(|n| n.acls().0.contains(acl));
+        let networks = self.networks.values().filter(|network| {
+            let (network_acls, _defaults) = network.acls();
+            network_acls.contains(acl)
+        });
         let mut users: Vec<String> = networks.map(network_url).collect();
         let reference = Reference::Acl(&acl.name);
         users.extend(self.device_user_urls(|project, device| *project == acl.project && device.refers_to(reference)));
@@ -244,7 +251,10 @@ impl ClusterState {
                 .is_empty()
         };
         let bridges = self.networks.values().filter(|n| n.kind == NetworkKind::Bridge && n.project == acl.project);
-        let mut bridges = bridges.map(|n| (n, n.acls().0.contains(acl)));
+        let mut bridges = bridges.map(|network| {
+            let (network_acls, _defaults) = network.acls();
+            (network, network_acls.contains(acl))
+        });
         bridges
             .find(|(network, is_on_network)| *is_on_network || is_on_interface(network))
             .map(|(network, _)| &network.name)
@@ -287,19 +297,19 @@ impl ClusterState {
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
     pub fn pool_user_urls(&self, pool: &PoolName) -> Vec<String> {
         let mut users = self.device_user_urls(|_, device| device.refers_to(Reference::Pool(pool)));
-        // A volume holds its name as long as users see it.
+        // A volume that is being deleted is hidden from API clients, so it does not count.
         users.extend(
             self.volumes.values().filter(|v| v.pool == *pool && v.is_not_being_deleted()).map(CustomVolume::url),
         );
         users
     }
 
-    /// Returns the URLs of instances and profiles with a device that `matches_device` accepts, given the project whose networks
-    /// the device uses.
+    /// Returns the URLs of instances and profiles with a device that `matches_device` accepts. Its first argument is
+    /// the project whose networks the device uses.
     fn device_user_urls(&self, matches_device: impl Fn(&ProjectName, &Device) -> bool) -> Vec<String> {
         let has_matching_device = |project: &ProjectName, devices: &Devices| {
             let project = self.network_project(project);
-            devices.values().any(|p| device::parse(p).is_ok_and(|d| matches_device(&project, &d)))
+            devices.values().any(|config| device::parse(config).is_ok_and(|parsed| matches_device(&project, &parsed)))
         };
         let instances = self
             .instances

@@ -1,8 +1,8 @@
 //! Wakes the tasks that wait for the state to change.
 //!
-//! The agent and a dozen controllers inspect each change, which takes a fifth of the CPU time of a commit. So the
-//! wake-ups for a rapid series of edits (changes of instance configurations) are coalesced. Any other command wakes the
-//! watchers at once, so the steps of a creation, a start or a move never wait.
+//! These tasks, the watchers, are the agent and a dozen controllers. Their inspection of each change takes a fifth of
+//! the CPU time of a commit, so the wake-ups for a rapid series of edits (changes of instance configurations) are
+//! coalesced. Any other command wakes the watchers at once, so the steps of a creation, a start or a move never wait.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use super::proposals::Proposals;
 /// Shortest time between two wake-ups for a series of edits.
 const EDIT_WAKE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Where the state is published.
+/// The channels through which this member publishes the replicated state to its tasks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Channels {
     /// Always holds the last applied state, even while its watchers have not been woken yet.
     pub(crate) view: watch::Sender<StateView>,
-    /// Version of `view`, for callers that wait for one entry. These callers are always woken at once.
+    /// Version of `view`, for callers that wait until a particular log entry is applied. They are always woken at once.
     pub(crate) applied_version: watch::Sender<Version>,
     /// Version of the last change that was not about a single instance. It is sent after the `view` that contains the
     /// change.
     pub(crate) settings_version: watch::Sender<Version>,
-    /// The proposals of this member that are under way.
+    /// The commands that this member has proposed and that are still in progress.
     pub(crate) proposals: Proposals,
 }
 

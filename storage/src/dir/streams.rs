@@ -1,5 +1,9 @@
 //! The `Streams` trait for dir pools: copies and renames volumes within the pool, and starts builds, in which the
 //! caller writes a volume's content.
+//!
+//! A state of a volume is its current content (`Point::Now`) or one of its snapshots. A new volume is prepared in
+//! temporary staging directories, and then installed: moved into place. `Attached` is the handle of a volume that is
+//! ready for use. `Inner` has the blocking file operations of a `DirStore`.
 
 use std::path::Path;
 
@@ -74,7 +78,9 @@ impl Streams for DirStore {
 
     async fn begin_refresh(&self, new_volume: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
         let new_volume = *new_volume;
-        let staged = self.run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, None)).await?;
+        let staged = self
+            .run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, /* base */ None))
+            .await?;
         Ok(Some(Box::new(DirBuild { store: self.clone(), new_volume, staged })))
     }
 }
@@ -114,6 +120,7 @@ impl Inner {
                     &mut report_progress,
                 )?;
                 let old_stamp = SnapshotStamp::read(&source).map_err(|error| self.io_error("read stamp", error))?;
+                // The guid identifies a snapshot's content, so the copy keeps the guid of the original.
                 let guid = Some(old_stamp.map_or((*old_id).into(), |stamp| stamp.guid()));
                 let started_at = old_stamp.and_then(|stamp| stamp.started_at);
                 let stamp = SnapshotStamp {
@@ -132,6 +139,7 @@ impl Inner {
             staged.is_layered = layered;
             self.install(&staged, new_volume, cancellation)
         });
+        // Remove the staging directories, which count as unused once `staged` is dropped.
         drop(staged);
         self.remove_unused();
         result

@@ -6,6 +6,8 @@
 //! ```text
 //!   <id>@snap-A --receive changes--> <id>@coming --dataset and zvol are complete--> <id>@snap-B
 //! ```
+//! `<id>` is the volume's dataset, and `coming` is the temporary name of the snapshot that is being received. A
+//! `ZfsBuild` is an update in progress, and its base is the existing snapshot from which the update starts.
 //!
 //! **Failure.** The last `snap-` snapshot is always complete. A partly received snapshot is discarded when the next
 //! update begins.
@@ -34,9 +36,10 @@ impl ZfsBuild {
         for (snapshot_name, _) in snapshots.filter(|(_, properties)| is_newer_than_base(properties)) {
             store.zfs.destroy("destroy later state", snapshot_name).await?;
         }
-        // Free the data that the dataset holds beyond its snapshots.
+        // Free the data that the dataset holds beyond its snapshots. The same is done for a branch, a former dataset of
+        // a volume that is kept only for its snapshots.
         store.shrink_branch(self.new_volume.id, &volume).await?;
-        // The guard would destroy the build's dataset when it is dropped. Cancel that.
+        // Disarm the guard, which would otherwise destroy the build's dataset when the guard is dropped.
         self.cleanup_guard.keep_dataset();
         self.dataset = volume;
         self.base = None;

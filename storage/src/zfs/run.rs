@@ -1,4 +1,5 @@
-//! Runs the ZFS driver's commands, retries them while a dataset is busy, and classifies their failures.
+//! Runs the ZFS driver's commands, retries them while a dataset is busy, and classifies their failures. A `step`
+//! argument names the failed work in error messages, such as "create volume".
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -45,6 +46,8 @@ impl Zfs {
 
     async fn output(&self, command: Invocation) -> Result<String, ExecError> {
         let _lock = match self.flavour {
+            // zfs-fuse cannot safely mount or remove a dataset during other commands. Commands that may do so take this
+            // host-wide lock exclusively; all others share it.
             Flavour::Fuse => {
                 let lock_error = |source| ExecError::Io { program: command.program.clone(), source };
                 Some(daemon::lock(argv::must_run_alone(&command)).await.map_err(lock_error)?)
@@ -82,8 +85,8 @@ impl Zfs {
         }
     }
 
-    /// Classifies the failure of a clone. If the clone's limit is below the snapshot's size, ZFS only reports that
-    /// there is no space.
+    /// Classifies the failure of a clone. If the clone's size limit (`refquota`) is below the snapshot's size, ZFS only
+    /// reports that there is no space, so this returns an error that states the minimum size instead.
     pub(super) async fn clone_error(
         &self,
         error: ExecError,
@@ -200,8 +203,8 @@ impl Zfs {
     }
 
     /// Makes zfs-fuse mount a temporary dataset. The daemon's threads may all be asleep while one of them still has to
-    /// release an unmounted file system, and a new mount wakes them. The dataset is created below `views`, so that any
-    /// leftover is removed when the pool is opened.
+    /// release an unmounted file system, and a new mount wakes them. The dataset is created below `views`, the parent of
+    /// all temporary datasets (called views), so that any leftover is removed when the pool is opened.
     async fn wake_daemon(&self) {
         let temporary_dataset = self.dataset_names.new_view();
         for command in [argv::create(&temporary_dataset, &[]), argv::mount(&temporary_dataset.name)] {
@@ -305,11 +308,11 @@ mod tests {
     async fn a_rename_that_worked_and_said_busy_is_a_success() {
         let rename = ["zfs", "rename", "p/a", "p/b"];
         let get = ["zfs", "get"];
-        let script = |there: &str| {
+        let script = |existing_dataset: &str| {
             let runner = ScriptedRunner::new();
             runner.on(&rename, Answer::fail(1, "cannot rename 'p/a': dataset is busy"));
             runner.on(&rename, Answer::fail(1, "cannot open 'p/a': dataset does not exist"));
-            match there {
+            match existing_dataset {
                 "" => runner.on_prefix(&get, Answer::fail(1, "cannot open 'p/b': dataset does not exist")),
                 name => runner.on_prefix(&get, Answer::ok(format!("{name}\tused\t1\t-\n"))),
             };
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_gone_is_destroyed() {
+    async fn destroying_a_missing_dataset_succeeds() {
         for stderr in
             ["cannot open 'p/i': dataset does not exist", "could not find any snapshots to destroy; check names"]
         {
@@ -331,7 +334,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pool_that_is_gone_is_named() {
+    async fn the_error_says_that_the_pool_is_gone() {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs", "get"], Answer::fail(1, "cannot open 'p/instances': dataset does not exist"));
         runner.on_prefix(&["zfs", "create"], Answer::fail(1, "cannot create 'p/instances/i': no such pool 'p'"));
@@ -349,11 +352,12 @@ mod tests {
         runner.on_prefix(&["zfs", "get"], Answer::ok("p/i@s\treferenced\t5000\t-\n"));
         runner.on_prefix(&["zfs", "clone"], Answer::fail(1, "cannot create 'p/v': out of space"));
         let zfs = zfs(runner);
-        for (limit, says) in [("4000", "size: must be at least 5000 bytes"), ("6000", "no space"), ("none", "no space")]
+        for (limit, expected_text) in
+            [("4000", "size: must be at least 5000 bytes"), ("6000", "no space"), ("none", "no space")]
         {
             let error = zfs.try_run(Invocation::new("zfs").arg("clone")).await.unwrap_err();
             let error = zfs.clone_error(error, "p/i@s", &[("refquota", limit)]).await;
-            assert!(error.to_string().contains(says), "{limit}: {error}");
+            assert!(error.to_string().contains(expected_text), "{limit}: {error}");
         }
     }
 

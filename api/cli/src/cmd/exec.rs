@@ -1,5 +1,5 @@
-//! `basalt exec` and `basalt shell`: run a program in a guest on this terminal or these pipes, and return its exit
-//! code.
+//! `basalt exec` and `basalt shell`: run a program in a guest, connect it to the standard streams of `basalt`, and
+//! return its exit code.
 
 use std::io::{self, IsTerminal};
 
@@ -113,6 +113,7 @@ pub(crate) async fn shell(context: &Context, args: Shell) -> Result<u8> {
 }
 
 async fn attach(session: Session, is_interactive: bool, disable_stdin: bool) -> Result<u8> {
+    // The channel carries control messages for the program: changes of the terminal size, or signals.
     let (control_sender, control) = mpsc::channel(16);
     let stdout_writer = tokio::io::stdout();
     let stderr_writer = tokio::io::stderr();

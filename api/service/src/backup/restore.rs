@@ -1,8 +1,8 @@
 //! Restores instances and storage volumes from uploaded backup files and from backup targets.
 //!
-//! ```text
-//!  import, restore, verify --checks--> Restore --propose--> record --deliver: the owner's agent--> instance, volume
-//! ```
+//! The handlers that import, restore or verify a backup check their request, and build a [`Restore`]. It first creates
+//! the record of the instance or volume in the replicated state. It then delivers the content: it passes the backup's
+//! data to this member's agent, which writes the volume.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::Instance;
@@ -43,28 +43,28 @@ impl Restore {
     /// Creates the record and starts an operation that restores the content. Both happen even if the client
     /// disconnects, so that no record is left without content. `received_bytes` counts the received bytes of an upload.
     pub(crate) async fn start(self, call: Call, received_bytes: Option<ReceivedBytes>) -> Result<Operation, Error> {
-        let (restore_spec, event_action, event_source, project) = match &self.record {
+        let (operation_spec, event_action, event_source, project) = match &self.record {
             RestoredRecord::Instance(instance, ..) => {
-                let restore_spec = instance_resource::creation_operation_spec(&instance.name, &instance.project);
+                let operation_spec = instance_resource::creation_operation_spec(&instance.name, &instance.project);
                 (
-                    restore_spec,
+                    operation_spec,
                     "instance-created",
                     format!("/1.0/instances/{}", instance.name),
                     instance.project.clone(),
                 )
             }
             RestoredRecord::Volume(volume, _) => {
-                let restore_spec = volume_resource::operation_spec(
+                let operation_spec = volume_resource::operation_spec(
                     &call,
                     "Creating storage volume",
                     Volume::custom(&call.view, volume),
                 );
-                (restore_spec, "storage-volume-created", volume_resource::url(volume), volume.project.clone())
+                (operation_spec, "storage-volume-created", volume_resource::url(volume), volume.project.clone())
             }
         };
         run_to_completion(&call.clone(), async move {
             let content = self.create_record(&call).await?;
-            Ok(call.service.clone().start_operation(restore_spec, |handle| async move {
+            Ok(call.service.clone().start_operation(operation_spec, |handle| async move {
                 content.deliver(&call, &handle, received_bytes).await?;
                 call.publish_event(event_action, event_source, Some(&project));
                 Ok(Map::new())
@@ -102,6 +102,8 @@ impl Restore {
             }
         };
         call.propose(command).await?;
+        // Restored data can exceed the volume's saved size. The volume may then grow by up to `spare_bytes`, the space
+        // that remains under its project's limits.
         let (size_sender, size_receiver) = oneshot::channel();
         let growth = GrowthAllowance {
             spare_bytes: size::spare_bytes(&call.latest_view(), id.volume()),
@@ -152,6 +154,7 @@ impl PendingContent {
         let PendingContent { id, incoming_volume, raised_size_receiver: mut raised_size, addresses } = self;
         let tasks = &call.tasks;
         let creation = async {
+            // Each arm waits until the content has been written, and removes the new record if that fails.
             match id {
                 RestoredId::Instance(id) => {
                     wait::backup::unpacked_or_delete(tasks, id, incoming_volume.deliver(), handle).await

@@ -1,5 +1,5 @@
 //! Handles the fixed addresses of network interfaces in copies. They must be unique on a network, but the LXD and Incus
-//! clients send the addresses of the source when they copy or refresh an instance.
+//! clients send the addresses of the source instance when they copy or refresh it.
 
 use basalt_model::device::{self, Parent};
 use basalt_model::instance::Devices;
@@ -18,9 +18,9 @@ const FIXED_ADDRESS_KEYS: [&str; 5] = [
 /// Value that disables an address. Any number of interfaces may have it.
 const NO_ADDRESS: &str = "none";
 
-/// Removes the fixed addresses of `source_devices` from the interfaces in `requested_devices`. An interface that has
-/// its own address in `current_devices` keeps it, unless it is an IP address and the interface moves to another
-/// network. Returns a warning for each removed address.
+/// Removes the fixed addresses of `source_devices` from the interfaces in `requested_devices`. `current_devices` are
+/// the devices that the copy already has. If an interface has its own address there, that address replaces the removed
+/// one, unless it is an IP address and the interface moves to another network. Returns a warning for each removal.
 pub(crate) fn remove_source_addresses(
     requested_devices: &mut Devices,
     source_devices: &Devices,
@@ -118,16 +118,16 @@ mod tests {
         let two = "00:16:3e:00:00:02";
         let three = "00:16:3e:00:00:03";
         let source = nic("lab", one, "10.9.0.5");
-        for (given, present, left, warnings) in [
+        for (requested, current, expected, warning_count) in [
             (source.clone(), Devices::new(), nic("lab", "", ""), 2),
             (source.clone(), nic("lab", two, "10.9.0.6"), nic("lab", two, "10.9.0.6"), 2),
             (source.clone(), nic("other", two, "10.8.0.6"), nic("lab", two, ""), 2),
             (source.clone(), nic("lab", "", "10.9.0.5"), nic("lab", "", "10.9.0.5"), 1),
             (nic("lab", three, "10.9.0.7"), nic("lab", two, "10.9.0.6"), nic("lab", three, "10.9.0.7"), 0),
         ] {
-            let mut devices = given;
-            let reported = remove_source_addresses(&mut devices, &source, &present);
-            assert_eq!((devices, reported.len()), (left, warnings), "{present:?}: {reported:?}");
+            let mut devices = requested;
+            let warnings = remove_source_addresses(&mut devices, &source, &current);
+            assert_eq!((devices, warnings.len()), (expected, warning_count), "{current:?}: {warnings:?}");
         }
         let mut devices = source.clone();
         assert!(remove_source_addresses(&mut devices, &Devices::new(), &Devices::new()).is_empty());

@@ -1,13 +1,15 @@
 //! Imports an instance from a backup file of Basalt, LXD or Incus.
 //!
-//! ```text
-//!  index --translate--> settings that a user could request ---> the same checks as for any new instance ---> record, volume
-//!                              '--> settings that this cluster refuses are disabled and listed; a move is refused
-//! ```
-//! Nothing in the file is trusted: anybody may have written it.
+//! The file's index describes the saved instance and its snapshots. Nothing in the file is trusted, because anybody may
+//! have written it. The index is therefore translated into settings that a user could request, and these get the same
+//! checks as those of any new instance, before the instance's record and volume are created.
+//!
+//! Settings that this cluster would refuse are left out or disabled. Each such omission becomes a warning. If the
+//! import is part of a move from another server, an omission makes it fail instead.
 
 // Restores an instance together with its saved storage volumes, as new volumes.
 pub(crate) mod new_volumes;
+// Chooses the member that imports the instance, and so becomes its owner.
 pub mod owner;
 // Lets an imported instance inherit its root disk from its profiles.
 mod root;
@@ -67,9 +69,9 @@ pub enum Purpose {
 /// The files in a request.
 pub struct Upload {
     pub instance: Box<dyn BackupFile>,
-    /// Either none, or those of all volumes that were exported with the instance.
+    /// The backup files of the storage volumes that were exported with the instance: either all of them, or none.
     pub volume_files: Vec<Box<dyn BackupFile>>,
-    /// Whether to ignore the volumes that the instance's file encloses.
+    /// Whether to ignore the backup files of storage volumes that are nested in the instance's file.
     pub without_volumes: bool,
     /// The keys, devices and profiles that a move changes.
     pub move_changes: wire::Put,
@@ -100,8 +102,8 @@ pub async fn restore(
     if let Some(saved_instance) = &mut index.config.container {
         apply_changes(saved_instance, changes);
     }
-    // A tenant may have written the file, and must not be able to choose an address to which a network forward still
-    // points.
+    // The instance would get the saved IP addresses in the index back if they are free. A tenant may have written the
+    // file, and could thus obtain an address to which a network forward still points, so discard the addresses.
     if !call.caller.has_full_access()
         && call.view.projects.get(&options.project).is_some_and(restriction::is_restricted)
     {
@@ -112,7 +114,7 @@ pub async fn restore(
     let (instance, snapshots, mut warnings) = restore_plan.instance_records(&options)?;
     warnings.extend(omission_warnings(omissions));
     let operation = Box::pin(restore_plan.start((instance, snapshots, file), call.clone(), received_bytes)).await?;
-    // Sending the response closes the request body, so wait for the operation first.
+    // The operation reads the file from the request body, which is closed when the response is sent, so wait first.
     outcome::with_warnings(outcome::started(&wait_for_operation(&call, operation).await), warnings)
 }
 
@@ -159,15 +161,15 @@ fn records_without_shared_disks(
         omissions.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
     }
     let mut warnings = adapt_to_cluster(view, options, &mut instance, &mut snapshots, omissions)?;
-    warnings.extend(spec::warnings(view, &instance.project, &instance.spec, None));
+    warnings.extend(spec::warnings(view, &instance.project, &instance.spec, /* current_instance */ None));
     Ok((instance, snapshots, warnings))
 }
 
-/// Detaches the disks of other instances from a new instance, and disables the settings that the cluster would refuse
-/// (see `set_aside`). Returns warnings for these, and for the items already in `omissions`.
+/// Detaches a new instance's writable disks that other instances also use, and disables the settings that the cluster
+/// would refuse. Returns a warning for each of these changes, and for each item that is already in `omissions`.
 ///
 /// # Errors
-/// A move would lose something.
+/// The import is part of a move, and a setting would be lost.
 pub(crate) fn adapt_to_cluster(
     view: &StateView,
     options: &ImportOptions,
@@ -234,8 +236,9 @@ pub(crate) fn build_records(
         &ForeignSpec::from(saved_instance),
         is_renamed(options, index, saved_instance),
     ));
-    spec.devices = spec::validate_devices(&call.view, spec.devices, &Default::default())?;
-    let spec = spec::complete(&call.view, &project, spec, None)?;
+    spec.devices = spec::validate_devices(&call.view, spec.devices, /* current_devices */ &Default::default())?;
+    // Check the spec as a whole, and generate the missing MAC addresses.
+    let spec = spec::complete(&call.view, &project, spec, /* current_spec */ None)?;
     let id = InstanceId(uuid::Uuid::now_v7());
     let now = clock::now();
     let mut snapshots = Vec::new();
@@ -284,6 +287,8 @@ pub(crate) fn choose_pool(
     index: &Index,
 ) -> Result<PoolName, Error> {
     let is_visible = |pool: &&Pool| !view.projects.get(project).is_some_and(|p| quota::hides_pool(p, &pool.name));
+    // `is_disk` is true for block content, which any visible pool may hold. For files, a project's quotas may rule out
+    // a pool that cannot enforce them.
     let (is_disk, owning_project) = match (&index.config.container, &index.config.volume) {
         (None, Some(volume)) => (matches!(&*volume.content_type, "block" | "iso"), view.volume_project(project)),
         _ => (index.kind == "virtual-machine", project.clone()),

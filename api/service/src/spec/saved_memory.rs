@@ -14,7 +14,7 @@ use crate::error::Error;
 /// A device that prevents saving the memory: its name, and the remedy to suggest.
 type Obstacle = (String, &'static str);
 
-/// Checks a VM, ignoring devices that already prevent saving the memory in `current_spec`.
+/// Checks a VM's new `spec`, ignoring devices that already prevent saving the memory in `current_spec`.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
@@ -59,6 +59,7 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_loca
         Device::Passthrough(_) => Some("attach no hardware of the member"),
         // Directory mounts from profiles apply only to containers.
         Device::Mount(_) => is_local.then_some(directory_remedy),
+        // A drive is a block device or disk image of the host.
         Device::Drive(drive) => {
             (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk_remedy)
         }
@@ -101,16 +102,16 @@ mod tests {
     fn a_vm_whose_memory_is_saved_writes_to_no_other_disk() {
         let state = ClusterState::default();
         let project = ProjectName::default_project();
-        let check = |spec: &Spec, present: Option<&Spec>| check(&state, &project, spec, present);
-        let wanted = [("migration.stateful", "true")];
-        let refused = vm(&wanted, DISK);
+        let check = |spec: &Spec, current_spec: Option<&Spec>| check(&state, &project, spec, current_spec);
+        let stateful = [("migration.stateful", "true")];
+        let refused = vm(&stateful, DISK);
         let why = check(&refused, None).unwrap_err().to_string();
         assert!(why.starts_with("devices.data: prevents saving"), "{why}");
         assert!(check(&refused, Some(&vm(&[], DISK))).is_err(), "the key is new");
         assert!(check(&refused, Some(&refused)).is_ok(), "it was there before");
         let readonly = [DISK, &[("readonly", "true")]].concat();
-        assert!(check(&vm(&wanted, &readonly), None).is_ok());
-        assert!(check(&vm(&wanted, &[("type", "disk"), ("source", "/srv/a.ISO")]), None).is_ok());
+        assert!(check(&vm(&stateful, &readonly), None).is_ok());
+        assert!(check(&vm(&stateful, &[("type", "disk"), ("source", "/srv/a.ISO")]), None).is_ok());
         let nvme = [&readonly[..], &[("io.bus", "nvme")]].concat();
         for (device, remedy) in [
             (&nvme[..], "another io.bus"),
@@ -119,7 +120,7 @@ mod tests {
             (&[("type", "gpu")], "no hardware of the member"),
             (&[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "remove the directory"),
         ] {
-            let why = check(&vm(&wanted, device), None).unwrap_err().to_string();
+            let why = check(&vm(&stateful, device), None).unwrap_err().to_string();
             assert!(why.ends_with(remedy), "{why}");
         }
         assert!(check(&Spec { kind: Kind::Container, ..refused }, None).is_ok());

@@ -1,17 +1,18 @@
 //! Implements proxy devices with `nat=true` as NAT rules in this host's firewall, which exist while the instance runs.
 //!
 //! ```text
-//!   devices of an instance that runs --> rules --> one table for all instances here
+//!   proxy devices of a running instance --> rules --> one nftables table for all instances on this host
 //! ```
-//! An instance's rules are applied before it starts, and at each change of its configuration. Its task removes them
-//! when the guest has stopped.
+//! An instance's rules are applied (loaded into the firewall) before it starts, and at each change of its
+//! configuration. The agent's task for the instance removes them when the guest has stopped.
 //!
 //! A rule is refused if a program on this host, another proxy or a network forward uses its port: their clients would
 //! be redirected to the instance.
 //!
-//! **Failure.** The rules stay while no agent runs. The agent's first pass adopts the applied rules of the instances
-//! that ran at their last report. It never adds a rule that was refused, which could redirect the agent's own port. The
-//! rules of an instance that has stopped since are removed at its next pass.
+//! **Failure.** The rules stay while no agent runs. The first pass of a new agent adopts the applied rules of the
+//! instances that were running at their last report. It adopts no other rules, because a rule that was never applied
+//! may have been refused, and could redirect the agent's own port. If an instance has stopped since its last report,
+//! the next pass of its task removes its rules.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -36,7 +37,7 @@ type Rule = (String, Translation);
 #[derive(Debug)]
 pub(crate) struct NatProxies {
     host: Arc<Host>,
-    /// `None` until the agent's first pass.
+    /// The rules in the firewall, by instance; `None` until the agent's first pass.
     applied_rules: Mutex<Option<BTreeMap<InstanceId, Vec<Rule>>>>,
 }
 
@@ -71,7 +72,8 @@ impl NatProxies {
             Err(why) => (Vec::new(), Err(why)),
         };
         let mut applied_rules = self.applied_rules.lock().await;
-        // Before the first pass, the other instances must keep their rules too.
+        // If the first pass has not run yet, adopt the applied rules here: loading the table replaces all its rules,
+        // and the other instances must keep theirs.
         let owner = instance.placement.owner();
         let rules = applied_rules.get_or_insert_with(|| {
             owner.map(|(local_member, _)| adopt_applied_rules(&self.host, view, local_member)).unwrap_or_default()
@@ -144,9 +146,10 @@ fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Ru
     let mut rules = Vec::new();
     for (name, device) in &devices {
         let Device::Proxy(proxy) = device else { continue };
-        let target = nat::target(view, &instance.project, &devices, proxy);
-        let target = target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
-        let Some(nat::Target { ip, subnet }) = target else { continue };
+        // The NAT target is the instance's address to which the proxy forwards, with its directly reachable subnet.
+        let nat_target = nat::target(view, &instance.project, &devices, proxy);
+        let nat_target = nat_target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
+        let Some(nat::Target { ip, subnet }) = nat_target else { continue };
         // `guest_subnet` holds the addresses that reach the guest without being routed by this host.
         let make_rule = |forward| (name.clone(), Translation { forward, guest_subnet: subnet });
         rules.extend(proxy_forwards(proxy, ip).into_iter().map(make_rule));
@@ -154,13 +157,13 @@ fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Ru
     Ok(rules)
 }
 
-/// Returns the port forwards of a proxy whose instance has the address `target`.
-fn proxy_forwards(proxy: &Proxy, target: IpAddr) -> Vec<Forward> {
+/// Returns the port forwards of a proxy whose instance has the address `guest_ip`.
+fn proxy_forwards(proxy: &Proxy, guest_ip: IpAddr) -> Vec<Forward> {
     let Some(listen_ip) = proxy.listen.ports().map(|ports| ports.ip) else { return Vec::new() };
-    let port_mappings = proxy.socket_pairs().into_iter().filter_map(|route| match route {
-        (Socket::Tcp(from), Socket::Tcp(to)) => Some((Transport::Tcp, from.port(), target, to.port())),
-        (Socket::Udp(from), Socket::Udp(to)) => Some((Transport::Udp, from.port(), target, to.port())),
-        // NAT cannot change the protocol, and the model refuses such a proxy.
+    let port_mappings = proxy.socket_pairs().into_iter().filter_map(|socket_pair| match socket_pair {
+        (Socket::Tcp(from), Socket::Tcp(to)) => Some((Transport::Tcp, from.port(), guest_ip, to.port())),
+        (Socket::Udp(from), Socket::Udp(to)) => Some((Transport::Udp, from.port(), guest_ip, to.port())),
+        // NAT cannot change the protocol, so the validation of devices refuses such a proxy.
         (Socket::Tcp(_) | Socket::Udp(_) | Socket::Unix(_), _) => None,
     });
     acl::merge_into_port_ranges(listen_ip, port_mappings.collect())
@@ -193,6 +196,7 @@ fn forwards_overlap(forward: &Forward, other: &Forward) -> bool {
         (Some((transport, first_port, last_port)), Some((other_transport, other_first_port, other_last_port))) => {
             transport == other_transport && first_port <= other_last_port && other_first_port <= last_port
         }
+        // A forward without ports is the default for all ports of its address.
         (None, _) | (_, None) => true,
     };
     forward.listen_address == other.listen_address && ports_overlap
@@ -213,7 +217,7 @@ fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
                     let why = format!("device {device}: listen: {}:{address}: {error}", transport.as_str());
                     return Err(StepError::Refused(why));
                 }
-                // This host may not have the address yet: it can move between hosts.
+                // Ignore other errors: the listen address can move between hosts, so this host may not have it yet.
                 Ok(()) | Err(_) => {}
             }
         }
@@ -255,16 +259,16 @@ mod tests {
 
     #[test]
     fn rules_lead_to_the_fixed_address() {
-        let reported = |listen, connect| {
+        let forwards_of = |listen, connect| {
             let all = rules(listen, connect).into_iter().map(|(_, rule)| rule.forward);
             all.map(|f| (f.ports, f.target_address.to_string(), f.target_port)).collect::<Vec<_>>()
         };
         let tcp = |first, last, port| (Some((Transport::Tcp, first, last)), "10.0.0.5".to_owned(), port);
         assert_eq!(
-            reported("tcp:192.0.2.1:80-90,443", "tcp:10.0.0.5:80-90,8443"),
+            forwards_of("tcp:192.0.2.1:80-90,443", "tcp:10.0.0.5:80-90,8443"),
             [tcp(80, 90, None), tcp(443, 443, Some(8443))]
         );
-        assert_eq!(reported("tcp:192.0.2.1:10000-20000", "tcp:0.0.0.0:5000"), [tcp(10_000, 20_000, Some(5000))]);
+        assert_eq!(forwards_of("tcp:192.0.2.1:10000-20000", "tcp:0.0.0.0:5000"), [tcp(10_000, 20_000, Some(5000))]);
         let refused =
             rules_for_instance(&ClusterState::default(), &instance("tcp:192.0.2.1:80", "tcp:10.0.0.6:80")).unwrap_err();
         assert!(refused.to_string().starts_with("device web: connect: 10.0.0.6 "), "{refused}");

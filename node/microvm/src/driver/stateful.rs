@@ -1,8 +1,12 @@
 //! Saves the memory of microVMs on their volumes, and restores it: see [`basalt_driver::Stateful`], and
 //! [`crate::saved`] for the files.
 //!
-//! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next agent resumes
-//! the guest, and the file is never used. A VM that cannot restore its file has not run, and keeps the file.
+//! A copy of a VM may resume from the saved memory of the original. Its guest then has the original's identity (host
+//! name, machine ID and addresses) until a script in the guest has changed it.
+//!
+//! **Failure.** The guest is paused while its memory file is written. If the agent is killed meanwhile, the next agent
+//! resumes the guest, and the file is never used. If a VM fails to resume from its file, the guest has not run, so the
+//! file is still valid and is kept.
 
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -35,15 +39,15 @@ impl MicroDriver {
         self.require_running(id).await?;
         Ok(Description {
             engine: Engine::Vmm.as_str().to_owned(),
-            // A copy has no identity of its own as long as the guest still has that of its source.
+            // The instance whose identity the guest has; `None` for a copy that still has the original's identity.
             identity_instance_id: if identity::is_pending(&self.host.directory(id)) { None } else { Some(id) },
             processor: self.host.monitor(id).request("describe it", Request::DescribeProcessor).await?,
             hardware: self.host.read_record(id)?.hardware,
         })
     }
 
-    /// Returns the plan to resume from saved memory, or `None` if there is none. `boot_hardware` is that of a normal
-    /// boot.
+    /// Returns the plan to resume from saved memory, or `None` if the VM has no saved memory. `boot_hardware` is the
+    /// virtual hardware that the VM would get at a normal boot.
     pub(super) async fn plan_from_saved_memory(
         &self,
         guest: &GuestSpec,
@@ -58,8 +62,8 @@ impl MicroDriver {
         else {
             return Ok(None);
         };
-        if let Some(reason) = description.processor.describe_missing_features(&self.probe_vmm_once().await?.1.processor)
-        {
+        let (_vmm_path, host_capabilities) = self.probe_vmm_once().await?;
+        if let Some(reason) = description.processor.describe_missing_features(&host_capabilities.processor) {
             // This is a host error, because another member may be able to resume the VM.
             return Err(Error::Host(refusal_message(format!("on this member, {reason}"))));
         }
@@ -99,15 +103,17 @@ impl MicroDriver {
 impl Stateful for MicroDriver {
     async fn save(&self, id: InstanceId, name: Uuid, max_bytes: Option<u64>) -> Result<(), Error> {
         let refuse = |reason: String| Err(Error::Unsupported(format!("its memory cannot be saved: {reason}")));
-        if self.query_state(id, self.require_running(id).await?).await.0 == State::Frozen {
+        let (state, _) = self.query_state(id, self.require_running(id).await?).await;
+        if state == State::Frozen {
             return refuse("it is paused: resume it first".into());
         }
         let description = self.describe_running_vm(id).await?;
-        // The first disk is the root disk, on whose volume the memory is saved.
+        // Another writable disk could change, and then no longer match the saved memory. The first disk is exempt: it
+        // is the root disk, on whose volume the memory is saved.
         if let Some(disk) = description.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
             return refuse(format!("disk {} would no longer match it: make it read-only, or remove it", disk.name));
         }
-        // `name` is the agent's id for the saved memory and may be reused; `content_id` identifies this particular save.
+        // `name` is the agent's id for the saved memory and may be reused; `content_id` is unique to this save.
         let result = self
             .write_memory(id, Header { name, content_id: Uuid::new_v4(), vm_description: description }, max_bytes)
             .await;

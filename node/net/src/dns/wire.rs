@@ -78,7 +78,8 @@ fn record(owner_name: &str, ttl: u32, kind: Rtype, data: Vec<u8>) -> Option<Wire
     Some(Record::new(parse_name(owner_name)?, Class::IN, Ttl::from_secs(ttl), data))
 }
 
-/// Names in record data are not compressed: not all types allow it (RFC 3597, 4).
+/// Appends a name to the record data. It is not compressed, because not all record types allow compression (RFC 3597,
+/// section 4).
 fn put_name(rdata: &mut Vec<u8>, text: &str) -> Option<()> {
     rdata.extend(parse_name(text)?.as_slice());
     Some(())

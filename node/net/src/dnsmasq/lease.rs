@@ -1,4 +1,6 @@
-//! Parses and edits dnsmasq's lease file: one line per lease; IPv6 leases follow a line with the server's DUID.
+//! Parses and edits dnsmasq's file of DHCP leases. Each lease is a line with the expiry time, the client (its MAC
+//! address, or its IAID for IPv6), the IP address, the host name and the client id. `*` stands for a missing value.
+//! IPv6 leases follow a line with the server's DUID.
 //!
 //! ```text
 //! 1700000000 00:16:3e:00:00:02 10.1.2.9 web 01:00:16:3e:00:00:02

@@ -110,14 +110,14 @@ impl RunningCommand {
         Ok(Self { invocation, child, group })
     }
 
-    /// Feeds stdin, reads the output and waits for the exit, within the deadline. Returns stdout, the exit status and
-    /// the end of stderr.
+    /// Feeds stdin, reads the output and waits for the exit, within the time limit. Returns stdout, the exit status
+    /// and the end of stderr.
     async fn finish(
         &mut self,
         input: Option<(ChildStdin, Vec<u8>)>,
     ) -> Result<(Vec<u8>, ExitStatus, String), ExecError> {
-        let deadline = self.invocation.time_limit;
-        match timeout(deadline, self.communicate(input)).await {
+        let time_limit = self.invocation.time_limit;
+        match timeout(time_limit, self.communicate(input)).await {
             Ok(Ok(output)) => {
                 self.group.disarm();
                 Ok(output)
@@ -129,7 +129,7 @@ impl RunningCommand {
             Err(_) => {
                 self.kill_and_reap().await;
                 let Invocation { program, args, .. } = self.invocation.clone();
-                Err(ExecError::Deadline { program, args, after: deadline })
+                Err(ExecError::Deadline { program, args, after: time_limit })
             }
         }
     }
@@ -169,7 +169,7 @@ impl RunningCommand {
     /// Kills the process group, and reaps the child.
     async fn kill_and_reap(&mut self) {
         self.group.kill();
-        // A child stuck in the kernel is left to the runtime's orphan queue.
+        // If the child is stuck in the kernel, stop waiting: tokio reaps dropped children in the background.
         let _ = timeout(REAP_TIMEOUT, self.child.wait()).await;
     }
 
@@ -186,7 +186,8 @@ impl RunningCommand {
     }
 }
 
-/// Kills a process group when dropped, unless its leader was reaped: after that the id may belong to another group.
+/// Kills a process group when dropped, unless it is disarmed. It is disarmed once the group's leader has been reaped,
+/// because the id may then belong to another group.
 struct ProcessGroup {
     leader: Pid,
     is_armed: bool,
@@ -211,7 +212,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Runs `spawn` with an empty signal mask in this thread, as a child inherits the mask of the thread that creates it.
+/// Runs `spawn` with an empty signal mask in this thread, because a child inherits the mask of its creating thread.
 fn with_empty_mask<T>(spawn: impl FnOnce() -> T) -> T {
     let previous_mask = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let result = spawn();
@@ -225,7 +226,7 @@ fn with_empty_mask<T>(spawn: impl FnOnce() -> T) -> T {
 async fn write_stdin(input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<()> {
     let Some((mut stdin, bytes)) = input else { return Ok(()) };
     match stdin.write_all(&bytes).await {
-        // A program may end without reading everything; its exit status says whether that was right.
+        // A program may end without reading everything; its exit status shows whether it has failed.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }

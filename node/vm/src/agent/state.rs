@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-/// Name and versions of an agent.
+/// The guest agent's name and version, and the version of the guest's kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Server {
     /// `incus-agent` or `lxd-agent`.
@@ -39,7 +39,7 @@ impl<'de> Deserialize<'de> for Server {
 pub struct State {
     pub cpu: Cpu,
     pub memory: Memory,
-    /// By name in the guest.
+    /// The network interfaces, by their names in the guest.
     #[serde(deserialize_with = "or_empty")]
     pub network: BTreeMap<String, Interface>,
     pub processes: i64,
@@ -48,7 +48,7 @@ pub struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Cpu {
-    /// Nanoseconds; negative when the guest does not know.
+    /// CPU time used, in nanoseconds; negative when the guest does not know.
     pub usage: i64,
 }
 
@@ -104,7 +104,7 @@ pub struct Counters {
     pub packets_dropped_inbound: i64,
 }
 
-/// What the agent measures in the guest.
+/// The metrics that the guest agent measures in the guest.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct Metrics {
@@ -114,7 +114,7 @@ pub struct Metrics {
     pub disk: Vec<Disk>,
     #[serde(deserialize_with = "list_or_map")]
     pub filesystem: Vec<FileSystem>,
-    /// Bytes by use, as in `memory_cached_bytes`.
+    /// Amounts of memory in bytes, by the name of their metric, such as `memory_cached_bytes`.
     #[serde(deserialize_with = "or_empty")]
     pub memory: BTreeMap<String, u64>,
 }
@@ -122,10 +122,10 @@ pub struct Metrics {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct CpuSeconds {
-    /// As in `cpu0`.
+    /// The name of the CPU, such as `cpu0`.
     #[serde(alias = "device")]
     pub cpu: String,
-    /// Seconds by CPU mode, as in `cpu_seconds_user`.
+    /// The seconds spent in each CPU mode, by the name of their metric, such as `cpu_seconds_user`.
     #[serde(flatten)]
     pub seconds: BTreeMap<String, f64>,
 }
@@ -155,7 +155,8 @@ fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializ
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// `incus-agent` lists CPUs, disks and file systems, each with its name. `lxd-agent` has a map, whose keys are the names.
+/// Deserializes the CPUs, disks or file systems. `incus-agent` sends a list whose items contain their names.
+/// `lxd-agent` sends a map whose keys are the names, which become the items' `device` fields.
 fn list_or_map<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<Vec<T>, D::Error> {
     let add_name = |(name, mut item): (String, Value)| {
         if let Some(fields) = item.as_object_mut() {

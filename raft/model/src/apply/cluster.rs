@@ -71,6 +71,7 @@ impl Change for ClusterCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
+            // Each number is the feature level that introduced the command.
             ClusterCommand::SetApiCertificate { .. } => 2,
             ClusterCommand::BeginCaRotation(_) | ClusterCommand::ReportCaRotation { .. } => LEVEL_11,
             ClusterCommand::SetWebCertificate(_) | ClusterCommand::SetAcmeChallenge(_) => LEVEL_10,
@@ -78,6 +79,7 @@ impl Change for ClusterCommand {
         }
     }
 
+    /// Returns nothing, because these commands manage no objects that belong to a project.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
@@ -85,7 +87,7 @@ impl Change for ClusterCommand {
     fn check_invariants(_: &ClusterState, _: &mut Vec<String>) {}
 }
 
-/// Refuses to unset the northbound database while there are logical networks, because they are stored in it.
+/// Refuses to unset the address of OVN's northbound database while there are logical networks, which are stored in it.
 fn check_northbound_kept(state: &ClusterState, changes: &BTreeMap<String, Option<String>>) -> Outcome {
     let is_unset = changes.get(NORTHBOUND_KEY).is_some_and(|value| value.as_deref().unwrap_or_default().is_empty());
     match state.networks.values().find(|n| is_unset && n.kind == NetworkKind::Ovn) {

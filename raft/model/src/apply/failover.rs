@@ -1,8 +1,11 @@
 //! Applies the commands of failover, in which another member takes over the instances of a lost member.
 //!
 //! A `Round` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
-//! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is that of the data that a lost
-//! owner still holds.
+//! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is the epoch of a volume that a
+//! lost owner still holds, and which may contain changes that the standby copy lacks.
+//!
+//! A takeover is recorded as a live move in the stage `LiveStage::Lost`, which means that the guest was lost with its
+//! owner. An instance's `pending` field holds the records of unfinished work on it, such as restores and evacuations.
 
 use std::collections::BTreeSet;
 
@@ -52,8 +55,9 @@ impl Change for FailoverCommand {
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-        let is_back = |node: &&NodeId| !state.members.get(*node).is_some_and(|m| m.health != Health::Online);
-        if let Some(node) = state.failover.fenced_members.keys().find(is_back) {
+        let is_online_or_removed =
+            |node: &&NodeId| !state.members.get(*node).is_some_and(|m| m.health != Health::Online);
+        if let Some(node) = state.failover.fenced_members.keys().find(is_online_or_removed) {
             violations.push(format!("member {node} is fenced, and is online or does not exist"));
         }
     }
@@ -86,6 +90,7 @@ fn fence(state: &mut ClusterState, node: NodeId, fenced_at: Timestamp, planned_m
     if let Some(member) = state.members.get_mut(&node) {
         member.planned_members.clone_from(planned_members);
     }
+    // The fenced member cannot finish deleting instances, so remove them, and record their disks as leftovers.
     super::leftover::remove_deleted_on(state, node);
     Ok(())
 }
@@ -94,7 +99,8 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
     if round != state.failover.round {
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
-    // The leader proposes a takeover for each instance of a group, but the first one has already moved them all.
+    // The leader proposes a takeover for each instance of an instance group. The first takeover starts the move of the
+    // whole group, so the others have nothing to do.
     let group_move =
         state.instances.get(&id).filter(|lost_instance| !lost_instance.pending.instances_moving_along.is_empty());
     let group_move = group_move.and_then(|lost_instance| lost_instance.placement.moving_to(target));
@@ -115,11 +121,12 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
         check_takeover(state, &find_active_instance(state, instance.id)?, target)?;
     }
     if group.volumes.is_empty() {
-        check_volumes_on_target(state, &lost_instance, &takeover_plan(state, &lost_instance, target), &[], target)?;
+        let plan = takeover_plan(state, &lost_instance, target);
+        check_volumes_on_target(state, &lost_instance, &plan, /* moving_volumes */ &[], target)?;
     } else if let Some(why) = state.standby_copy_blocker(&group) {
         return Err(invalid("devices", why));
     }
-    let live = Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) });
+    let live = Some(Live { stage: LiveStage::Lost, ..Live::new(/* budget_ms */ None, /* may_restart */ false) });
     group_move::begin(state, &group, target, live, |instance| takeover_plan(&old_state, instance, target))?;
     for paused_instance in group.instances.iter().filter(|instance| instance.desired_run.intent == Intent::Frozen) {
         // The memory of the paused guest is lost, even if the takeover is aborted later.
@@ -145,8 +152,9 @@ fn check_takeover(state: &ClusterState, instance: &Instance, target: NodeId) -> 
     Ok(())
 }
 
-/// Returns the move plan of a takeover. Only the placement target changes: an instance that is pinned to a member is
-/// pinned to the new one, and an evacuated instance that returns to its original member gets its former target back.
+/// Returns the move plan of a takeover: the settings that the instance has after the move. Only the placement target
+/// (the user's choice of where the instance may run) changes. An instance that is pinned to a member is pinned to
+/// `new_owner`, and an evacuated instance that returns to its original member gets its former placement target back.
 fn takeover_plan(state: &ClusterState, instance: &Instance, new_owner: NodeId) -> MovePlan {
     let Instance { placement_target: target, project, name, spec, pending, .. } = instance.clone();
     let target = match (pending.evacuation, target, state.members.get(&new_owner)) {
@@ -179,8 +187,8 @@ fn complete_takeover(
         return Ok(());
     }
     let group = old_state.moving_group(&moving_instance);
-    // A shared volume loses no data. A restore or refresh of it may or may not have completed, so the new owner repeats
-    // that job.
+    // Volumes in shared pools are skipped, because they lose no data. An unfinished restore or refresh of such a volume
+    // stays pending, so the new owner repeats it.
     for volume in group.volumes.iter().filter(|volume| !old_state.is_shared_volume(volume.id)) {
         let mut epochs = state.abandoned_volume_epochs.get(&volume.id).cloned().unwrap_or_default();
         record_abandoned(&mut epochs, [volume.epoch]);
@@ -198,7 +206,8 @@ fn record_abandoned(epochs: &mut BTreeSet<Epoch>, lost_epochs: impl IntoIterator
     }
 }
 
-/// Records that an instance continues from a standby copy that has only `snapshots`. A shared volume loses no data.
+/// Records that an instance continues on its new owner, from a standby copy that has only `snapshots`. If its root
+/// volume is in a shared pool, it continues from that volume instead, and loses no data.
 fn continue_from_copy(
     state: &mut ClusterState,
     old_instance: &Instance,
@@ -206,37 +215,40 @@ fn continue_from_copy(
     snapshots: &BTreeSet<SnapshotId>,
 ) -> Outcome {
     let id = old_instance.id;
-    let is_copy = !state.is_shared_volume(old_instance.id);
+    let uses_standby_copy = !state.is_shared_volume(old_instance.id);
     let mut instance = find_instance_mut(state, id)?;
     if old_instance.starts_after_failover() {
         instance.desired_run.intent = Intent::Running;
     }
-    // An evacuated instance still belongs to its original member, and returns when that member is restored.
+    // An evacuated instance still belongs to its original member, and returns when that member's evacuation ends.
     let is_away = |evacuation: &Evacuation| Some(evacuation.origin_member) != current_move.to;
     instance.pending.evacuation = old_instance.pending.evacuation.clone().filter(is_away);
-    if is_copy {
+    if uses_standby_copy {
         // After a failed rebuild, the disk's epoch (`kept_root_epoch`) is older than the owner's.
         record_abandoned(
             &mut instance.pending.abandoned_epochs,
             old_instance.pending.kept_root_epoch.into_iter().chain([current_move.epoch]),
         );
     }
-    let repeated_restore = if is_copy { None } else { old_instance.pending_restore() };
+    let repeated_restore = if uses_standby_copy { None } else { old_instance.pending_restore() };
     if let Some(restore) = repeated_restore {
-        // Restarting the guest is a separate request that follows the restore.
+        // The new owner repeats the interrupted snapshot restore under the current request number. Restarting the guest
+        // is a separate request that follows the restore, so it gets the next number.
         instance.pending.last_restore =
             Some(Restore { request_number: instance.desired_run.request_number, ..restore });
         instance.desired_run.request_number += 1;
     }
     drop(instance);
-    // Set or remove `volatile.evacuate.origin` accordingly.
+    // Set or remove the key `volatile.evacuate.origin` to match `pending.evacuation`.
     update_evacuation_mark(state, id)?;
     if repeated_restore.is_none() {
-        // Standby copies are not updated during a restore, so this copy has the content from before the restore.
+        // A pending restore ends as failed: standby copies are not updated during a restore, so the instance has the
+        // content from before the restore.
         super::restore::end(state, id, Some(FAILOVER_REASON))?;
     }
     super::refresh::end(state, id, Some(FAILOVER_REASON))?;
-    if is_copy {
+    if uses_standby_copy {
+        // The snapshots that the standby copy lacks are lost.
         super::snapshot_stage::remove_lost(state, id.into(), snapshots);
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Commands that change network zones and their records.
+//! Commands that change network zones and their DNS records. An `expect` field is the command's precondition: the zone
+//! or record must be absent, or must be present, optionally with a given generation.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use crate::{RecordName, ZoneName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ZoneCommand {
-    /// Creates or replaces a zone, except for its records, which stay.
+    /// Creates or replaces a zone. A replaced zone keeps its records.
     Put {
         zone: Box<Zone>,
         expect: Expect,

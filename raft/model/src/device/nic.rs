@@ -62,6 +62,7 @@ impl Nic {
     /// Returns the name, the parent and the VLAN ID of the host's VLAN interface that a macvlan or ipvlan interface is
     /// attached to. That VLAN interface is created on demand.
     pub fn shared_vlan(&self) -> Option<(&str, &str, u16)> {
+        // The VLAN interface is named `PARENT.ID`.
         let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { host_interface: link, .. })) = &self.parent else {
             return None;
         };
@@ -78,7 +79,7 @@ impl Nic {
         self.ipv6.is_some() || self.filter.is_ipv6_disabled
     }
 
-    /// Returns the lowest feature level at which all members know such interfaces.
+    /// Returns the lowest feature level that supports the interface's type and settings.
     pub(super) fn required_feature_level(&self) -> u32 {
         let needs_level_10 = match self.parent {
             Parent::Network(_) | Parent::Bridge(_) => self.filter.disabled_address_key().is_some(),
@@ -95,11 +96,12 @@ impl Nic {
         }
     }
 
-    /// Returns the engine ability that the interface requires, if not all engines have it.
+    /// Returns the feature that the interface requires of its engine; `None` if every engine supports the interface.
     pub(super) fn engine_requirement(&self) -> Option<&'static Requirement> {
         self.parent.engine_requirement()
     }
 
+    /// Returns the objects that the interface refers to: its parent and its access control lists.
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
         [self.parent.reference()].into_iter().chain(self.managed_settings.acls.iter().map(Reference::Acl)).collect()
     }
@@ -108,9 +110,9 @@ impl Nic {
 /// Rate limits of an interface, in bits per second, and the priority of its packets. At a rate of zero, nothing passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rates {
-    /// To the guest.
+    /// The limit for traffic to the guest.
     pub ingress: Option<u64>,
-    /// From the guest.
+    /// The limit for traffic from the guest.
     pub egress: Option<u64>,
     /// The kernel's priority for packets from the guest. Bridges only.
     pub priority: Option<u32>,
@@ -135,7 +137,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Returns the key of an address that is set to `none`.
+    /// Returns the name of the configuration key, `ipv4.address` or `ipv6.address`, that is set to `none`, if any.
     pub fn disabled_address_key(&self) -> Option<&'static str> {
         self.is_ipv4_disabled
             .then_some(nic::IPV4_ADDRESS.name())
@@ -143,7 +145,7 @@ impl Filter {
     }
 
     /// Whether IP filtering forces MAC filtering although `filters_mac` is false. Members of earlier releases refuse
-    /// that.
+    /// this combination.
     fn overrules_mac(&self) -> bool {
         self.filters_mac == Some(false) && (self.filters_ipv4 || self.filters_ipv6)
     }
@@ -154,7 +156,7 @@ impl Filter {
 pub struct ManagedSettings {
     /// Subnets behind the instance, routed to it inside a logical network, or by its member on a bridge.
     pub routes: Vec<IpNet>,
-    /// Like `routes`, but also known to the uplink: taken from the uplink's routes.
+    /// Like `routes`, but also reachable from the uplink network. They must lie within the uplink's own routes.
     pub external_routes: Vec<IpNet>,
     /// Access control lists, in addition to those of the network.
     pub acls: Vec<AclName>,
@@ -195,7 +197,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     })))
 }
 
-/// Returns a setting that earlier releases accepted, although no instance can start with it.
+/// Returns the error for a setting that earlier releases accepted, although no instance can start with it.
 pub(super) fn legacy_mistake(device: &Device) -> Option<InvalidKey> {
     let name = device.nic()?.name.as_ref()?;
     (name == "lo")
@@ -234,8 +236,9 @@ fn parse_managed_settings(device_config: &Properties) -> Result<ManagedSettings,
             None => Ok(nets),
         }
     };
-    let parse_routes =
-        |ipv4_key, ipv6_key| Ok([parse_subnets(ipv4_key, true)?, parse_subnets(ipv6_key, false)?].concat());
+    let parse_routes = |ipv4_key, ipv6_key| {
+        Ok([parse_subnets(ipv4_key, /* is_ipv4 */ true)?, parse_subnets(ipv6_key, /* is_ipv4 */ false)?].concat())
+    };
     let (acls, defaults) = acl::parse_assignment(device_config)?;
     Ok(ManagedSettings {
         acls,

@@ -12,13 +12,15 @@ use crate::{ClusterState, Generation, NetworkKey, PeerName};
 pub struct Peer {
     pub name: PeerName,
     pub description: String,
-    /// `user.*` only.
+    /// The configuration, which may contain only `user.*` keys.
     pub config: BTreeMap<String, String>,
+    /// The network on the other side of the peering.
     pub target: NetworkKey,
     pub generation: Generation,
 }
 
-/// Returns the network on the other side, if it has a peer that points back.
+/// Returns the network that `peer` points to, if the peering is established: that network has a peer that points back
+/// to `network`.
 pub fn established_target<'a>(state: &'a ClusterState, network: &Network, peer: &Peer) -> Option<&'a Network> {
     let target_network = state.networks.get(&peer.target)?;
     target_network.peers.values().any(|reverse_peer| network.has_id(&reverse_peer.target)).then_some(target_network)

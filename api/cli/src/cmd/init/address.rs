@@ -6,10 +6,10 @@ use anyhow::Result;
 use basalt_client::Client;
 
 const DEFAULT_PORT: u16 = 8443;
-/// A documentation address (RFC 5737), which is only reached through the default route.
+/// A documentation address (RFC 5737), which is only reached through the default route. The port is arbitrary.
 const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// `host:port`, with the default port if there is none.
+/// Returns `address` as `host:port`, adding the default port if it has none.
 pub(crate) fn with_default_port(address: &str) -> String {
     let address = address.trim_prefix("https://");
     match address.parse::<IpAddr>() {
@@ -19,7 +19,8 @@ pub(crate) fn with_default_port(address: &str) -> String {
     }
 }
 
-/// The address that the member listens on, else the address of the default route, else that of any interface.
+/// Returns the address that the member listens on, or else the local address on the default route, or else the address
+/// of any interface.
 pub(crate) async fn of_this_host(client: &Client) -> Result<String> {
     let configured_address = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
     Ok(configured_address
@@ -27,7 +28,7 @@ pub(crate) async fn of_this_host(client: &Client) -> Result<String> {
         .unwrap_or_else(|| guess_address(&[DEFAULT_ROUTE_PROBE])))
 }
 
-/// The local address on the route to `addresses`.
+/// Returns the local address on the route to the first of `addresses` that has a route, with the default port.
 pub(crate) fn local_address_towards(addresses: &[String]) -> String {
     let targets: Vec<SocketAddr> = addresses.iter().filter_map(|address| address.parse().ok()).collect();
     guess_address(&targets)

@@ -27,6 +27,7 @@ pub(crate) enum Command {
         description: String,
     },
     #[command(flatten)]
+    // The subcommands that most kinds of objects share, such as `show`, `edit` and `delete`.
     Object(object::Command<object::Name>),
     /// Rename an unused access control list
     Rename(object::RenameArgs),

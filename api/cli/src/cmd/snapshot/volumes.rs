@@ -19,11 +19,13 @@ use crate::output;
 struct AttachedVolume {
     /// `POOL/VOLUME`.
     name: String,
+    /// The volume's path in the API.
     path: Path,
     /// The volume's snapshot that was taken at the same time. It is matched by time, because snapshots can be renamed.
     snapshot: Option<String>,
+    /// The other instances that use the volume.
     other_users: Vec<Instance>,
-    /// Whether all its devices have `backup=false`.
+    /// Whether all devices that attach the volume have `backup=false`, so that it is not expected to have a snapshot.
     is_excluded: bool,
 }
 
@@ -52,7 +54,7 @@ async fn find_volume_attached_later(client: &Client, instance: &Instance, name: 
     Ok(later_volume.map(|((pool, volume), _)| format!("{pool}/{volume}")))
 }
 
-/// Returns the volumes of a snapshot that still exist.
+/// Returns the storage volumes that were attached when the instance's snapshot `name` was taken, and that still exist.
 async fn read_attached_volumes(client: &Client, instance: &Instance, name: &str) -> Result<Vec<AttachedVolume>> {
     let root_snapshot = client.snapshot(&instance.name, name).await?.value;
     let member = Some(instance.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
@@ -69,7 +71,7 @@ async fn read_attached_volumes(client: &Client, instance: &Instance, name: &str)
             client.get(path.clone().segment("snapshots").with_query("recursion", "1")).await?;
         let snapshot = snapshots.iter().find(|snapshot| is_original && snapshot.created_at == root_snapshot.created_at);
         let snapshot = snapshot.and_then(|snapshot| snapshot.name.rsplit('/').next()).map(str::to_owned);
-        // An ISO image never changes.
+        // An ISO image never changes, so an ISO volume without a snapshot needs no restore, and is left out.
         if snapshot.is_some() || volume_record.content_type != "iso" {
             attached_volumes.push(AttachedVolume {
                 name: format!("{pool}/{volume}"),
@@ -111,12 +113,14 @@ pub(super) async fn restore(
     if let Some(volume) = volume_without_snapshot {
         bail!("storage volume {volume} has no snapshot that was taken with {instance}/{name}: omit --with-volumes");
     }
-    // The server would refuse the following too, but only after the instance has been stopped.
+    // The server also refuses to restore a volume that another running instance uses, but by then this command would
+    // already have stopped the instance.
     for volume in &volumes_to_restore {
         if let Some(user) = volume.other_users.iter().find(|user| is_running(user)) {
             bail!("storage volume {} is also used by instance {}: stop it first", volume.name, user.name);
         }
     }
+    // Delete protection makes the server refuse the restore, so such an instance is not stopped in vain.
     let is_protected = current_instance
         .expanded_config
         .get("security.protection.delete")
@@ -154,8 +158,9 @@ async fn read_other_users(client: &Client, volume: &Volume, instance: &Instance)
     Ok(users)
 }
 
-/// Whether the instance's snapshot at `taken_at` came from a copy or refresh. The volume's snapshot then belongs to the
-/// original instance.
+/// Whether the instance's snapshot at `taken_at` came from a copy or refresh: an older instance among the volume's
+/// `users` has a snapshot from the same time, or the snapshot is older than the instance. The volume's snapshot then
+/// belongs to the original instance.
 async fn is_copied(client: &Client, instance: &Instance, taken_at: &str, users: &[Instance]) -> Result<bool> {
     let parse_time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
     for user in users.iter().filter(|user| parse_time(&user.created_at) < parse_time(&instance.created_at)) {

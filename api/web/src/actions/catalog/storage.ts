@@ -1,4 +1,9 @@
 // Actions on storage pools, storage volumes and volume snapshots.
+//
+// An action declares a change that the user can make: its form (`initial` values and `fields`), the permission that it
+// requires (`need`), its API `request`, the equivalent `basalt` `command`, the notification after success (`done`), the
+// page to open afterwards (`next`), and an `example` with which a test compares the command with the request. The
+// action's target is the object that it acts on. In forms, requests and flags, `target` is the API's name for a member.
 import { Camera, Disc, History, Link2, Pencil, Plus, Trash2 } from "lucide-react";
 import {
   actionsOn,
@@ -13,15 +18,18 @@ import {
 } from "../define.ts";
 import { defineKind, type ObjectScope } from "./kind.ts";
 
+/** The configuration keys that the form for a new pool shows from the start, without values. */
 const USUAL_POOL_KEYS: Record<string, string> = { source: "", size: "" };
 
 export const pools = {
   ...defineKind({
     label: "pool",
     plural: "pools",
+    // The subcommand of `basalt` for pools.
     noun: ["storage"],
     path: "/1.0/storage-pools",
     need: "cluster",
+    // The name under which `/1.0/metadata/configuration` lists the configuration keys of pools.
     entity: "storage",
     page: ({ name }) => href(["storage", name]),
     list: () => "/storage",
@@ -93,6 +101,7 @@ export function volumeHref(target: Omit<VolumeTarget, "content_type">): string {
 const memberField: Field<"target"> = {
   name: "target",
   label: "Member",
+  // The permission to read objects that belong to no project, such as members.
   need: "inspect",
   placeholder: "The one that serves this page",
   options: optionsFrom(list("/1.0/cluster/members", {}), ({ server_name }) => server_name),
@@ -199,6 +208,7 @@ export const attachVolume = actionsOn<VolumeTarget>()({
     const body = { devices: { [device]: { type: "disk", ...deviceOf(target, path) } } };
     return {
       ...request("patch", "/1.0/instances/{name}", { name: instance, project: target.project }, body),
+      // Called with the instance's current version just before the request is sent. Returns the body to send.
       revise: ({ expanded_devices }) => {
         if (expanded_devices?.[device])
           throw new Error(`device: ${instance} has a device of that name: choose another`);
@@ -222,6 +232,7 @@ export const attachVolume = actionsOn<VolumeTarget>()({
 export const snapshotVolume = actionsOn<VolumeTarget>()({
   label: "Take snapshot",
   icon: Camera,
+  // The permission to create and restore snapshots and backups.
   need: "protect",
   applies: ({ content_type }) => content_type !== "iso",
   title: ({ name }) => `Take a snapshot of ${name}`,
@@ -269,6 +280,7 @@ export const deleteVolume = actionsOn<VolumeTarget>()({
   confirm: () => ({
     text: "It must not be attached.",
     lost: ["All data in the volume", "All its snapshots"],
+    // The user must type the volume's name to confirm.
     typed: true,
   }),
   request: (target) => request("delete", VOLUME_ROUTE, volumeParams(target)),

@@ -2,11 +2,15 @@
 import { Users } from "lucide-react";
 import type { Area, Requirements } from "../../shell";
 
-/** The permissions (any one of them) and the API extension that the pages require. */
+/**
+ * The pages require the API extension, and either the permission to manage restricted projects with their groups and
+ * identities (`tenancy`), or the permission to read objects that belong to no project (`inspect`).
+ */
 const requirements: Requirements = { need: ["tenancy", "inspect"], extension: "access_management" };
 
 export default {
   nav: [{ section: "Administration", label: "Access", to: "/access", icon: Users, ...requirements }],
+  // `manual` is the page of the user manual that documents a route, and `manualByTab` overrides it for single tabs.
   routes: [
     {
       path: "/access",

@@ -12,15 +12,19 @@ const RANGES = [
   { value: "year", label: "Year" },
 ] as const;
 
+const MIN_CHART_WIDTH_PX = 340;
+
 export type Range = (typeof RANGES)[number]["value"];
 
 type Samples = Schema<"History">;
 type Column = Exclude<keyof Samples, "start" | "step">;
 
+// `floor` is the minimum for the top of the y axis, so that the noise of an idle guest looks flat. `binary` places the
+// ticks at powers of two.
 const BYTES_AXIS = { format: bytes, floor: 1 << 20, binary: true };
 const BYTE_RATE_AXIS = { format: (value: number) => `${bytes(value)}/s`, floor: 1 << 10, binary: true };
 
-/** Each entry of `columns` is the label of a series and the column of the samples that it shows. */
+/** Each entry of `columns` is the label of a curve, and the field of the samples that holds the curve's values. */
 const GRAPHS: (Omit<ChartProps, "times" | "series"> & { columns: [string, Column][] })[] = [
   {
     title: "CPU",
@@ -68,7 +72,7 @@ function Charts({ samples, range }: { samples: Samples; range: Range }) {
     () => chartsOf(samples, range).map((chart) => <Chart key={chart.title} {...chart} />),
     [samples, range],
   );
-  if (charts.length > 0) return <Columns min={340}>{charts}</Columns>;
+  if (charts.length > 0) return <Columns min={MIN_CHART_WIDTH_PX}>{charts}</Columns>;
   return (
     <Empty title={`No samples in the last ${range}`}>
       Samples are taken every 10 seconds, of guests only while they run.
@@ -87,7 +91,8 @@ export function History({
   const [rangeParam, setRange] = useSearchParam("range", "hour");
   const range = RANGES.find(({ value }) => value === rangeParam)?.value ?? "hour";
   const enabled = useAccess().hasExtension("usage_history");
-  const query = useRequest(source(range), { enabled, every: range === "hour" ? 10_000 : 300_000 });
+  const pollIntervalMs = range === "hour" ? 10_000 : 300_000;
+  const query = useRequest(source(range), { enabled, every: pollIntervalMs });
   if (!enabled) return null;
   return (
     <Panel title={title} actions={<Segments label="Range" options={RANGES} value={range} onChange={setRange} />}>

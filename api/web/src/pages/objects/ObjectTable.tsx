@@ -8,6 +8,7 @@ import { type Column, Empty, type Maybe, Table } from "../../ui";
 
 interface ListedObject {
   name?: string;
+  /** Identifies network forwards and load balancers, which have no name. */
   listen_address?: string;
   description: string;
   project?: string;
@@ -51,6 +52,7 @@ export function ObjectTable<T extends ListedObject>({
 }: ObjectTableProps<T>) {
   const { query, refOf, spansProjects } = useObjects<T>(kind, scope);
   const data = keep ? query.data?.filter(keep) : query.data;
+  // A kind with an `entity` has configuration keys, and their editor needs the wide dialog.
   const createButtonProps = {
     action: { ...kind.create, wide: Boolean(kind.entity) },
     target: scope,
@@ -66,6 +68,8 @@ export function ObjectTable<T extends ListedObject>({
       to={(row) => kind.page(refOf(row))}
       toolbar={Boolean(data?.length) && <ActionButton {...createButtonProps} />}
       menu={(row) => <ActionMenu compact actions={kind.actions} target={refOf(row)} />}
+      // `width` is in pixels, and `grow` is a column's share of the spare width. A narrow table hides the `optional`
+      // columns, those with the highest number first. `kind.key` is the field that identifies objects without a name.
       columns={[
         { title: kind.key?.label ?? "Name", id: "name", value: (row) => refOf(row).name, grow: 1 },
         spansProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 1 },

@@ -1,4 +1,5 @@
-//! The control groups of one instance, as files.
+//! Creates, limits, freezes and removes the control groups of one instance, through the files of cgroup version 1 or 2.
+//! The guest's processes are in `payload`, a subgroup of the instance's group.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,14 +12,15 @@ use crate::host::process::Process;
 
 /// Time limit for freezing or emptying a group.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Polling interval: version 1 has no event for either, and both take microseconds to a few milliseconds.
+/// Interval for polling whether a group is frozen or empty. cgroup version 1 has no notification for these changes, and
+/// they take microseconds to a few milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The cgroups of one instance, one in each hierarchy.
 #[derive(Debug)]
 pub struct Group<'a> {
     pub(super) layout: &'a Layout,
-    /// `<prefix>/<instance id>`, below each mount.
+    /// The group's path below the mount point of each hierarchy: `<prefix>/<instance id>`.
     path: PathBuf,
 }
 
@@ -73,7 +75,7 @@ impl<'a> Group<'a> {
     /// Applies limits to a running guest, each independently. Returns the settings of each limit that the kernel
     /// refuses, with its error.
     pub fn apply_each<'s>(&self, settings: &'s [Setting]) -> Vec<(&'s [Setting], io::Error)> {
-        // Version 1 has two files for one quota.
+        // In version 1, the CPU quota is one limit in two files (period and quota), so their settings stay together.
         let is_quota = |setting: &Setting| setting.file.starts_with("cpu.cfs_");
         let limits = settings.chunk_by(|a, b| is_quota(a) && is_quota(b));
         limits.filter_map(|limit| Some((limit, self.apply_all(limit).err()?))).collect()
@@ -107,7 +109,8 @@ impl<'a> Group<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
             result => result.map_err(to_error)?.trim().to_owned(),
         };
-        // The kernel refuses an empty CPU set while the group has processes, so all CPUs are written instead.
+        // An empty CPU set removes the limit, but the kernel refuses it while the group has processes, so all CPUs are
+        // written instead.
         let changes = if setting.empties_cpu_set() && !old_value.is_empty() {
             vec![self.all_cpus()]
         } else {
@@ -209,7 +212,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Controllers that limits and usage need.
+/// The cgroup controllers that are needed to set limits and to measure resource usage.
 const CONTROLLERS: [&str; 5] = ["cpu", "cpuset", "io", "memory", "pids"];
 
 /// Value of a key in a file with lines of `key value`.
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_limit_costs_no_other() {
+    fn a_refused_limit_does_not_prevent_the_others() {
         let directory = tempfile::tempdir().unwrap();
         let mut layout = unified();
         if let Some((mount, _)) = &mut layout.v2_hierarchy {
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn flat_files() {
+    fn values_are_found_by_their_whole_key() {
         let text = "low 0\noom 3\noom_kill 2\n";
         assert_eq!(keyed_value(text, "oom_kill"), Some(2));
         assert_eq!(keyed_value(text, "oom"), Some(3));

@@ -14,7 +14,7 @@ use crate::{ClusterState, Epoch, NodeId, Rejected, SnapshotId};
 pub(in crate::apply) fn check_idle(state: &ClusterState, volumes: &[&CustomVolume]) -> Outcome {
     for CustomVolume { id, name, .. } in volumes {
         find_available_volume(state, *id)?;
-        copy_source::check_not_being_copied(state, *id, None)
+        copy_source::check_not_being_copied(state, *id, /* snapshot */ None)
             .map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
         let backups = state.backups_of(*id).map(|backup| &backup.stage);
         if state
@@ -47,13 +47,14 @@ pub(in crate::apply) fn change_owner(state: &mut ClusterState, volumes: &[&Custo
         state.volume_moves.remove(&new_volume.id);
         state.volume_names.remove(&name_key(old_volume));
         state.volume_names.insert(name_key(&new_volume), new_volume.id);
+        // The volume's backups on its old owner consist of snapshots that a move does not preserve.
         backup::delete_all(state, new_volume.id);
         state.volumes.insert(new_volume.id, new_volume);
     }
 }
 
-/// Records that a volume continues from a standby copy, which has only `snapshots` and the content from before any job.
-/// An unfinished job ends with the error `failure`.
+/// Records that a volume continues from a standby copy after a failover. The copy has only `snapshots`, so the volume's
+/// other snapshots are lost. It also lacks the result of an unfinished job, so that job ends with the error `failure`.
 pub(in crate::apply) fn continue_from_copy(
     state: &mut ClusterState,
     volume: &CustomVolume,

@@ -23,10 +23,10 @@ pub(super) struct Guest {
     /// DNS name, relative to a bridge's domain.
     pub(super) name: Option<DnsName>,
     pub(super) created_at: Timestamp,
-    /// Whether it is on this member, or moving to it.
+    /// Whether the instance is on this member, or moving to it.
     pub(super) is_here_or_incoming: bool,
     pub(super) is_stopped: bool,
-    /// The guest's `eth0` comes first.
+    /// The interfaces on managed bridges. The guest's primary interface, `eth0`, comes first.
     pub(super) interfaces: Vec<Interface>,
 }
 
@@ -47,8 +47,10 @@ pub(super) struct Interface {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ipv4Assignment {
     None,
+    /// The address is in the replicated state: the user has set it, or the cluster has assigned it.
     Known(Ipv4Addr),
-    /// The member reserves an address: the given one, if it is free.
+    /// This member reserves an address in its DHCP server. The value is the interface's fixed address, if it has one,
+    /// which is reserved if it is free.
     Reserved(Option<Ipv4Addr>),
 }
 
@@ -88,7 +90,7 @@ pub(super) fn describe_guest(view: &StateView, instance: &Instance, local_member
     }
 }
 
-/// An interface on its bridge.
+/// An instance's interface together with the bridge that it is attached to.
 struct Attachment<'a> {
     view: &'a StateView,
     instance: &'a Instance,
@@ -151,7 +153,8 @@ impl Attachment<'_> {
         }
     }
 
-    /// Whether the guest may use a fixed address. Tenants may choose one only where the cluster knows which are in use.
+    /// Whether the guest may use a fixed address. Tenants may choose an address freely only on a bridge where the
+    /// cluster knows which addresses are in use. Elsewhere, an administrator must have assigned it to their project.
     fn may_use_address(&self, address: IpAddr) -> bool {
         let network = self.network;
         let is_managed = match address {
@@ -165,7 +168,8 @@ impl Attachment<'_> {
     }
 
     /// Whether the guest may use a MAC address. The cluster keeps its guests' addresses unique, but does not know those
-    /// of routers and other machines.
+    /// of routers and other machines. On a bridge with such machines, a filtered interface must therefore use
+    /// `MAC_PREFIX`, the prefix of the addresses that the cluster generates.
     fn may_use_mac(&self, mac: Mac) -> bool {
         let is_uplink = self.network.config_value(bridge::IPV4_OVN_RANGES.name()).is_some();
         let has_foreign_machines = is_uplink || has_external_machines(self.network);
@@ -218,7 +222,8 @@ mod tests {
 
     use super::*;
 
-    /// MicroVMs need KVM, so the tests with packets have only the other engines.
+    /// The tests that send real packets cover only containers and QEMU, because microVMs need KVM. This test shows that
+    /// a microVM is described in the same way as a container.
     #[test]
     fn a_microvm_is_confined_like_a_container() {
         let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
