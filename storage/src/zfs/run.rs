@@ -203,8 +203,8 @@ impl Zfs {
     }
 
     /// Makes zfs-fuse mount a temporary dataset. The daemon's threads may all be asleep while one of them still has to
-    /// release an unmounted file system, and a new mount wakes them. The dataset is created below `views`, the parent of
-    /// all temporary datasets (called views), so that any leftover is removed when the pool is opened.
+    /// release an unmounted file system, and a new mount wakes them. The dataset is created below `views`, the parent
+    /// of all temporary datasets (called views), so that any leftover is removed when the pool is opened.
     async fn wake_daemon(&self) {
         let temporary_dataset = self.dataset_names.new_view();
         for command in [argv::create(&temporary_dataset, &[]), argv::mount(&temporary_dataset.name)] {
