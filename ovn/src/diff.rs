@@ -1,9 +1,10 @@
 //! Compares the desired and the actual rows of the OVN northbound database, and plans the transactions that make them
 //! equal. Does no I/O. The plan is empty if the rows are already equal.
 //!
-//! A row is "managed" if it has Basalt's tag. A unit is the object that a row belongs to, such as a network or an ACL.
-//! If several actual rows have the same key, one is the primary row and the others are duplicates. The rows of root
-//! tables exist without being referenced.
+//! A row is "managed" if it has Basalt's tag. A managed row has a key, which is a name that Basalt gives it. The part
+//! of the key before the first slash names the row's unit: the object that the row belongs to, such as a network or an
+//! ACL. If several actual rows have the same key, one is the primary row and the others are duplicates. The rows of
+//! root tables exist without being referenced.
 //!
 //! ```text
 //!  desired rows (keys) --+                                              +-- insert  with names r0, r1, ..
@@ -204,9 +205,10 @@ fn delete_step<'a>(
         linked_units.extend(references.filter_map(|uuid| unit_of_moved_row(desired_keys, actual, target_table, uuid)));
     }
     let mut operations = Vec::new();
-    // A row can only be deleted in the same transaction as the references to it and, recursively, the rows that hold
-    // those references. An unreferenced row that the database is about to delete still holds its reference to this row,
-    // so that reference must be dropped explicitly.
+    // The database deletes this row only if all strong references to it disappear in the same transaction. So link the
+    // units of the referring rows, and of the rows that in turn refer to those. If a referring row is itself unwanted,
+    // drop its reference explicitly: the reference still counts while the database is about to delete the referring
+    // row.
     for (referring_table, key, uuid) in referring_rows(actual, table, actual_row.uuid) {
         linked_units.insert(crate::nb::rows::unit(key));
         linked_units.extend(

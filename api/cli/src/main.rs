@@ -1,7 +1,7 @@
 //! `basalt`: the command line of a Basalt cluster.
 //!
 //! ```text
-//!   target ──> args (clap) ──> cmd::<family> ──> basalt-client ──> any member
+//!   target ──> args (clap) ──> cmd::<object> ──> basalt-client ──> any member
 //!                                   │
 //!                                   ├── yaml, edit        files that people write, and their editor
 //!                                   ├── output, table     tables, JSON, YAML, CSV on standard output
@@ -9,6 +9,9 @@
 //!                                   ├── notice            warnings of members, on standard error
 //!                                   └── terminal          raw mode, window size, signals for exec and console
 //! ```
+//!
+//! The diagram shows the modules through which a command line passes. `target` first removes the prefix `REMOTE:` from
+//! the names in it, and `cmd` has a submodule for each command or kind of object.
 //!
 //! Exit codes: 0 success, 1 failure, 2 wrong usage; `exec` and `shell` return the exit code of the program. Errors are
 //! printed on standard error with their causes and, where one is known, a hint.
@@ -18,6 +21,7 @@ mod args;
 mod cluster_wide;
 mod cmd;
 mod complete;
+// The client's configuration, such as its remotes, and its environment variables.
 mod conf;
 mod context;
 mod edit;
@@ -71,6 +75,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report_failure(&anyhow::Error::new(error).context("cannot start")),
     };
+    // `selection` holds the global options, such as `--remote` and `--project`.
     let context = Context::new(environment, cli.selection);
     let context = remote.map_or(context.clone(), |remote| context.at_remote(&remote));
     if context.is_quiet() {

@@ -5,8 +5,8 @@
 //!   basalt network list prod:     ──>  basalt --remote prod network list
 //! ```
 //!
-//! This happens before the command line is parsed, so that every command understands such names. Only copies and moves may
-//! have names in different clusters.
+//! The command line is rewritten in this way before it is parsed, so that every command understands such names. Only
+//! copies and moves may have names in different clusters.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -19,9 +19,9 @@ use crate::conf::{LOCAL, Remotes};
 /// Which arguments of a command are names of objects in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NamePositions {
-    /// The first one. The others belong to the same cluster.
+    /// The first argument. Any later names belong to the same cluster, and have no remote of their own.
     First,
-    /// The second one, after an image; the first one with `--empty`.
+    /// The second argument, which follows an image. With `--empty` there is no image, so it is the first argument.
     AfterImage,
     All,
     /// All but the last one, which is a local file.
@@ -34,6 +34,7 @@ enum NamePositions {
     None,
 }
 
+/// The commands whose names are not in the default position, [`NamePositions::First`].
 const NAME_POSITIONS: &[(&str, NamePositions)] = &[
     ("launch", NamePositions::AfterImage),
     ("create", NamePositions::AfterImage),
@@ -72,7 +73,8 @@ pub(crate) enum LastWord {
     NotAName(Option<String>),
 }
 
-/// Splits `remote:rest`. Text with other characters before the colon is a URL, an address or a value.
+/// Splits `remote:rest`. Returns `None` if the text before the colon is not a valid name for a remote: the word is then
+/// a URL, an address or a value.
 pub(crate) fn split_remote(word: &str) -> Option<(&str, &str)> {
     let is_name = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
     word.split_once(':').filter(|(remote, _)| is_name(remote))
@@ -84,7 +86,7 @@ pub(crate) fn take_remote(
     command_line: &mut Vec<OsString>,
     remotes: impl FnOnce() -> Result<Remotes>,
 ) -> Result<Option<String>> {
-    // Names are valid text; other words stay as they are.
+    // The lossy conversion is harmless: names are valid UTF-8, and the other words of `command_line` are not replaced.
     let words: Vec<String> = command_line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let (command_name, names) = find_object_names(program, &words);
     if names.iter().all(|index| split_remote(&words[*index]).is_none()) {
@@ -126,7 +128,7 @@ pub(crate) fn take_remote(
 pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWord {
     let (command_name, positionals) = find_positionals(program, words);
     let positions = match name_positions(&command_name) {
-        // More words may follow.
+        // More words may follow, so it is unknown which argument will be the last. Any argument may thus be a name.
         NamePositions::AllButLast | NamePositions::Last | NamePositions::LastButOne => NamePositions::All,
         other_positions @ (NamePositions::First
         | NamePositions::AfterImage
@@ -227,7 +229,8 @@ mod tests {
     use crate::args::Cli;
     use crate::conf::Remote;
 
-    fn taken(line: &str) -> Result<(Option<String>, String)> {
+    /// Runs `take_remote` on a command line. Returns the remote and the rewritten line.
+    fn rewrite(line: &str) -> Result<(Option<String>, String)> {
         let remote = Remote { address: "https://a".into(), fingerprint: String::new(), protocol: None, project: None };
         let known = ["prod", "lab"].map(|name| (name.to_owned(), remote.clone()));
         let remotes = Remotes { remotes: known.into(), ..Remotes::default() };
@@ -264,7 +267,7 @@ mod tests {
             ("basalt image info prod:app:v1", "basalt image info app:v1"),
         ];
         for (line, expected) in cases {
-            assert_eq!(taken(line).unwrap(), (Some("prod".into()), expected.to_owned()), "{line}");
+            assert_eq!(rewrite(line).unwrap(), (Some("prod".into()), expected.to_owned()), "{line}");
         }
     }
 
@@ -290,13 +293,13 @@ mod tests {
             "basalt",
         ];
         for line in lines {
-            assert_eq!(taken(line).unwrap(), (None, line.to_owned()), "{line}");
+            assert_eq!(rewrite(line).unwrap(), (None, line.to_owned()), "{line}");
         }
     }
 
     #[test]
     fn unknown_and_different_remotes_are_refused() {
-        for (line, named) in [
+        for (line, expected_text) in [
             ("basalt list nowhere:", "\"nowhere\""),
             ("basalt image list nowhere:", "\"nowhere\""),
             ("basalt image info nowhere:", "\"nowhere\""),
@@ -304,13 +307,13 @@ mod tests {
             ("basalt start prod:a b", "different clusters"),
             ("basalt start images:a prod:b", "different clusters"),
         ] {
-            let error = taken(line).unwrap_err().to_string();
-            assert!(error.contains(named), "{line}: {error}");
+            let error = rewrite(line).unwrap_err().to_string();
+            assert!(error.contains(expected_text), "{line}: {error}");
         }
     }
 
     #[test]
-    fn the_last_word_may_be_a_name_or_belong_to_one() {
+    fn the_last_word_is_a_name_or_gets_the_remote_of_an_earlier_name() {
         let last =
             |line: &str| classify_last_word(&Cli::command(), &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         let names =

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 /// The text with visible codes in place of control characters, except for line breaks and tabs.
 pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
-    // The last two ranges change the direction of the text after them.
+    // The two ranges are Unicode's bidirectional formatting characters, which change the direction of the following
+    // text.
     let needs_escape = |c: char| {
         (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };

@@ -51,12 +51,14 @@ impl Credential {
 }
 
 impl Client {
-    /// Like [`Client::https`], with a token or a login instead of a certificate.
+    /// Like [`Client::https`], with a token or a login instead of a client certificate. `fingerprint` identifies the
+    /// server's certificate.
     pub fn with_credential(address: &str, fingerprint: &str, credential: &Credential) -> Result<Self> {
-        Ok(Self::from_endpoint(Endpoint::https(address, fingerprint, None)?, credential.headers()?))
+        let client_certificate = None;
+        Ok(Self::from_endpoint(Endpoint::https(address, fingerprint, client_certificate)?, credential.headers()?))
     }
 
-    /// Logs in. There is no credential if the result names a next step.
+    /// Logs in. Returns no credential if the result asks for a further step, such as a one-time password.
     pub async fn log_in(&self, request: &LoginPost) -> Result<(LoginResult, Option<Credential>)> {
         let call = self.new_call(Method::POST, Path::of_collection("auth/logins")).json(encode_json(request)?);
         let action = call.description();

@@ -18,7 +18,7 @@ pub trait Object: DeserializeOwned {
     const COLLECTION: &'static str;
     /// Body of `POST`.
     type Create: Serialize + Sync;
-    /// Body of `PUT`.
+    /// Body of `PUT`. Most kinds use `network::Put`, which only holds a description and a configuration.
     type Replace: Serialize + Sync;
 
     /// Path of one object.
@@ -87,7 +87,7 @@ impl Client {
         self.get(Network::path(network).segment("leases")).await
     }
 
-    /// Used and total space of a pool, on the client's target if it has one.
+    /// Used and total space of a pool, on the member to which this client directs its requests (`target=`), if any.
     pub async fn pool_resources(&self, pool: &str) -> Result<Resources> {
         self.get(Pool::path(pool).segment("resources")).await
     }

@@ -1,4 +1,5 @@
-//! Recovery of volumes that the cluster does not know. Only over the unix socket of a member.
+//! Recovery of volumes that exist in storage pools, but not in the cluster state. A member accepts these requests only
+//! on its unix socket.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ impl Client {
         self.send_recovery_request("/internal/recover/import", request, IMPORT_TIMEOUT).await
     }
 
-    async fn send_recovery_request(&self, path: &str, request: &Post, deadline: Duration) -> Result<Findings> {
-        let call = self.new_call(Method::POST, Path::raw(path)).json(encode_json(request)?).with_timeout(deadline);
+    async fn send_recovery_request(&self, path: &str, request: &Post, timeout: Duration) -> Result<Findings> {
+        let call = self.new_call(Method::POST, Path::raw(path)).json(encode_json(request)?).with_timeout(timeout);
         self.send(call).await?.metadata()
     }
 }

@@ -1,5 +1,6 @@
-//! Refuses a root `size` below the space that the disk uses. Only the owner knows that space, and it applies a new size
-//! only to a running guest.
+//! Refuses to lower the `size` of a stopped instance's root disk below the space that the disk uses. The instance's
+//! owner resizes the disk only for a running guest, so the size for a stopped instance has to be checked in advance.
+//! Only the owner knows how much space is used, so the check asks the owner.
 
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::{ClusterState, Command};
@@ -7,8 +8,8 @@ use basalt_model::{ClusterState, Command};
 use crate::call::Call;
 use crate::error::Error;
 
-/// Checks the root disks that `command` makes smaller, among those of `instances`. If an owner does not answer, its
-/// instance keeps the old limit until the content fits.
+/// Checks the root disks that `command` makes smaller, among those of `instances`. If an owner does not answer, the new
+/// size is accepted unchecked, and the old size stays in effect on the disk until the content fits.
 pub(crate) async fn check_content_fits(call: &Call, command: &Command, instances: &[&Instance]) -> Result<(), Error> {
     let mut new_state = ClusterState::clone(&call.view);
     if new_state.apply(command).is_err() {
@@ -41,7 +42,8 @@ pub(crate) async fn check_content_fits(call: &Call, command: &Command, instances
     Ok(())
 }
 
-/// Returns the new size of a stopped instance's root disk, if that is lower and takes effect.
+/// Returns the new size of a stopped instance's root disk, if it is lower than the old size and the pool enforces it.
+/// Returns `None` if the owner is offline.
 fn lowered_root_size(old_state: &ClusterState, new_state: &ClusterState, instance: &Instance) -> Option<u64> {
     let is_online = instance.placement.owner().is_some_and(|(owner, _)| old_state.is_online(owner));
     if !is_online || !instance.has_root_volume() || instance.is_running_or_frozen() {

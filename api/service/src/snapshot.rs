@@ -28,17 +28,17 @@ pub(crate) struct NewSnapshot {
     pub(crate) expires_at: Timestamp,
 }
 
-/// Returns the available snapshot with this name.
+/// Returns the snapshot with this name, if it is ready for use.
 pub fn find<'a>(volume: Volume<'a>, name: &str) -> Result<&'a AnySnapshot, Error> {
     find_among(volume, volume.state.snapshots_of_any_volume(volume.id), name)
 }
 
-/// Like [`find`], with the configuration that the snapshot of an instance has saved.
+/// Like [`find`], for an instance. The result includes the instance configuration that is saved in the snapshot.
 pub(crate) fn find_of_instance(state: &ClusterState, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
     find_among(Volume::root(state, instance), state.snapshots_of_instance(instance.id), name).cloned()
 }
 
-/// Like [`find`], with the configuration that the snapshot of a custom volume has saved.
+/// Like [`find`], for a custom volume. The result includes the volume configuration that is saved in the snapshot.
 pub(crate) fn find_of_custom(
     state: &ClusterState,
     volume: &CustomVolume,
@@ -96,6 +96,7 @@ pub(crate) async fn create(
     let created_event = prepare_event(call, volume, "snapshot-created", &name);
     let volume_id = volume.id;
     call.continue_in_operation(operation_spec(call, description, volume, &name), |call, _| async move {
+        // Wait until the snapshot is taken. If the owner reports a failure, this deletes the snapshot's record.
         wait::snapshot::taken_or_delete(&call.tasks, volume_id, id).await?;
         call.tasks.events.publish_lifecycle(created_event);
         Ok(Map::new())

@@ -1,4 +1,5 @@
-//! Shows join and trust tokens as operations, as the LXD API does, and revokes them.
+//! Shows one-time tokens as operations, as the LXD API does, and revokes them. A join token admits a new member, and a
+//! trust token lets a client add its certificate to the trusted ones.
 
 use basalt_model::Command;
 use basalt_model::command::IdentityCommand;

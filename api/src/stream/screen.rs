@@ -1,5 +1,6 @@
 //! Sessions with the graphical screen of a guest. Each connection of a viewer has its own websocket, and all use the
-//! secret of the operation's stream `0`. A SPICE viewer opens several connections, a VNC viewer only one.
+//! same secret: that of the websocket named `0` in the session's operation. A SPICE viewer opens several connections, a
+//! VNC viewer only one. The operation's other websocket is named `control`.
 //!
 //! ```text
 //!   viewer ───── 0 ──> SPICE      the first connection, then one for the picture, one for the keyboard, ...
@@ -74,15 +75,18 @@ async fn relay_connection(screen_socket: PathBuf, socket: WebSocket) {
         Ok(guest) => Arc::new(guest),
         Err(error) => {
             tracing::debug!(%error, "cannot connect to the screen of a guest");
-            // The barrier tells the client that the output has ended.
+            // The barrier, an empty text message, tells the client that the output has ended.
             let _ = socket::send_barrier_and_close(&mut sink).await;
             return;
         }
     };
-    // A screen has no program whose exit or acknowledgement to wait for, so these tokens are unused.
+    // `copy_output` also serves exec sessions, which signal the program's exit, the end of its output and the client's
+    // acknowledgement through cancellation tokens. A screen needs none of these signals.
+    let program_exited = CancellationToken::new();
+    let acknowledgement = None;
     let output_complete = CancellationToken::new();
     tokio::select! {
-        _ = socket::copy_output(guest.clone(), sink, CancellationToken::new(), &output_complete, None) => {}
+        _ = socket::copy_output(guest.clone(), sink, program_exited, &output_complete, acknowledgement) => {}
         _ = socket::copy_input(stream, guest) => {}
     }
 }

@@ -82,6 +82,7 @@ pub struct Bridge {
     pub forward_delay: u64,
     pub vlan_default: u64,
     pub vlan_filtering: bool,
+    /// The interfaces that are ports of the bridge.
     pub upper_devices: Vec<String>,
 }
 

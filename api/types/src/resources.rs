@@ -25,6 +25,7 @@ pub struct Resources {
 pub struct Cpu {
     pub architecture: String,
     pub sockets: Vec<Socket>,
+    /// The number of logical CPUs.
     pub total: u64,
 }
 
@@ -54,7 +55,9 @@ pub struct Core {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HostThread"))]
 #[serde(default)]
 pub struct Thread {
+    /// The number of the logical CPU on the host.
     pub id: i64,
+    /// The number of the thread within its core.
     pub thread: u64,
     pub numa_node: u64,
     pub online: bool,
@@ -66,6 +69,7 @@ pub struct Thread {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HostMemory"))]
 #[serde(default)]
 pub struct Memory {
+    /// NUMA nodes. Basalt leaves this list empty.
     pub nodes: Vec<serde_json::Value>,
     pub hugepages_total: u64,
     pub hugepages_used: u64,

@@ -37,7 +37,7 @@ pub struct State {
     /// Seconds since the newest standby copy, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_age: Option<u64>,
-    /// What the standby copies do not protect.
+    /// Warnings about gaps in the protection that the standby copies give.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub standby_warnings: Vec<String>,
 }
@@ -88,6 +88,7 @@ pub struct Memory {
 #[serde(default)]
 pub struct Cpu {
     pub usage: i64,
+    /// The CPU time that the instance may use per second; 0 if that is unknown.
     pub allocated_time: i64,
 }
 
@@ -99,6 +100,7 @@ pub struct Interface {
     pub addresses: Vec<Address>,
     pub counters: Counters,
     pub hwaddr: String,
+    /// The name of the interface on the host's side.
     pub host_name: String,
     pub mtu: i64,
     /// `up` or `down`.

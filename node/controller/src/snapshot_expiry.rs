@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(20);
 /// Seconds to keep the record of a failed snapshot or backup, for clients that wait for it.
 const FAILURE_RETENTION_SECS: u64 = 300;
 
-/// Deletes snapshots and backups.
+/// The controller that deletes expired snapshots and backups.
 #[derive(Debug)]
 pub struct SnapshotExpiry {
     pub cluster: Arc<dyn Cluster>,
@@ -30,7 +30,7 @@ impl Controller for SnapshotExpiry {
         for command in delete_commands(view, self.clock.now()) {
             match self.cluster.propose(command).await {
                 Ok(_) => {}
-                // Already deleted, or in use: the next pass tries again.
+                // The snapshot or backup is already deleted, or it is in use, in which case the next pass tries again.
                 Err(ProposeError::Rejected(why)) => {
                     tracing::debug!(%why, "cannot delete an expired snapshot or backup yet")
                 }
@@ -71,6 +71,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns a snapshot with the ID `number`. `expires_at` is in microseconds; 0 means that it never expires.
     fn snapshot(number: u128, stage: Stage, expires_at: u64) -> Snapshot {
         Snapshot {
             id: SnapshotId(uuid::Uuid::from_u128(number)),
@@ -94,41 +95,43 @@ mod tests {
     }
 
     #[test]
-    fn only_expired_and_old_failed_ones_are_due() {
+    fn only_expired_and_old_failed_snapshots_and_backups_are_deleted() {
         let mut state = ClusterState::default();
         let root = InstanceId(uuid::Uuid::from_u128(1));
         let custom = VolumeId(uuid::Uuid::from_u128(2));
         state.instances.insert(root, Instance { id: root, ..testing::instance("c1") });
         state.volumes.insert(custom, CustomVolume { id: custom, ..testing::volume("default", "data") });
         let failed = || Stage::Failed { reason: String::new() };
-        for one in [
+        for record in [
             snapshot(1, Stage::Ready, 0),
             snapshot(2, Stage::Ready, 1_000_000_000),
             snapshot(3, Stage::Ready, 1_000_000_001),
             snapshot(4, failed(), 0),
             snapshot(5, Stage::Pending, 5),
         ] {
-            state.snapshots.insert((one.instance(), one.id), one);
+            state.snapshots.insert((record.instance(), record.id), record);
         }
-        // Those of volumes count alike.
-        for one in [snapshot(6, Stage::Ready, 0), snapshot(7, Stage::Ready, 1_000_000_000)] {
+        // The same rules apply to the snapshots of storage volumes, and to backups.
+        for record in [snapshot(6, Stage::Ready, 0), snapshot(7, Stage::Ready, 1_000_000_000)] {
             let volume = custom;
-            let Snapshot { id, name, created_at, expires_at, stage, size, .. } = one;
+            let Snapshot { id, name, created_at, expires_at, stage, size, .. } = record;
             let spec = Default::default();
-            let one = Snapshot { id, volume, name, spec, created_at, expires_at, stage, size };
-            state.volume_snapshots.insert((volume, id), one);
+            let record = Snapshot { id, volume, name, spec, created_at, expires_at, stage, size };
+            state.volume_snapshots.insert((volume, id), record);
         }
-        for one in [snapshot(8, Stage::Ready, 0), snapshot(9, Stage::Ready, 1_000_000_000), snapshot(10, failed(), 0)] {
-            let volume = one.volume;
+        for record in
+            [snapshot(8, Stage::Ready, 0), snapshot(9, Stage::Ready, 1_000_000_000), snapshot(10, failed(), 0)]
+        {
+            let volume = record.volume;
             let name = BackupName::new("b").unwrap();
-            let subject = Subject::Instance(Box::new(one.spec));
-            let Snapshot { id, created_at, expires_at, stage, .. } = one;
+            let subject = Subject::Instance(Box::new(record.spec));
+            let Snapshot { id, created_at, expires_at, stage, .. } = record;
             let options = Options::default();
-            let one = Backup { id, volume, name, created_at, expires_at, options, subject, stage };
-            state.backups.insert((volume, id), one);
+            let record = Backup { id, volume, name, created_at, expires_at, options, subject, stage };
+            state.backups.insert((volume, id), record);
         }
         let view = StateView::new(Version(1), Arc::new(state));
-        let ids = |now: u64| -> Vec<u128> {
+        let deleted_ids_at = |now: u64| -> Vec<u128> {
             let id = |command| match command {
                 Command::Snapshot(SnapshotCommand::Delete { id, .. })
                 | Command::Volume(VolumeCommand::DeleteSnapshot { id, .. })
@@ -137,7 +140,7 @@ mod tests {
             };
             delete_commands(&view, Timestamp(now)).into_iter().map(id).collect()
         };
-        assert_eq!(ids(1_000), Vec::<u128>::new());
-        assert_eq!(ids(1_000_000_000), [2, 4, 7, 9, 10]);
+        assert_eq!(deleted_ids_at(1_000), Vec::<u128>::new());
+        assert_eq!(deleted_ids_at(1_000_000_000), [2, 4, 7, 9, 10]);
     }
 }

@@ -1,5 +1,7 @@
 //! Chooses the members that keep standby copies. Warns about instances that have too few copies, and about members
 //! whose instances would not fit into the memory of the other members.
+//!
+//! In this module, a `Cause` is the identity of a warning: its kind, and the object that it is about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +21,12 @@ use crate::health::Heartbeats;
 use crate::placement::knows_which_members_are_up;
 use crate::{Controller, Wake};
 
-/// Time between two passes: each looks at all instances.
+/// Time between two passes. Each pass examines all instances.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Maximum number of instances that a warning about a member lists by name.
 const MAX_NAMED_INSTANCES: usize = 5;
 
-/// Assigns copies to members.
+/// The controller that assigns standby copies to members.
 #[derive(Debug)]
 pub struct StandbyCopies {
     pub cluster: Arc<dyn Cluster>,
@@ -38,7 +40,7 @@ impl Controller for StandbyCopies {
         if knows_which_members_are_up(&self.heartbeats, view) {
             for command in commands(view, &self.heartbeats, &self.clock) {
                 if let Err(error) = self.cluster.propose(command).await {
-                    // The next pass sees the current state.
+                    // No retry is needed, because the next pass decides again from the current state.
                     tracing::debug!(%error, "standby copy decision rejected");
                 }
             }
@@ -87,6 +89,7 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
         }
     }
     problems.extend(memory_shortage_warnings(view));
+    // This controller raises and resolves only the following warnings.
     let is_standby_cause = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
     let is_managed_cause = |cause: &Cause| is_standby_cause(cause) || cause.kind == Kind::FailoverMemory;
     let new_warning_id = || WarningId(uuid::Uuid::new_v4());
@@ -139,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    /// Two members, of which the first one has instances with this configuration.
+    /// Returns a cluster of two members. The first member owns instances with these names and this configuration.
     fn cluster(names: &[&str], config: &[(&str, &str)]) -> ClusterState {
         let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         for id in [1, 2].map(NodeId) {
@@ -167,9 +170,9 @@ mod tests {
         state
     }
 
-    /// Runs one pass with pools of this size, and returns the number of its commands.
-    fn pass(state: &mut ClusterState, total: u64) -> usize {
-        let status = [1, 2].map(|id| (NodeId(id), PoolStatus::Ready { total_bytes: total })).into();
+    /// Runs one pass with a pool of `pool_bytes` on each member, applies its commands, and returns their number.
+    fn pass(state: &mut ClusterState, pool_bytes: u64) -> usize {
+        let status = [1, 2].map(|id| (NodeId(id), PoolStatus::Ready { total_bytes: pool_bytes })).into();
         let pool = Pool { status, ..testing::pool("default") };
         state.pools.insert(pool.name.clone(), pool);
         let view = StateView::new(Version(1), Arc::new(state.clone()));
@@ -178,16 +181,15 @@ mod tests {
         commands.len()
     }
 
+    /// Returns the messages of the unresolved warnings of one kind.
     fn reported(state: &ClusterState, kind: Kind) -> Vec<&str> {
-        let open = state
-            .warnings
-            .values()
-            .filter(|reported| reported.cause.kind == kind && reported.status != Status::Resolved);
-        open.map(|reported| reported.message.as_str()).collect()
+        let unresolved =
+            state.warnings.values().filter(|warning| warning.cause.kind == kind && warning.status != Status::Resolved);
+        unresolved.map(|warning| warning.message.as_str()).collect()
     }
 
     #[test]
-    fn other_figures_are_no_news() {
+    fn a_warning_is_not_updated_if_only_its_numbers_change() {
         let mut state = cluster(&["web"], &[("replication.targets", "1")]);
         assert_eq!(pass(&mut state, 1 << 30), 1, "there is no room for a copy");
         assert_eq!(pass(&mut state, 2 << 30), 0, "there is still none");
@@ -219,6 +221,7 @@ mod tests {
         assert!(reported(&state, Kind::FailoverMemory).is_empty(), "nobody takes them over");
         for name in names {
             let mut instance = state.instances.get_mut(&testing::instance(name).id).unwrap();
+            // Let the instance run under the lease guard, so that another member may take it over.
             (instance.pending.lease_guard_epoch, instance.desired_run.intent) = (Some(Epoch(1)), Intent::Running);
         }
         pass(&mut state, 200 << 30);

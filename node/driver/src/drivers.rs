@@ -3,8 +3,8 @@
 //!
 //! **Invariants.** A guest belongs to the engine that has its runtime directory, even if its configuration names
 //! another engine. It changes engines only while it is stopped: the new engine prepares it, then the old engine
-//! destroys its copy. After a crash in between, both engines have a stopped guest, and the next start completes the
-//! change. Only the engine that a VM ran in can resume from its saved or migrated memory.
+//! destroys its own runtime directory for it. After a crash in between, both engines have a stopped guest, and the next
+//! start completes the change. Only the engine that a VM ran in can resume from its saved or migrated memory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,14 +41,15 @@ impl Drivers {
             .or_else(|| self.0.get(&default_engine))
     }
 
-    /// Returns the engine that keeps an instance's virtual hardware the same across starts. This is the instance's
-    /// default engine, even while another engine has its guest.
+    /// Returns the engine that records and checks a VM's virtual hardware, such as its machine type, so that the
+    /// hardware stays the same across starts and migrations. The methods for this are in the trait `Migratable`. It is
+    /// always the default engine for the instance's kind, even while another engine has the guest.
     pub fn hardware_engine(&self, instance: &Instance) -> Option<&dyn Migratable> {
         self.0.get(&instance.spec.default_engine())?.migratable()
     }
 
-    /// Returns the driver that wrote `description`, the JSON description of a VM. QEMU's descriptions have no `engine`
-    /// field, because earlier releases must understand them.
+    /// Returns the driver that wrote `description`, the JSON description of a VM that a migration source sends to the
+    /// target. QEMU's descriptions have no `engine` field, because earlier releases must understand them.
     pub fn for_description(&self, description: &str) -> Option<&Driver> {
         let fields: Value = serde_json::from_str(description).unwrap_or_default();
         self.all().find(|driver| fields["engine"] == driver.engine().as_str()).or_else(|| self.0.get(&Engine::Qemu))
@@ -69,7 +70,8 @@ impl Drivers {
             return Ok(configured_driver);
         };
         if let Some(status) = current_driver.inspect(guest.id).await? {
-            // The old engine keeps a running guest, and refuses an outdated epoch.
+            // A running guest stays with the old engine. So does a guest whose epoch is newer than that of the request:
+            // the old engine will then refuse the outdated request.
             if status.state != State::Stopped || status.epoch > guest.epoch {
                 return Ok(current_driver);
             }
@@ -84,8 +86,8 @@ impl Drivers {
         self.assign(guest).await?.prepare(guest).await
     }
 
-    /// See [`InstanceDriver::start`]. Refuses a VM whose memory another engine has saved: the saved memory would
-    /// remain, and no longer match the disk.
+    /// See [`InstanceDriver::start`]. Refuses a VM whose memory another engine has saved. The VM would boot and change
+    /// its disk, while the saved memory would remain and no longer match that disk.
     pub async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
         for other_driver in self.alternatives(guest.engine()) {
             // `stateful` is the engine's support for saved memory, if it has any.

@@ -1,30 +1,37 @@
 //! Handles a reboot from inside the guest by starting a new LXC process from the current config.
 //!
-//! LXC itself would restart the guest from the config in its memory. By then it has lost the mount options of the root
-//! (all files would belong to nobody), and it has the limits of the last start instead of those set since. So LXC's
-//! post-stop hook refuses the restart, and a shell that outlives LXC runs `lxc-start` again. This needs no agent.
+//! LXC itself would restart the guest from the config in its memory. By then LXC has lost the mount options of the root
+//! file system, so all files would belong to the user `nobody`. That config also has the resource limits of the last
+//! start, instead of those set since. So LXC's post-stop hook refuses the restart, and a shell that outlives LXC runs
+//! `lxc-start` again. This works even while `basaltd` is not running.
 //!
 //! ```text
 //!   guest's init ends --> hook: copies the start record to reboot.json, starts a waiting shell --> LXC exits
-//!                                                          shell: removes the cgroups --> lxc-start, as in `start`
+//!                                                          shell: removes the cgroups --> lxc-start
 //! ```
-//! To a driver, this is a start that it did not begin: it waits for that start and adopts the result (see `discover`).
+//! The start record describes a start of the guest. It is in `starting.json` while the start is in progress, and in
+//! `run.json` afterwards. The LXC driver in `basaltd` takes `reboot.json` as a start in progress that it did not begin:
+//! it waits for that start and adopts the result (see the module `discover`).
 
 use std::path::Path;
 
 use crate::cgroup::Group;
 use crate::seccomp::personality_script;
 
-/// Runs the script ([`crate::process::REBOOT_SCRIPT`]); `#` hides the arguments that LXC appends.
+/// Runs the output of [`script`], which is stored beside LXC's config as `again` ([`crate::process::REBOOT_SCRIPT`]).
+/// The final `#` comments out the arguments that LXC appends.
 pub(crate) const POST_STOP_HOOK: &str = r#"/bin/sh -c 'exec /bin/sh "${LXC_CONFIG_FILE%/*}/again"' #"#;
 
 /// The script of one guest, the same for each of its starts. It runs LXC's `command` with `path_variable` as `PATH`.
 /// `group` is the guest's control group.
+///
+/// The script runs twice: first as the hook, and then in the background, with the arguments `wait` and the pid of the
+/// LXC process that has to exit.
 pub(crate) fn script(command: &[String], path_variable: &str, group: &Group<'_>) -> String {
     let command = command.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ");
     let cgroup_lines: String =
         group.directories().map(|(mount, guest_cgroup)| leave_cgroup_lines(mount, &guest_cgroup)).collect();
-    // These lines set `$as`, a command prefix that selects the personality with which LXC runs.
+    // These lines set `$as`, a command prefix that selects the personality(2) with which LXC runs.
     let personality_lines = personality_script();
     format!(
         r#"# Written by Basalt, and run when the guest ends: starts it again if it reboots.
@@ -107,18 +114,20 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
     fn the_groups_of_the_guest_are_left_and_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let own = directory.path().join("basalt/n1/c1");
-        std::fs::create_dir_all(own.join("init.scope")).unwrap();
-        let lines = format!("{SHELL_FUNCTIONS}{}", leave_cgroup_lines(directory.path(), &own));
+        let guest_cgroup = directory.path().join("basalt/n1/c1");
+        std::fs::create_dir_all(guest_cgroup.join("init.scope")).unwrap();
+        let lines = format!("{SHELL_FUNCTIONS}{}", leave_cgroup_lines(directory.path(), &guest_cgroup));
         let output = std::process::Command::new("/bin/sh").args(["-c", &lines]).output().unwrap();
         assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
-        assert!(!own.exists() && directory.path().join("cgroup.procs").exists());
+        assert!(!guest_cgroup.exists() && directory.path().join("cgroup.procs").exists());
     }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
     fn interfaces_of_the_user_are_kept() {
         let directory = tempfile::tempdir().unwrap();
+        // `config.begun` is the new config during a change of devices. The interface `mine` is from the user's
+        // `raw.lxc`.
         for (name, link) in [("config", "bst1"), ("config.begun", "bst2")] {
             let pair = |link: &str| format!("lxc.net.0.type = veth\nlxc.net.0.veth.pair = {link}\n");
             let config = format!("{}{RAW_LXC_MARKER}\n{}", pair(link), pair("mine"));

@@ -31,7 +31,7 @@ pub(crate) struct Monitor {
     pub(crate) directory: Directory,
 }
 
-/// A connection that has sent its request.
+/// A connection on which a request was sent, and from which the monitor's reply or its notices of events are read.
 #[derive(Debug)]
 pub(crate) struct ResponseStream(BufReader<UnixStream>);
 
@@ -49,7 +49,8 @@ impl ResponseStream {
     }
 }
 
-/// Sanitizes a monitor's message. A guest controls parts of it, such as file names.
+/// Replaces the control characters in a monitor's message, and truncates it. A guest controls parts of the message,
+/// such as file names.
 pub(crate) fn sanitize_message(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(1000).collect()
 }
@@ -93,7 +94,7 @@ impl Monitor {
             (message, Cause::StorageFull) => {
                 step_error(self.id, action)(io::Error::new(io::ErrorKind::StorageFull, message))
             }
-            // The size limit in the request was too low.
+            // The VM's saved memory exceeds the size limit in the request, which the root disk's key `size.state` sets.
             (message, Cause::LimitTooLow) => {
                 Error::OverLimit(format!("cannot {action}: {message}, which is size.state of its root disk"))
             }

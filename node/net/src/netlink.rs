@@ -28,10 +28,10 @@ use crate::{HwAddr, IfName};
 pub(crate) use routes::{add_route, default_route_link, remove_route, routes};
 pub(crate) use vlans::{bring_down, filters_vlans, set_vlans};
 
-/// The kernel answers at once, unless something is badly wrong.
+/// Time limit for a request. The kernel answers at once, unless something is badly wrong.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The scope of an address.
+/// The scope of an address: where the address is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// Everywhere.
@@ -347,7 +347,7 @@ fn link_from(message: LinkMessage) -> Link {
 }
 
 fn address_from(message: &AddressMessage) -> Option<Address> {
-    // On a point-to-point link, `Address` is that of the other side.
+    // Prefer the attribute `Local`, because on a point-to-point link the attribute `Address` holds the peer's address.
     let local_address = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some(*ip),
         _ => None,

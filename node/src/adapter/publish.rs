@@ -35,7 +35,8 @@ impl NodeImages {
         let point = request.snapshot.map_or(Point::Now, Point::Snapshot);
         let tree = store.snapshots.view(instance.id.into(), point).await.map_err(from_storage_error)?;
         let info = self.pack(tree, &instance, &request, report_progress).await?;
-        // Every user request to start or stop changes `instance.desired_run`, so even a short run is noticed.
+        // Every user request to start or stop changes `instance.desired_run`. The comparison therefore also detects an
+        // instance that was started and stopped again during the packing.
         if request.snapshot.is_none() && self.instance(&request)?.desired_run != instance.desired_run {
             self.discard(&info.fingerprint).await?;
             return Err(running_error());
@@ -52,6 +53,8 @@ impl NodeImages {
         Ok(facts(info))
     }
 
+    /// Packs the files of `tree`, a read-only view of the root volume or its snapshot, into an image in the image
+    /// cache.
     async fn pack(
         &self,
         tree: TreeView,

@@ -20,7 +20,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Creates the directory and locks it; `basaltd.pid` contains this process's pid.
 pub(super) fn create_and_lock(dir: &Path) -> anyhow::Result<Lock> {
     block_in_place(|| {
-        // Other users may traverse the directory, because id-mapped containers must reach their roots, but not list it.
+        // Other users may traverse the directory, but not list it. Containers with an id map run as other users of the
+        // host, and must reach their root file systems below it.
         DirBuilder::new()
             .recursive(true)
             .mode(0o711)
@@ -33,7 +34,8 @@ pub(super) fn create_and_lock(dir: &Path) -> anyhow::Result<Lock> {
         let mut lock = loop {
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(lock) => break lock,
-                // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
+                // If the previous basaltd was killed while it started a program, the forked child may keep the lock
+                // file open, and thus locked, for a moment.
                 Err((returned_file, _)) if started_at.elapsed() < LOCK_TIMEOUT => file = returned_file,
                 Err((_, _)) => bail!("{} is in use by another basaltd: stop it first", dir.display()),
             }

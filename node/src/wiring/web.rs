@@ -20,7 +20,8 @@ use super::optional_port::Service;
 /// Time limit for the linearizable read that fetches the answer to an ACME challenge.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the service for `router`, which trusts the same load balancers as the public API's listener.
+/// Returns the description of the listener that serves `router`. The listener trusts the same proxies as the public
+/// API's listener, whose settings are `public_settings`.
 pub(super) fn service(
     router: Router,
     tls: TlsSlot,
@@ -45,7 +46,8 @@ pub(super) fn service(
             trusted_proxies: public_settings.trusted_proxies.clone(),
             other_protocol: Some(acme_protocol),
         },
-        // Each of the three other listeners may use a quarter of the file descriptors.
+        // `limits` allows a listener up to a quarter of the process's file descriptors. The unix socket, the public API
+        // and the cluster port each have that limit, so this listener gets only half of it, to leave descriptors free.
         limits: Limits { max_connections: limits.max_connections / 2, ..limits },
     }
 }
@@ -53,10 +55,11 @@ pub(super) fn service(
 /// The start time and the resulting TLS configuration of the last linearizable read.
 type LastRead = Mutex<Option<(Instant, Option<Arc<ServerConfig>>)>>;
 
-/// Returns the TLS configuration from a linearizable read: the authority may connect before this member has applied the
-/// challenge's answer. Anybody can trigger this, so only one read runs at a time, and it serves all callers that were
-/// waiting when it began.
+/// Returns the TLS configuration from a linearizable read, because the certificate authority may connect before this
+/// member has applied the command that stores the challenge's answer. Any client can trigger such a read by connecting,
+/// so only one read runs at a time, and it serves all callers that were waiting when it began.
 async fn confirmed_tls_config(cluster: Arc<dyn Cluster>, last_read: Arc<LastRead>) -> Option<Arc<ServerConfig>> {
+    // There are no challenges unless a domain is configured.
     ACME_DOMAIN.of(&cluster.view().config)?;
     let called_at = Instant::now();
     let mut last_read = last_read.lock().await;

@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(default("ids"), Datum::Map(BTreeMap::new()));
         assert!(single("name") && single("number") && single("kind") && single("up"));
         assert!(!single("ports") && !single("ids"));
-        let needs = [("T".into(), vec!["name".into(), "other".into()]), ("U".into(), Vec::new())];
-        assert_eq!(schema.missing_columns(&needs), ["T.other", "U"]);
+        let required_columns = [("T".into(), vec!["name".into(), "other".into()]), ("U".into(), Vec::new())];
+        assert_eq!(schema.missing_columns(&required_columns), ["T.other", "U"]);
     }
 }

@@ -1,5 +1,6 @@
-//! The protocol state of one link (connection to an OVSDB server), without I/O: messages in, bytes out. A feed holds
-//! the replicated tables of one monitor.
+//! The protocol state of one link (connection to an OVSDB server), without I/O: messages in, bytes out. A session opens
+//! a new link whenever the previous one is lost. In this module, a monitor is an OVSDB subscription to changes of
+//! tables, and a feed holds the local copy of the tables of one monitor.
 //!
 //! ```text
 //! handshake --schema and _Server received and suitable--> serving
@@ -38,7 +39,7 @@ const SERVER_FEED: u64 = 0;
 pub(super) struct Link {
     /// The state that the session's handles share with its background task.
     shared: Arc<Shared>,
-    /// The number of this link within its session.
+    /// The number of this link within its session. It is unrelated to the epoch of an instance.
     epoch: u64,
     pub(super) output: BytesMut,
     /// Total bytes put into `output`, and written from it.
@@ -125,11 +126,12 @@ impl Link {
     /// Sends a caller's request.
     pub(super) fn push(&mut self, request: Request) {
         let Request { body, epoch, state, reply } = request;
+        // A request with an epoch may only be sent on the link with that number.
         if epoch.is_some_and(|required_epoch| required_epoch != self.epoch) {
             let _ = reply.send(Outcome::NotSent("the connection it was planned for is closed".into()));
             return;
         }
-        // This fails if the caller has cancelled the request while it was queued.
+        // `try_take` marks the request as taken for sending. It fails if the caller has cancelled the queued request.
         if state.try_take() {
             let id = self.begin_request();
             self.append_output(&body);
@@ -139,10 +141,12 @@ impl Link {
 
     /// Sends an echo request, to see whether the server responds.
     pub(super) fn probe(&mut self) {
-        self.request("echo", &[0; 0], Pending::Echo);
+        let no_params = [0; 0];
+        self.request("echo", &no_params, Pending::Echo);
     }
 
-    /// Starts new feeds, and forgets those without a handle.
+    /// Requests a monitor for each feed of the session that has none on this link, and forgets the feeds that all their
+    /// users have dropped.
     pub(super) fn start_feeds(&mut self) {
         let session_feeds: Vec<(u64, Weak<Feed>)> = {
             let mut feeds = self.shared.feeds.lock();
@@ -153,7 +157,8 @@ impl Link {
             if let Some(feed) = weak_feed.upgrade()
                 && !self.feeds.contains_key(&id)
             {
-                // Begin with the newest monitor method. `handle_monitor_reply` falls back to older ones.
+                // Begin with the newest method, `monitor_cond_since`. `handle_monitor_reply` falls back to the
+                // older methods `monitor_cond` and `monitor`.
                 self.feeds.insert(id, ActiveFeed { feed: weak_feed, method: MonitorMethod::Since });
                 self.start_feed(&feed, MonitorMethod::Since);
             }
@@ -204,7 +209,7 @@ impl Link {
                 self.server_rows = Some(BTreeMap::new());
                 match outcome {
                     Ok(text) => self.apply_server_update(parse(&text)?)?,
-                    // Servers before 2.9 have neither this database nor clusters.
+                    // Servers before Open vSwitch 2.9 have neither `_Server` nor clustered databases.
                     Err(error) => debug!(error = %parse_refusal(&error), "no database _Server"),
                 }
                 self.complete_handshake()
@@ -239,6 +244,7 @@ impl Link {
         let error = match outcome {
             Ok(text) => {
                 active_feed.method = method;
+                // A monitor is resumed if the server has sent only the changes since the feed's last transaction.
                 let is_resumed = feed.apply_initial_reply(method, &text, self.epoch)?;
                 let counters = &self.shared.counters;
                 if is_resumed { &counters.resumed_loads } else { &counters.full_loads }.fetch_add(1, Ordering::Relaxed);

@@ -1,5 +1,6 @@
 //! Generates the northbound rows for the interfaces of instances: logical ports, allowed sources, rate limits, allowed
-//! chassis, routed subnets.
+//! chassis, routed subnets. Rows are identified by keys that Basalt gives them; `Network::row_key` builds the key of a
+//! network's row from a suffix.
 
 use std::net::IpAddr;
 
@@ -77,13 +78,13 @@ fn add_logical_port(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         false => row.set_texts("addresses", [address.as_str(), "unknown"]),
     };
     if port.rate_limits.egress == Some(0) {
-        // A meter cannot have a rate of zero.
+        // A meter cannot have a rate of zero, so the port is disabled instead.
         row.set_boolean("enabled", false);
     }
     if !port.chassis.is_empty() {
-        // If several chassis are requested, each gets all packets. The option `activation-strategy`, which drops
-        // packets until the guest announces itself, is not set: the agent of the migration target keeps only the
-        // packets that arrive while the guest is paused.
+        // During a migration, the chassis of both the source and the target are requested, and each gets all packets.
+        // The option `activation-strategy` is not set, because it would drop the packets on the target until the guest
+        // announces itself there. Instead, the target buffers the packets that arrive while the guest is paused.
         row.put_map_entry("options", "requested-chassis", port.chassis.join(","));
     }
     if net.gateway4.is_some() && net.dhcp4_lease_secs.is_some() && port.ipv4.is_some() {
@@ -99,7 +100,8 @@ fn allowed_sources(address: &str, port: &Port) -> String {
     port.routes.iter().fold(address.to_owned(), |sources, net| format!("{sources} {net}"))
 }
 
-/// Meters, applied on the member where the packet enters or leaves the network.
+/// Adds the QoS rows that limit a port's bandwidth. OVN enforces them with meters on the member where a packet enters
+/// or leaves the network.
 fn add_rate_limits(rows: &mut Rows, net: &Network, port: &Port) {
     let limits = [
         ("ingress", "to-lport", "outport", port.rate_limits.ingress),
@@ -107,8 +109,8 @@ fn add_rate_limits(rows: &mut Rows, net: &Network, port: &Port) {
     ];
     for (label, direction, interface_field, rate) in limits {
         let Some(rate) = rate.filter(|rate| *rate > 0) else { continue };
-        // In kilobits per second. The burst is a tenth of a second's worth, and at least two of the largest packets
-        // that a guest can send.
+        // `rate` is in bits per second, and OVN takes kilobits. The burst size is the traffic of a tenth of a second,
+        // but at least `MIN_BURST_KBITS`, which is about two of the largest packets that a guest can send.
         let kbits = rate.div_ceil(1000).cast_signed();
         let key = net.row_key(&format!("qos/{}/{label}", port.key));
         let row = rows.add(Table::Qos, key.as_str());

@@ -32,9 +32,9 @@ pub struct Certificate {
 /// Right granted by redeeming a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grant {
-    /// Membership under this name.
+    /// The right to join the cluster as a member with this name.
     Join(MemberName),
-    /// Trust for a client certificate.
+    /// The right to add a trusted [`Certificate`] with these properties.
     Trust { name: String, kind: CertificateKind, restricted: bool, projects: BTreeSet<ProjectName> },
 }
 

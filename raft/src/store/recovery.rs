@@ -6,6 +6,9 @@
 //! ```
 //! The dropped entries were once acknowledged, so recovery only runs on request. It is refused if the group had other
 //! members: they have a copy, and may have acted on entries that would be dropped here.
+//!
+//! The log consists of numbered segment files. A segment has a head (its header), followed by frames with consecutive
+//! sequence numbers. A frame is one write; its payload holds records, such as log entries and votes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -56,12 +59,15 @@ impl fmt::Display for Recovered {
 /// The first damage in a log, and what is known of the entries around it.
 #[derive(Debug)]
 struct Damage {
+    /// The number of the damaged segment.
     segment: u64,
+    /// The byte offset of the damage in that segment.
     offset: usize,
     path: PathBuf,
     description: String,
     /// The last good entry, in the log or in the snapshot.
     last_good: Option<LogId>,
+    /// The last vote that is stored before the damage.
     vote: Option<Vote>,
     last_lost_index: Option<u64>,
     /// The latest known members of the group, including changes in entries after the damage.
@@ -98,8 +104,8 @@ pub(crate) fn recover(options: &Options, local_id: NodeId) -> Result<Recovered, 
     })
 }
 
-/// Replaces the advice in the error about a damaged log if this is the only member, which cannot rejoin through another
-/// one.
+/// Replaces an error about a damaged log with one that suits the only member of a cluster, if this is the only member.
+/// The usual error advises joining the cluster again, which requires another member.
 pub(crate) fn with_recovery_advice(error: Error, dir: &Path, local_id: NodeId) -> Error {
     let Error::Damaged { .. } = error else { return error };
     match find_damage(dir) {
@@ -147,7 +153,8 @@ fn find_damage(dir: &Path) -> Result<Option<Damage>, Error> {
         return scan.into_damage(dir, *first_number, 0, "the beginning of the log is missing".into()).map(Some);
     }
     match (scan.snapshot_last, scan.content.hard_state.vote) {
-        // An interrupted recovery has just created the log again.
+        // A snapshot without a vote means that a recovery created a new log, and was interrupted before writing the
+        // vote.
         (Some(_), None) => scan.into_damage(dir, *first_number, 0, "the vote is missing".into()).map(Some),
         (Some(_) | None, _) => Ok(None),
     }
@@ -156,6 +163,7 @@ fn find_damage(dir: &Path) -> Result<Option<Damage>, Error> {
 /// The log as read so far.
 struct Scan {
     content: Content,
+    /// The sequence number that the next frame must have; `None` before the first segment.
     next_sequence: Option<u64>,
     /// The last entry in the snapshot.
     snapshot_last: Option<LogId>,
@@ -250,11 +258,11 @@ fn back_up(dir: &Path, damage: &Damage) -> Result<PathBuf, Error> {
 }
 
 /// Truncates the log before the damage, and appends a vote: the previous vote may be in the lost part, and the next
-/// term must be above that of the last entry. The vote is written while the rest is still damaged, so that an
-/// interrupted recovery can be repeated.
+/// term must be above that of the last entry. The vote is written before the damaged data is erased, so that an
+/// interrupted recovery still finds the damage and can be repeated.
 fn truncate(dir: &Path, damage: &Damage, vote: Vote, segment_bytes: u64) -> Result<(), Error> {
     let numbers = segment_numbers(dir)?;
-    // Newest first: an interruption at any point loses no good part.
+    // Remove the later segments, newest first, so that an interruption leaves no gap between the remaining segments.
     for number in numbers.iter().rev().filter(|number| **number > damage.segment) {
         let path = segment_path(dir, *number);
         fs::remove_file(&path).map_err(Error::io("remove", &path))?;
@@ -279,7 +287,9 @@ fn truncate(dir: &Path, damage: &Damage, vote: Vote, segment_bytes: u64) -> Resu
 /// Appends a vote to the intact part of a segment. Returns the open file and the offset after the vote.
 pub(super) fn append_vote(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
-    let (intact_part, _) = segment::read(&bytes, true).map_err(|error| Error::damaged(path, error.to_string()))?;
+    let is_last_segment = true;
+    let (intact_part, _) =
+        segment::read(&bytes, is_last_segment).map_err(|error| Error::damaged(path, error.to_string()))?;
     let mut payload = Vec::new();
     let mut frame = Vec::new();
     segment::put_record(&mut payload, Kind::Vote, &vote).map_err(Error::io("write", path))?;

@@ -1,5 +1,6 @@
-//! Restarts the Raft group with one voter, by writing a snapshot whose index is far beyond the log: see
-//! [`crate::history`].
+//! Restarts the Raft group with one voter, to recover a cluster that has lost its majority. It writes a snapshot whose
+//! term and index are far beyond any that the old group can have reached, so that the snapshot replaces the logs of all
+//! members. See [`crate::history`].
 //!
 //! The consensus engine drops the entries before that snapshot when it starts. The other members are added as learners
 //! once this member leads.

@@ -1,8 +1,17 @@
-//! The snapshot: one file, verified by checksums, replaced atomically.
+//! The Raft snapshot: one file, verified by checksums, replaced atomically.
 //!
 //! ```text
-//!   head (64 bytes: magic, version, lengths, CRCs)  metadata  state         (both named MessagePack)
+//!   head (64 bytes)  metadata  state
+//!
+//!   bytes of the head   0..8   magic
+//!                       8..12  format version
+//!                      12..20  length of the metadata
+//!                      20..28  length of the file
+//!                      28..32  CRC of metadata and state
+//!                      32..36  CRC of the bytes 0..32
 //! ```
+//! The numbers are little-endian. The metadata and the state are encoded in MessagePack, with field names.
+//!
 //! The snapshot is written to a temporary file and renamed, so a crash leaves either the old or the new one. A reader
 //! keeps the file open, because the snapshot may be replaced while it is being sent.
 
@@ -64,7 +73,7 @@ pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes the snapshot, for a member that starts over.
+/// Removes the snapshot, if there is one, so that the member can begin with a new state.
 pub(crate) fn remove(dir: &Path) -> Result<(), Error> {
     let path = snapshot_path(dir);
     match fs::remove_file(&path) {
@@ -135,7 +144,8 @@ impl Receiver {
     }
 }
 
-/// Makes `file` the snapshot of `dir` if it is intact and matches `announced_meta`. Returns its state.
+/// Makes `file` the snapshot of `dir` if it is intact and matches `announced_meta`, the metadata that its sender has
+/// stated. Returns the cluster state in the file.
 pub(crate) fn install(dir: &Path, file: &SnapshotFile, announced_meta: &SnapshotMeta) -> io::Result<ClusterState> {
     let invalid_data = |description: String| io::Error::new(io::ErrorKind::InvalidData, description);
     let (meta, state) = decode(&file.read_all()?).map_err(invalid_data)?;

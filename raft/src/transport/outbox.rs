@@ -1,5 +1,6 @@
 //! Decides when the consensus engine's requests are sent to a member. Waiting requests are merged into one message,
-//! because a message costs both sides far more than an entry does. This module does no I/O; the caller passes the time.
+//! because each message costs both sides far more than a further log entry in it does.
+//! This module does no I/O; the caller passes the current time.
 //!
 //! | recipient | content | when it is sent |
 //! |---|---|---|
@@ -16,17 +17,19 @@ use tokio::time::Instant;
 use super::MAX_ENTRIES;
 use crate::types::{AppendRequest, MAX_BATCH_BYTES, entry_bytes};
 
-/// Maximum number of unanswered messages: one that the follower is syncing, and the next. More would only wait for the
-/// same sync.
+/// Maximum number of unanswered messages: the message that the follower is syncing to disk, and the next one. Further
+/// messages would only wait at the follower for the same sync to end.
 const MAX_UNANSWERED: usize = 2;
 /// How long a new commit index waits to be sent together with entries. A client that writes in a loop sends its next
-/// command sooner. Timers round the delay up to at most 2 ms.
+/// command within this time, so the commit index needs no message of its own.
+/// Timers round the delay up to at most 2 ms.
 const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(1);
 const LEARNER_INTERVAL: Duration = Duration::from_millis(50);
-/// Messages that a learner gets without delay: enough for the commits of a launch in an otherwise idle cluster.
+/// Messages that a learner gets without delay: enough for the commits that create and start one instance in an
+/// otherwise idle cluster.
 const LEARNER_BURST: u32 = 8;
 
-/// How soon a member needs what is committed.
+/// How soon a member needs the committed entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// The member has forwarded a command or a read, whose caller waits until the member has applied the result.
@@ -39,7 +42,8 @@ pub(super) enum Urgency {
 pub(super) struct Outbox {
     /// The message that waits, and since when.
     pending: Option<(AppendRequest, Instant)>,
-    /// State of the rate limit for learners. Each message that is sent advances this time by `LEARNER_INTERVAL`.
+    /// State of the rate limit for learners. Each message that is sent advances this time by `LEARNER_INTERVAL`. The
+    /// next message may be sent once this time is at most `LEARNER_BURST - 1` intervals in the future.
     budget_used_until: Instant,
 }
 
@@ -48,7 +52,8 @@ impl Outbox {
         Outbox { pending: None, budget_used_until: now }
     }
 
-    /// Merges a request into the waiting message. Requests must be consecutive, as in one stream of the engine.
+    /// Merges a request into the waiting message. Its entries must directly follow those of the previous request, as
+    /// they do within one replication stream of the consensus engine.
     pub(super) fn add(&mut self, request: AppendRequest, now: Instant) {
         match &mut self.pending {
             Some((message, _)) => {

@@ -1,4 +1,5 @@
-//! Decides which instances an evacuation or restore affects, and whether their turn can begin.
+//! Decides which instances the evacuation or restore of a member affects, and whether work on each of them can begin. A
+//! restore brings the evacuated instances back to the member.
 
 use basalt_model::evacuation::{Order, Task};
 use basalt_model::instance::{Instance, Placement};
@@ -9,9 +10,11 @@ use basalt_model::{ClusterState, Timestamp};
 /// identified by its time, `order.ordered_at`; an instance's `evacuation.ordered_at` is that of the last order that
 /// applied to it.
 pub(super) enum Next {
+    /// The order does not affect the instance, or has been carried out for it.
     Nothing,
     /// The instance is busy with this order or another operation.
     Wait,
+    /// The order can be carried out for the instance now.
     Begin,
 }
 

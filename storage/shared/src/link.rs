@@ -9,7 +9,7 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation};
 use basalt_storage::{Error, StorageHost};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Deadline for a call that processes all data of an image.
+/// Time limit for a long call, which processes all data of a disk image. A call is one run of a host command.
 pub(crate) const LONG_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of concurrent calls, for short and for long calls separately.
 const MAX_CONCURRENT_CALLS: usize = 8;
@@ -69,6 +69,7 @@ impl StorageLink {
         self.is_unreachable.store(false, Ordering::Relaxed);
     }
 
+    /// Marks the storage as unreachable, because the command for `step` has failed. Returns the error for the caller.
     pub(crate) fn mark_unreachable(&self, step: &str, error: &ExecError) -> Error {
         tracing::warn!(place = self.error_context, step, %error, "{}", self.outage.fault);
         self.is_unreachable.store(true, Ordering::Relaxed);

@@ -1,9 +1,9 @@
 //! Chooses the dataset in which a new ZFS volume is created, and replaces an existing volume with a new one.
 //!
 //! A branch is a dataset that belongs to a volume but is not its current dataset. A replacement volume is created as
-//! the next branch (`branches/<id>.next`) of the existing volume. Its snapshots are in branches with the new epoch,
-//! which are ignored as long as the volume has the old epoch. Moving the old volume away is the commit point: from then
-//! on, the next branch becomes the volume, even after a crash.
+//! the next branch (`branches/<id>.next`) of the existing volume. The replacement's snapshots are stored in further
+//! branches that are marked with the new epoch, and are ignored as long as the volume has the old epoch. Renaming the
+//! old dataset is the commit point: from then on, the next branch becomes the volume, even after a crash.
 
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,8 @@ impl ZfsStore {
         Ok(Destination::Free(volume))
     }
 
-    /// Marks a new volume as complete, once its space is reserved.
+    /// Reserves the space of a new volume, and marks the volume as complete with the ZFS property `READY`. If the
+    /// volume may replace another one, `activate` reserves the space instead.
     pub(super) async fn mark_complete(&self, volume: &NewVolume, new_dataset: &Dataset) -> Result<(), Error> {
         if !volume.may_replace {
             self.reserve_space(volume, new_dataset).await?;
@@ -83,13 +84,14 @@ impl ZfsStore {
         self.unmount_when_idle(next_branch).await?;
         self.unmount_when_idle(&volume).await?;
         self.release_reservations(&volume.name).await?;
+        // Mark the volume as being changed. If `finish` is not reached, a later call completes or reverts the change.
         let change = self.begin_exchange(id).await;
         self.zfs.rename("move replaced volume to deleted", &volume.name, &old_dataset.name).await?;
         // A file read may have mounted the old dataset again, and the new volume needs its mount point.
         self.unmount_when_idle(&old_dataset).await?;
         self.install_next_branch(id).await?;
         change.finish();
-        // After a failure, the space is freed when the pool is next opened.
+        // Destroy the old dataset. If that fails, its space is freed when the pool is next opened.
         if let Err(error) = self.collect_garbage().await {
             tracing::warn!(volume = %id, %error, "cannot remove the replaced volume");
         }

@@ -1,4 +1,5 @@
-//! Reads this member's files backwards, one block at a time.
+//! Reads this member's audit log backwards, one block at a time. The log consists of segment files, which have one JSON
+//! record per line.
 
 use std::fs::File;
 use std::io;
@@ -19,7 +20,8 @@ const BLOCK_BYTES: u64 = 256 << 10;
 /// Returns the selected records with sequence numbers below `before_sequence`. Stops at the query's limit, or after the
 /// first block that is completed later than `deadline`; the page's `resume_position` is then the position from which to
 /// continue.
-/// This call blocks on disk I/O. A record's sequence number is the first one of its segment file plus its byte offset.
+/// This call blocks on disk I/O. A record's sequence number is the first sequence number of its segment file plus the
+/// record's byte offset in that file.
 pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadline: Instant) -> io::Result<MemberPage> {
     let needles = query.required_substrings();
     let finders: Vec<Finder<'_>> = needles.iter().map(Finder::new).collect();
@@ -97,16 +99,17 @@ mod tests {
     use crate::read::ReaderScope;
     use crate::segments::tests::{write, writer};
 
-    /// Follows the positions to the beginning of the log. Returns the objects, and the number of scans.
-    fn all(directory: &Path, limit: &str, budget: Duration) -> (Vec<u64>, usize) {
+    /// Scans the whole log, each time from the position at which the previous scan stopped. Returns the `object` fields
+    /// of the records, which these tests fill with numbers, and the number of scans.
+    fn scan_all(directory: &Path, limit: &str, time_per_scan: Duration) -> (Vec<u64>, usize) {
         let query = Query::parse(ReaderScope::Everything, |name| (name == "limit").then_some(limit)).unwrap();
         let mut objects = Vec::new();
         let mut scans = 0;
         let mut before = Some(u64::MAX);
         while let Some(position) = before {
-            let part = scan(directory, &query, position, Instant::now() + budget).unwrap();
-            objects.extend(part.records.iter().map(|(_, record)| record.object.parse::<u64>().unwrap()));
-            (before, scans) = (part.resume_position.map(|rest| rest.before_sequence), scans + 1);
+            let page = scan(directory, &query, position, Instant::now() + time_per_scan).unwrap();
+            objects.extend(page.records.iter().map(|(_, record)| record.object.parse::<u64>().unwrap()));
+            (before, scans) = (page.resume_position.map(|next| next.before_sequence), scans + 1);
         }
         (objects, scans)
     }
@@ -116,15 +119,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for numbers in [0..700, 700..1000] {
             let mut writer = writer(directory.path());
-            writer.set_size_limit(256 << 20, true).unwrap();
+            let is_limit_up_to_date = true;
+            writer.set_size_limit(256 << 20, is_limit_up_to_date).unwrap();
             write(&mut writer, numbers);
             let last = segments::list(directory.path()).unwrap().pop().unwrap();
             let torn = [br#"{"id":"1-5","object":"5"#.as_slice(), &vec![0; 300_000]].concat();
             File::options().append(true).open(last.path).unwrap().write_all(&torn).unwrap();
         }
         let expected: Vec<u64> = (0..1000).rev().collect();
-        assert_eq!(all(directory.path(), "300", Duration::from_secs(3600)), (expected.clone(), 4));
-        let (found, scans) = all(directory.path(), "1000", Duration::ZERO);
+        assert_eq!(scan_all(directory.path(), "300", Duration::from_secs(3600)), (expected.clone(), 4));
+        let (found, scans) = scan_all(directory.path(), "1000", Duration::ZERO);
         assert_eq!(found, expected);
         assert!(scans > 3, "each scan reads one block of records");
     }

@@ -6,6 +6,9 @@
 //!                             '──reader──> pack ───┴──> backup files, made while they are sent ──> any member
 //! ```
 //!
+//! The labels `source`, `plan`, `reader` and `pack` are submodules. A backup file begins with an index (`Index`), which
+//! describes its instance or volume.
+//!
 //! The disks are uploaded as backup files, so the server needs no special support, and no copy is made on this host.
 //!
 //! The input files are untrusted: they may only reference files in their own directory or archive, and the module
@@ -96,7 +99,7 @@ struct CreatedObjects {
     instance: Option<String>,
     /// Whether the instance is protected from deletion.
     is_protected: bool,
-    /// Each volume with a client that targets its member.
+    /// For each volume, a client that directs its requests to the volume's member, and the volume's API path.
     volumes: Vec<(Client, Path)>,
 }
 
@@ -280,7 +283,7 @@ async fn create_instance_and_volumes(
     let instance = client.instance(&plan.name).await?.value;
     let root = instance.expanded_devices.values().find(|device| device.get("path").is_some_and(|path| path == "/"));
     let pool = root.and_then(|root| root.get("pool")).context("the new instance has no root disk")?;
-    // A single member reports the location `none`, which is not a valid target.
+    // A server that is the only member reports the location `none`, which is not a valid value for `target=`.
     let member_client = client.with_target(Some(instance.location.as_str()).filter(|member| *member != "none"));
     let mut volume_devices = Devices::new();
     for (volume, disk) in plan.volumes.iter().zip(disks) {
@@ -315,7 +318,8 @@ fn check_interrupt(interrupt_mode: &Cell<InterruptMode>) -> Result<()> {
     Ok(())
 }
 
-/// Sends a disk with its index to a collection, as a backup file.
+/// Uploads a disk with its index as a backup file. `collection` is the API path of the instances, or of a pool's
+/// volumes. `pool` is the pool for an instance's root disk.
 async fn upload_disk(
     client: &Client,
     collection: Path,
@@ -338,7 +342,9 @@ async fn upload_disk(
     };
     let upload = async {
         let file = Content::Reader(Box::new(file));
-        let upload_result = client.upload_backup(collection, file, None, pool, Box::new(|_, _| {})).await;
+        // The object keeps the name in its index, and `write_task` reports the progress.
+        let new_name = None;
+        let upload_result = client.upload_backup(collection, file, new_name, pool, Box::new(|_, _| {})).await;
         upload_result.map_err(anyhow::Error::from)
     };
     let upload_result = try_join(write_task, Box::pin(upload)).await;
@@ -384,7 +390,8 @@ impl CreatedObjects {
                         )
                         .await?;
                 }
-                client.wait(&client.delete_instance(&name, false).await?).await
+                let force = false;
+                client.wait(&client.delete_instance(&name, force).await?).await
             };
             if let Err(error) = delete_instance.await {
                 context.queue_warning(&format!("the incomplete instance {name} is still there: {error}"));

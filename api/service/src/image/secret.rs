@@ -1,4 +1,6 @@
-//! Image transfers between servers: secrets for images that are not public, announced uploads, pushes.
+//! Image transfers between servers. A one-time secret lets an untrusted client download an image that is not public, or
+//! upload an image that a trusted client has announced. A push sends an image to another server, with a secret that the
+//! other server has issued.
 
 use basalt_model::access::Need;
 use basalt_model::image::Image;
@@ -39,9 +41,10 @@ impl Call {
     /// presented a secret.
     ///
     /// # Errors
-    /// The image is private, and the caller's project only shares it.
+    /// The image is private, and the caller lacks the right to export data from the project that the image belongs to.
     pub fn check_download(&self, image: &Image) -> Result<(), Error> {
         if image.public
+            // A cached image was fetched from an image server for an instance, rather than imported by a user.
             || image.cached
             || !self.caller.is_trusted()
             // `Need::Guest` is the right to access the data of guests, including exports.
@@ -76,13 +79,15 @@ pub async fn create(call: Call, fingerprint: String) -> Outcome {
 pub(crate) fn announce_upload(call: &Call, post: &Post, source: &PostSource) -> Outcome {
     let fingerprint =
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
-    let options = register::parse_options(call, post, None)?;
+    let update_source = None;
+    let options = register::parse_options(call, post, update_source)?;
     if call.view.images.contains_key(&options.image_key(&fingerprint)) {
         return Err(Error::AlreadyExists("Image with same fingerprint already exists".into()));
     }
     start_token_operation(call, &fingerprint, SecretPurpose::Upload(fingerprint.clone(), Box::new(options)))
 }
 
+/// Issues a secret, and starts an operation of the class `token` that carries the secret and lasts until it is used.
 fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: SecretPurpose) -> Outcome {
     let pending_secret = call.image_secrets.issue(call.local_member_id(), purpose)?;
     let spec = OperationSpec {
@@ -136,8 +141,8 @@ pub async fn push(call: Call, fingerprint: String, body: ExportPost) -> Outcome 
     })
 }
 
-/// Returns what authorises an upload: the caller's trust, or a secret with the options announced for the image, whose
-/// fingerprint is `claimed_fingerprint`.
+/// Checks that the caller may upload an image. The caller must be trusted, or present the secret that was issued when
+/// the image with `claimed_fingerprint` was announced.
 ///
 /// # Errors
 /// The caller is not trusted and has no valid secret.

@@ -53,8 +53,11 @@ fn is_filtered(properties: &Map) -> bool {
     is_interface(properties) && (has_acls || FILTER_KEYS.iter().any(|key| is_true(properties, key)))
 }
 
+/// Returns the `properties` of an interface with traffic filters that are at least as strict as those of
+/// `saved_interface`.
 fn with_filters_of(saved_interface: &Map, mut properties: Map) -> Map {
-    // Another ACL may allow more, so only the same ACLs and default actions are known to be as strict.
+    // Replace all ACL settings with the saved ones. A different ACL may allow more traffic, so only the saved ACLs and
+    // their default actions are known to be as strict as before.
     let is_acl_key = |key: &str| key.starts_with(nic::SECURITY_ACLS.name());
     if saved_interface.keys().any(|key| is_acl_key(key)) {
         properties.retain(|key, _| !is_acl_key(key));
@@ -66,7 +69,8 @@ fn with_filters_of(saved_interface: &Map, mut properties: Map) -> Map {
             properties.insert(key.to_owned(), true.to_string());
         }
     }
-    // Networks of type ovn filter unless this key turns it off.
+    // Logical networks filter MAC addresses unless this key is explicitly false. If the saved interface did not set the
+    // key, remove such a value, so that the default applies again.
     let mac_filtering_key = nic::SECURITY_MAC_FILTERING.name();
     if !saved_interface.contains_key(mac_filtering_key) && !is_true(&properties, mac_filtering_key) {
         properties.remove(mac_filtering_key);
@@ -74,13 +78,14 @@ fn with_filters_of(saved_interface: &Map, mut properties: Map) -> Map {
     properties
 }
 
-/// Sets the security keys for which the profiles of `spec` are less strict than `saved_config`, the expanded configuration at
-/// the time of saving.
+/// Sets in `spec` the security keys for which its profiles are less strict than `saved_config`, the expanded
+/// configuration at the time of the snapshot, backup or copy.
 pub(crate) fn keep_security_keys(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_config: &Map) {
     // Old backup files do not record the expanded configuration.
     if saved_config.is_empty() {
         return;
     }
+    // Each key is listed with the value that is the more secure one.
     let strict_values: [(&Key<bool>, bool); 8] = [
         (&instance::SECURITY_IDMAP_ISOLATED, true),
         (&instance::SECURITY_NESTING, false),
@@ -105,7 +110,7 @@ pub(crate) fn keep_security_keys(view: &StateView, project: &ProjectName, spec: 
     }
     for (key, value) in weakened_settings {
         let single_setting = Map::from([(key.clone(), value.clone())]);
-        // Profiles have keys for both types of instance.
+        // A profile can have keys for both containers and VMs, but an instance accepts only the keys for its own type.
         if keys::check_kind(&single_setting, spec.kind).is_ok()
             && crate::spec::validate_config(view, single_setting).is_ok()
         {

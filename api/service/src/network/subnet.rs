@@ -40,8 +40,8 @@ const ETHERNET_MTU: u32 = 1500;
 /// The lowest MTU with which IPv6 works.
 const MIN_IPV6_MTU: u32 = 1280;
 
-/// Returns a warning if the subnet differs from that of `old_network`, and some fixed addresses are outside the new
-/// subnet.
+/// Returns a warning if an update has changed the subnet of `old_network`, and instances or profiles have fixed
+/// addresses outside the new subnet.
 pub(crate) fn stranded_addresses_warning(call: &Call, old_network: &Network) -> Option<String> {
     let view = call.latest_view();
     let id = old_network.id();
@@ -90,9 +90,9 @@ pub(crate) fn restart_warning(call: &Call, old_network: &Network) -> Option<Stri
     })
 }
 
-/// Resolves every `auto` in the configuration. A new network without explicit addresses gets one of each family, except
-/// a bridge on a host without IPv6, and one that should have no IPv4; a logical network also gets an uplink. An
-/// existing network that is set to `auto` again keeps its addresses.
+/// Resolves every `auto` in the configuration. A new network without explicit addresses gets an IPv4 and an IPv6
+/// subnet. A bridge gets no IPv6 subnet by default if this host lacks IPv6, or if `ipv4.address` is `none`. A logical
+/// network also gets an uplink. An existing network that is set to `auto` again keeps its addresses.
 pub(crate) fn resolve_auto(
     view: &StateView,
     project: &ProjectName,
@@ -100,6 +100,7 @@ pub(crate) fn resolve_auto(
     mut config: Map,
     existing_network: Option<&Network>,
 ) -> Result<Map, Error> {
+    // Drop empty values and the `volatile.*` keys.
     config.retain(|key, value| !value.is_empty() && instance::VOLATILE.wildcard_part(key).is_none());
     if kind == NetworkKind::Physical {
         return Ok(config);
@@ -128,8 +129,8 @@ pub(crate) fn resolve_auto(
         };
         config.insert(IPV4_ADDRESS_KEY.into(), address);
         if uses_nat {
-            // The argument of `nat_key` says whether the key is for IPv4.
-            config.entry(nat_key(true).into()).or_insert_with(|| "true".into());
+            let is_ipv4 = true;
+            config.entry(nat_key(is_ipv4).into()).or_insert_with(|| "true".into());
         }
     }
     let has_ipv4 = config.get(IPV4_ADDRESS_KEY).is_some_and(|address| address != "none");
@@ -147,20 +148,22 @@ pub(crate) fn resolve_auto(
         };
         config.insert(IPV6_ADDRESS_KEY.into(), address);
         if uses_nat {
-            config.entry(nat_key(false).into()).or_insert_with(|| "true".into());
+            let is_ipv4 = false;
+            config.entry(nat_key(is_ipv4).into()).or_insert_with(|| "true".into());
         }
     }
     check_bridge_address(&config)?;
     Ok(config)
 }
 
-/// Returns the MTU inside a tunnel from this member. The other members are assumed to have the same.
+/// Returns the MTU inside a tunnel from this member. The other members are assumed to have the same MTU.
 fn tunnel_mtu(view: &StateView) -> u32 {
     let cluster_addresses = view.members.values().filter_map(|member| member.announced.cluster_address.parse().ok());
     let cluster_addresses: Vec<IpAddr> = cluster_addresses.map(|address: std::net::SocketAddr| address.ip()).collect();
     let link_mtu =
         cluster_addresses.iter().filter(|ip| !ip.is_loopback()).find_map(|ip| super::host::mtu_for_address(*ip));
-    // A host name may stand for an address of either family.
+    // If all members are known only by host names, which may resolve to either family, assume IPv6 with its larger
+    // header.
     let overhead =
         span::tunnel_overhead_bytes(cluster_addresses.first().copied().unwrap_or(Ipv6Addr::UNSPECIFIED.into()));
     link_mtu.unwrap_or(ETHERNET_MTU).saturating_sub(overhead).max(MIN_IPV6_MTU)
@@ -171,7 +174,7 @@ fn has_ipv6() -> bool {
     fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").is_ok_and(|disabled| disabled.trim() == "0")
 }
 
-/// Returns the uplink of a logical network that names none: the only physical network open to the project.
+/// Returns the uplink of a logical network that names none: the only physical network that the project may use.
 fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error> {
     let is_usable = |n: &&Network| n.kind == NetworkKind::Physical && view.may_use_uplink(project, &n.name);
     let mut uplinks = view.networks.values().filter(is_usable);
@@ -201,8 +204,8 @@ fn check_bridge_address(config: &Map) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the subnets in use: those of the cluster's networks and this host's interfaces and routes, those that are routed to
-/// networks, and the members' addresses.
+/// Returns the subnets in use: the subnets of the cluster's networks, the subnets that are routed to those networks,
+/// the members' addresses, and the subnets of this host's interfaces and routes.
 fn used_subnets(view: &StateView) -> Vec<IpNet> {
     let networks = view
         .networks
@@ -233,7 +236,7 @@ fn free_ipv4_subnet(subnets_in_use: &[IpNet]) -> Option<IpNet> {
     })
 }
 
-/// Returns the first address of a free subnet that holds the instances of a whole cluster.
+/// Returns the first address of a free subnet that is large enough for the instances of a whole cluster.
 fn free_cluster_subnet(subnets_in_use: &[IpNet]) -> Option<IpNet> {
     CLUSTER_SUBNET_BLOCKS.into_iter().find_map(|(block, block_prefix_len, subnet_prefix_len)| {
         let subnets = Ipv4Net::new(block, block_prefix_len).ok()?.subnets(subnet_prefix_len).ok()?;
@@ -263,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_becomes_concrete_and_masqueraded() {
+    fn auto_becomes_a_subnet_with_nat() {
         let config =
             resolve_auto(&StateView::default(), &ProjectName::default_project(), NetworkKind::Bridge, Map::new(), None)
                 .unwrap();
@@ -278,14 +281,15 @@ mod tests {
     #[test]
     fn none_stays_none_and_own_addresses_are_kept() {
         let view = StateView::default();
-        let all = ProjectName::default_project();
-        let config = resolve_auto(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", "none")]), None).unwrap();
+        let project = ProjectName::default_project();
+        let config =
+            resolve_auto(&view, &project, NetworkKind::Bridge, map(&[("ipv4.address", "none")]), None).unwrap();
         assert_eq!(config, map(&[("ipv4.address", "none")]));
         let given = map(&[("ipv4.address", "10.3.4.1/24"), ("ipv6.address", "none")]);
-        assert_eq!(resolve_auto(&view, &all, NetworkKind::Bridge, given.clone(), None).unwrap(), given);
+        assert_eq!(resolve_auto(&view, &project, NetworkKind::Bridge, given.clone(), None).unwrap(), given);
         for bad in ["10.3.4.0/24", "10.3.4.255/24", "10.3.4.1/32"] {
             assert!(
-                resolve_auto(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", bad)]), None).is_err(),
+                resolve_auto(&view, &project, NetworkKind::Bridge, map(&[("ipv4.address", bad)]), None).is_err(),
                 "{bad}"
             );
         }
@@ -294,15 +298,18 @@ mod tests {
     #[test]
     fn logical_networks_get_both_families_and_an_uplink() {
         let view = StateView::default();
-        let all = ProjectName::default_project();
+        let project = ProjectName::default_project();
         assert!(
-            resolve_auto(&view, &all, NetworkKind::Ovn, Map::new(), None).unwrap_err().to_string().contains("network")
+            resolve_auto(&view, &project, NetworkKind::Ovn, Map::new(), None)
+                .unwrap_err()
+                .to_string()
+                .contains("network")
         );
-        let config = resolve_auto(&view, &all, NetworkKind::Ovn, map(&[("network", "none")]), None).unwrap();
+        let config = resolve_auto(&view, &project, NetworkKind::Ovn, map(&[("network", "none")]), None).unwrap();
         assert!(config["ipv4.address"].ends_with("/24") && config["ipv6.address"].ends_with("/64"));
         assert!(!config.contains_key("ipv4.nat") && !config.contains_key("ipv6.nat"));
         let config =
-            resolve_auto(&view, &all, NetworkKind::Ovn, map(&[("network", "up"), ("ipv6.address", "none")]), None)
+            resolve_auto(&view, &project, NetworkKind::Ovn, map(&[("network", "up"), ("ipv6.address", "none")]), None)
                 .unwrap();
         assert_eq!((config["ipv4.nat"].as_str(), config.get("ipv6.nat")), ("true", None));
     }
@@ -310,8 +317,9 @@ mod tests {
     #[test]
     fn a_bridge_for_the_cluster_has_space_for_instances_and_headers() {
         let view = StateView::default();
-        let all = ProjectName::default_project();
-        let config = resolve_auto(&view, &all, NetworkKind::Bridge, map(&[("bridge.scope", "cluster")]), None).unwrap();
+        let project = ProjectName::default_project();
+        let config =
+            resolve_auto(&view, &project, NetworkKind::Bridge, map(&[("bridge.scope", "cluster")]), None).unwrap();
         assert!(config["ipv4.address"].ends_with(".1/18"), "{config:?}");
         assert_eq!(config["bridge.mtu"], "1430");
         let elsewhere = free_cluster_subnet(&["10.0.0.0/8".parse().unwrap()]).unwrap();

@@ -1,7 +1,10 @@
 //! Changes a pool. Its backing storage never changes, except that its loop file on a member can grow.
 //!
 //! The member enlarges the file before the new size is stored in the cluster state. The client therefore gets the error
-//! if enlarging fails, and only has to repeat the request after a crash between the two steps.
+//! if enlarging fails. After a crash between the two steps, the client only has to repeat the request.
+//!
+//! Member-specific keys, such as `size`, can have a different value on each member. A request selects the member with
+//! the query parameter `target=`.
 
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::pool;
@@ -17,13 +20,17 @@ use crate::outcome::{self, Outcome};
 use crate::spec;
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
-    update(&call, &name, body, true).await
+    let replaces_all = true;
+    update(&call, &name, body, replaces_all).await
 }
 
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
-    update(&call, &name, body, false).await
+    let replaces_all = false;
+    update(&call, &name, body, replaces_all).await
 }
 
+/// Updates a pool. With `replaces_all` (`PUT`), settings that the body omits are unset; otherwise (`PATCH`), they are
+/// kept. The body type in `basalt_types::network` is shared by networks, pools and other objects.
 async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outcome {
     call.forward_to_target()?;
 
@@ -56,6 +63,8 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
         // The new size is stored in the member's own configuration below.
         requested_config.remove(pool::SIZE.name());
     }
+    // Build the cluster-wide configuration. It keeps the member-specific keys that it already has, and omits requested
+    // values that only repeat the member's own configuration.
     let member_config = member.and_then(|id| pool.member_config.get(&id));
     let member_specific_keys = pool.config.iter().filter(|(key, _)| is_member_specific(key));
     let mut config: Map = member_specific_keys.map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -98,7 +107,7 @@ async fn grow_loop_file(
     for key in pool::TABLE.iter().filter(|entry| entry.is_member_specific).map(|entry| entry.name) {
         let old_value = current_config.get(key);
         let new_value = requested_config.get(key);
-        // A request without a target omits the member-specific keys.
+        // A request that is not about one member omits the member-specific keys.
         if old_value == new_value || member.is_none() && new_value.is_none() {
             continue;
         }

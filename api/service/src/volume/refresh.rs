@@ -10,8 +10,8 @@ use super::edit;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Proposes a refresh of `copy`, and returns the number of its job. If the source, which has the keys `source_config`, is
-/// larger, the copy gets that size first, and keeps it if the refresh fails.
+/// Proposes a refresh of `copy`, and returns the number of its job. `source_config` is the configuration of the source
+/// volume. If the source is larger, the copy gets the source's size first, and keeps that size if the refresh fails.
 pub(crate) async fn begin(
     call: &Call,
     copy: &CustomVolume,
@@ -22,11 +22,12 @@ pub(crate) async fn begin(
         let mut trial_state = ClusterState::clone(&call.view);
         match trial_state.apply(&resize_command) {
             Ok(()) => {
-                // A refresh that is refused must not change the size.
+                // Try the refresh on the trial state first, because a refresh that is refused must not change the size.
                 trial_state.apply(&Command::Volume(refresh_command.clone()))?;
                 call.propose(resize_command).await?;
             }
-            // The files may still fit, for example if a project quota keeps the copy smaller than its source.
+            // The copy cannot grow, for example because of a project quota. Refresh a file system volume anyway,
+            // because the source's files may fit into the smaller size.
             Err(_) if copy.content == Content::Files => {}
             Err(refusal) => return Err(refusal.into()),
         }
@@ -37,7 +38,8 @@ pub(crate) async fn begin(
 /// Returns the command that gives a copy the size of its source, if that is larger.
 fn grow_command(copy: &CustomVolume, source_config: &Config) -> Option<Command> {
     let mut resized_copy = copy.clone();
-    // Another server can send any text.
+    // The source may be on another server, which can send any text as the size. Use the text only if `SIZE.of` parses
+    // it.
     match SIZE.of(source_config).and(SIZE.text(source_config)) {
         Some(size) => resized_copy.config.insert(SIZE.to_string(), size.to_owned()),
         None => resized_copy.config.remove(SIZE.name()),

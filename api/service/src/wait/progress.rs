@@ -4,7 +4,7 @@ use basalt_model::evacuation::Stage;
 use basalt_model::instance::{Instance, Intent, LiveStage, Move};
 use basalt_model::{StateView, Timestamp};
 
-/// Returns the progress of a move.
+/// Returns the progress of an instance's move to another member. Only a live migration or a failover has a `LiveStage`.
 pub(super) fn migration_text(view: &StateView, current_move: &Move) -> String {
     let Some(member) = current_move.to.and_then(|node| view.members.get(&node)) else {
         return "Looking for a member".into();
@@ -15,15 +15,18 @@ pub(super) fn migration_text(view: &StateView, current_move: &Move) -> String {
         Some(LiveStage::Stopping) => "Stopping the instance".into(),
         Some(LiveStage::Stopped | LiveStage::Paused) => format!("Copying the last changes to {}", member.name),
         Some(LiveStage::Sent) => "Resuming the instance".into(),
+        // This is a failover: the guest was lost with its former owner.
         Some(LiveStage::Lost) => "Starting its standby copy".into(),
     }
 }
 
-/// Returns the progress of the evacuation or restore ordered at `ordered_at`. That time identifies the order, and is
-/// stored in the field `ordered_at` of each instance's evacuation.
+/// Returns the progress of an order, that is, a request to evacuate a member or to restore its instances to it. The
+/// time `ordered_at` identifies the order, and is stored in the field `ordered_at` of each affected instance's
+/// evacuation.
 pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option<String> {
-    let active_evacuation_of = |i: &Instance| {
-        i.pending.evacuation.as_ref().filter(|t| t.ordered_at == ordered_at && t.is_in_progress()).cloned()
+    let active_evacuation_of = |instance: &Instance| {
+        let evacuation = instance.pending.evacuation.as_ref();
+        evacuation.filter(|evacuation| evacuation.ordered_at == ordered_at && evacuation.is_in_progress()).cloned()
     };
     let (instance, evacuation) = view.instances.values().find_map(|i| Some((i, active_evacuation_of(i)?)))?;
     let name = format!("{:?} in project {:?}", instance.name.as_str(), instance.project.as_str());

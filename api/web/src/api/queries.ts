@@ -8,8 +8,10 @@ export const queryClient = new QueryClient({
     queries: {
       staleTime: 2000,
       refetchInterval: 30_000,
-      // A tunnel to a loopback address works even when the browser reports that it is offline.
+      // Send requests even when the browser reports that it is offline: the server may still be reachable at a loopback
+      // address, for example through an SSH tunnel.
       networkMode: "always",
+      // Status 0 means that the server did not answer.
       retry: (failures, error) => failures < 2 && hasStatus(error, 0, 503),
     },
   },
@@ -18,15 +20,15 @@ export const queryClient = new QueryClient({
 export interface QueryOptions {
   enabled?: boolean;
   /**
-   * Milliseconds between reads; default 30 s. With `false`, the request is not repeated on a timer, on focus or on
-   * events.
+   * Milliseconds between reads; default 30 s. With `false`, the request is not repeated on a timer, when the window
+   * gains focus, or by `refreshQueries`.
    */
   every?: number | false;
 }
 
 /**
- * Sends a read request and keeps its result current. A POST is allowed if it changes nothing, such as a request for a
- * plan.
+ * Sends a read request and keeps its result current. A POST is allowed if it changes nothing, such as a request
+ * that only previews a change.
  */
 export function useRequest<T>(request: ApiRequest<T>, { enabled = true, every = 30_000 }: QueryOptions = {}) {
   const { data, error, refetch } = useQuery<Answer<T>>({

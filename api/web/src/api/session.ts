@@ -58,7 +58,8 @@ export function recheckSession(): Promise<void> {
 /** Starts to keep the session current. */
 export function followSession() {
   let lastRefusalAt = 0;
-  // `doubts` counts refused requests. The check itself may be refused, which must not trigger another check at once.
+  // `doubts` counts refused requests. A refusal may mean that the login has ended, so it triggers a check. The check
+  // itself may be refused, which must not trigger another check at once.
   doubts.subscribe(() => {
     if (Date.now() - lastRefusalAt > 500) recheckSession();
     lastRefusalAt = Date.now();

@@ -8,6 +8,11 @@
 //!                  Chroot (links stay inside) --> permission check for the guest's root --> act as the guest's root
 //! ```
 //!
+//! The right column says how the uids and gids on the host are converted to the guest's values. The files of a volume
+//! are "shifted" if their IDs on disk are the host IDs of an id map; the volume has a record of that map. In this
+//! module, an owner is the uid and gid of a file, and a `Tree` names the instance, volume or snapshot whose files are
+//! accessed.
+//!
 //! **Invariants.** No call does anything that the guest's own root could not do. Files whose owners are not in the
 //! guest's id map are accessible only as far as their mode allows others. `/proc`, `/sys` and similar file systems are
 //! listed but never opened or changed, because this program would access them with the host's rights. New files belong
@@ -72,7 +77,7 @@ impl NodeFiles {
         }
     }
 
-    /// Returns the pool of the volume.
+    /// Returns the pool of the volume that holds `tree`.
     fn pool_of(&self, tree: Tree) -> Option<PoolName> {
         self.cluster.view().pool_of(match tree {
             Tree::Instance(id) => id.into(),
@@ -96,7 +101,7 @@ impl NodeFiles {
                 (Some(process), Some((_, current_pid))) if current_pid == pid => {
                     return run_blocking("enter a guest", move || Root::of_process(&process)).await;
                 }
-                // Guests of the fake engine are not processes of this host; they only have a volume.
+                // Guests of the fake engine, which tests use, are not processes of this host; they only have a volume.
                 (None, Some((status_after, current_pid))) if current_pid == pid && status_after == status_before => {}
                 (Some(_) | None, Some(_) | None) => {
                     return Err(PortError::Conflict("the instance is changing: try again".into()).into());
@@ -166,7 +171,9 @@ impl NodeFiles {
             }
         };
         let owners = OwnerMappings { uids: build_mapping(), gids: build_mapping() };
-        run_blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, None))).await
+        let snapshot_view = None;
+        run_blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, snapshot_view)))
+            .await
     }
 
     async fn open_snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Root, FileError> {
@@ -358,15 +365,16 @@ impl OpenDir for GuestDirectory {
 
 #[async_trait]
 impl Files for NodeFiles {
-    async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
+    async fn stat(&self, tree: Tree, path: &Path, follow_symlink: bool) -> Result<FileAttributes, FileError> {
         let path = path.to_owned();
-        let (node, owners) = self.run_as_guest_root(tree, move |root| root.open_entry(&path, follow)).await?;
+        let (node, owners) = self.run_as_guest_root(tree, move |root| root.open_entry(&path, follow_symlink)).await?;
         Ok(to_guest_attributes(node.attributes(), &owners))
     }
 
     async fn set_attributes(&self, tree: Tree, path: &Path, changes: SetAttributes) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.open_entry(&path, true)?, changes))
+        let follow_symlink = true;
+        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.open_entry(&path, follow_symlink)?, changes))
             .await
             .map(|_| ())
     }
@@ -451,7 +459,8 @@ impl Files for NodeFiles {
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let path = path.to_owned();
-        Ok(self.run_as_guest_root(tree, move |root| root.open_entry(&path, false)?.link_target()).await?.0)
+        let follow_symlink = false;
+        Ok(self.run_as_guest_root(tree, move |root| root.open_entry(&path, follow_symlink)?.link_target()).await?.0)
     }
 }
 

@@ -1,8 +1,9 @@
 //! An instance's copy of its image's metadata: `metadata.yaml` and `templates/`, in the volume's directory beside the
 //! root file system.
 //!
-//! Guests cannot access this directory. Files are replaced atomically: after a crash, either the old or the new one
-//! exists.
+//! The API calls the metadata and the templates "image parts". A side file is any small file that the agent keeps in
+//! that directory. Guests cannot access the directory. Files are replaced atomically: after a crash, either the old or
+//! the new one exists.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +22,7 @@ use basalt_types::image_metadata::{ImageMetadata, MetadataYaml};
 
 const METADATA_FILE: &str = "metadata.yaml";
 const TEMPLATES_DIRECTORY: &str = "templates";
-/// Directory of rendered templates for the agent in a virtual machine.
+/// Directory of rendered templates for the guest agent of a virtual machine.
 pub(crate) const RENDERED_DIRECTORY: &str = "rendered";
 /// Maximum size of metadata in bytes; larger files are not read.
 const MAX_METADATA_BYTES: u64 = 1 << 20;
@@ -31,7 +32,8 @@ const MAX_METADATA_BYTES: u64 = 1 << 20;
 pub struct NodeMetadata {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    /// Directory of the volume, if the caller has already opened it. This value then serves only that volume.
+    /// Directory of the volume, if the caller has already opened the volume. If this field is set, the `NodeMetadata`
+    /// must only be used for the instance with that volume.
     pub opened_directory: Option<PathBuf>,
 }
 
@@ -54,7 +56,7 @@ impl NodeMetadata {
         Ok((attachment.volume_directory().to_owned(), pool))
     }
 
-    /// Runs `work` in the volume's directory.
+    /// Runs `work` on a blocking thread. Its `Tree` gives access to the files below the volume's directory.
     async fn run_in_volume_directory<T: Send + 'static>(
         &self,
         id: InstanceId,

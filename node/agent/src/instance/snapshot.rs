@@ -16,16 +16,17 @@ use crate::volume::execute::{check_reserve, store_of, take_snapshot};
 use crate::{Agent, Context};
 
 /// Takes a snapshot of any volume. The guests that write to it are paused if it is the root disk of a virtual machine,
-/// if other volumes are included, or if the pool copies the volume. Otherwise a disk would contain a corrupt file
-/// system, and files would be from different moments.
+/// if other volumes are included, or if the pool takes the snapshot by copying the volume. Without the pause, a disk
+/// would contain a corrupt file system, and files would be from different moments.
 pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
     let ctx = &agent.ctx;
     let state = volume.state;
+    // The code that pauses guests is in `basalt_migration`, and reaches the agent through this interface.
     let migration = agent.for_migration();
     let vm = volume.instance().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     // Refuses the snapshot if the pool has too little space for it.
     check_reserve(ctx, volume, id).await?;
-    // The snapshots of storage volumes that are taken together with this one.
+    // The snapshots of storage volumes that are taken together with this snapshot, as pairs of volume and snapshot ID.
     let mut group: Vec<_> = state.snapshot_group_volumes(volume.id, id).iter().map(GroupVolume::key).collect();
     for (attached_volume, snapshot) in &group {
         if let Some(attached_volume) = state.volume(*attached_volume) {
@@ -41,11 +42,12 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
             None => snapshot_task.await,
         };
     }
-    // Lock first: a copy may hold the volume for a long time, and a VM must not stay paused that long.
+    // Lock the volume before pausing the VM: a copy operation may hold the lock for a long time, and the VM must not
+    // stay paused that long.
     let _guard = ctx.pools.volume_lock(volume.id).lock_for_snapshot().await;
     let snapshot_task = take_snapshot(ctx, volume, id);
     let Some(vm) = vm else { return snapshot_task.await };
-    // There is a name if the snapshot includes the VM's memory.
+    // Saved memory is named by a UUID. `name_for_snapshot` returns that name if the snapshot must save the VM's memory.
     match memory::name_for_snapshot(state, vm, id) {
         Some(name) => memory::run_with_memory_saved(agent, state, vm, name, snapshot_task).await,
         None => take_while_quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], snapshot_task)).await,
@@ -61,7 +63,8 @@ fn snapshots_by_copying(volume: Volume<'_>) -> bool {
     })
 }
 
-/// Takes a snapshot while the file systems of the guest are frozen, if it can do that, and records whether they were.
+/// Takes a snapshot while the guest's file systems are frozen, if the guest supports freezing them. If they stayed
+/// frozen throughout, marks the snapshot as quiesced in the cluster state.
 async fn take_while_quiesced(
     ctx: &Context,
     view: &ClusterState,
@@ -76,7 +79,7 @@ async fn take_while_quiesced(
     let snapshot_result = snapshot_task.await;
     let Some(frozen_file_systems) = frozen_file_systems else { return snapshot_result };
     let stayed_frozen = frozen_file_systems.thaw().await;
-    // The temporary snapshot of a backup has no record.
+    // The temporary snapshot of a backup has no record in the cluster state.
     let is_recorded = view.snapshots.contains_key(&(instance.id, snapshot));
     if let Some((_, epoch)) = instance.placement.owner()
         && stayed_frozen
@@ -91,7 +94,8 @@ async fn take_while_quiesced(
     snapshot_result
 }
 
-/// Takes the snapshot that `snapshots.schedule` wants at each start. The caller must hold the volume's lock.
+/// Takes a snapshot before the instance starts, if `snapshots.schedule` requests one at each start. The caller must
+/// hold the volume's lock.
 ///
 /// # Errors
 /// If the snapshot was recorded but could not be taken, the next pass takes it while the guest runs.
@@ -109,7 +113,7 @@ pub(super) async fn take_scheduled_at_start(
     take_snapshot(ctx, Volume::root(view, instance), id).await
 }
 
-/// Checks that the pool has a snapshot.
+/// Checks that this snapshot of the instance exists in the storage pool.
 pub(super) async fn check_exists(
     ctx: &Context,
     view: &ClusterState,

@@ -1,7 +1,12 @@
 //! Background tasks for running microVMs: they handle the monitor's notices, update a resumed guest, and announce it on
 //! its networks.
 //!
-//! **Failure.** If a reboot notice is missed, a guest whose image has cloud-init files reboots once more.
+//! The configuration share is a directory that the host exports to the guest agent. It holds the settings of the guest
+//! API, which programs in the guest use to query the host, and the files rendered from the image's templates. The guest
+//! agent installs these files at boot, and reboots the guest if it has installed cloud-init files.
+//!
+//! **Failure.** If a reboot notice is missed, the share is not updated. The guest agent then installs any cloud-init
+//! files again, and reboots the guest once more.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +30,8 @@ use super::identity;
 pub(super) const CLOCK_BEHIND_MARKER: &str = "behind";
 /// Delay between attempts to connect.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Delays in milliseconds before each network announcement of a resumed guest. The first ones may be lost.
+/// Delays in milliseconds before each network announcement of a resumed guest. The announcement is repeated, because
+/// the first packets may be lost.
 const ANNOUNCEMENT_DELAYS_MS: [u64; 5] = [0, 50, 100, 250, 600];
 
 /// The tasks for one run of a guest.
@@ -39,6 +45,7 @@ struct GuestTasks {
 #[derive(Debug)]
 pub(super) struct RunningGuests {
     host: Arc<Host>,
+    /// Tells the agent that a guest's state may have changed.
     wakeups: mpsc::Sender<Event>,
     tasks: Mutex<BTreeMap<InstanceId, GuestTasks>>,
 }
@@ -67,7 +74,8 @@ impl RunningGuests {
                 _ = process.wait_for_exit() => {}
                 _ = Box::pin(work) => {}
             }
-            // The file was held until here so that other copies of the same saved memory could share it.
+            // The file was kept open until here, so that other VMs that resume from the same saved memory could map the
+            // same file and share its pages.
             drop(saved_memory);
         });
         tasks_by_instance.insert(id, GuestTasks { process, supervision, announcements: None });
@@ -112,13 +120,13 @@ async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id:
     loop {
         if let Ok(mut notices) = host.monitor(id).send(&Request::Watch, None).await {
             while let Ok(notice) = notices.next_notice().await {
-                if let Notice::Rebooted { had_agent_started: agent_began } = notice
-                    && let Err(error) = update_share(host, id, agent_began).await
+                if let Notice::Rebooted { had_agent_started } = notice
+                    && let Err(error) = update_share(host, id, had_agent_started).await
                 {
                     tracing::warn!(instance = %id, error = error_chain(&*error), "the guest may write its template files again");
                 }
-                // Wake the agent also after a reboot, which clears a reported panic. Without a receiver, no one needs
-                // the event.
+                // Wake the host's agent after every notice. This includes a reboot, because it ends a kernel panic that
+                // may have been reported. Sending fails only if there is no receiver, and then no one needs the event.
                 let _ = wakeups.send(Event { id }).await;
             }
         }
@@ -126,8 +134,8 @@ async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id:
     }
 }
 
-/// Updates the guest agent's configuration share after a reboot, so that it does not install this start's templates
-/// again.
+/// Updates the guest agent's configuration share after a reboot, so that the guest agent does not install the same
+/// template files again. `has_agent_started` says whether the guest agent had started before the reboot.
 async fn update_share(host: &Host, id: InstanceId, has_agent_started: bool) -> Result<(), BoxError> {
     let record = host.read_record(id)?;
     let config_share = record.state_directory.join("config");

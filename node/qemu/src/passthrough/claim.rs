@@ -1,5 +1,5 @@
-//! Claims, which record the VM that has a host device: one file per device. They are in `/run`, because a reboot also
-//! resets the devices.
+//! Claims, which record the VM to which a host device is passed through: one file per device. The files are in `/run`,
+//! so that they vanish at a reboot of the host, which also resets the devices.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,7 +22,8 @@ pub(super) struct Claim {
     vm_id: InstanceId,
     /// The instance name of that VM, for error messages.
     name: String,
-    /// PCI functions to return to their drivers. Excludes those that the administrator has bound to `vfio-pci`.
+    /// PCI functions to bind to their host drivers again when the claim is released. Excludes the functions that the
+    /// administrator has bound to `vfio-pci`.
     #[serde(rename = "functions")]
     pub(super) pci_functions: Vec<PciAddress>,
     pub(super) usb: Option<UsbDevice>,
@@ -37,10 +38,10 @@ impl Claims {
         Claims(CLAIMS_DIRECTORY.into())
     }
 
-    /// Makes a VM's claim, or changes the one that it has.
+    /// Creates the claim `key` for a VM, unless the VM already has it, and stores the claim as `change` modifies it.
     ///
     /// # Errors
-    /// Another VM has the claim. The error names it.
+    /// Another VM has the claim. The error names that VM.
     pub(super) fn acquire(&self, key: &str, vm: &ClaimingVm, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
         let conflict_message =
             |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);

@@ -18,10 +18,12 @@ const LAST_SERIAL_PORT: u16 = SERIAL_PORT + 7;
 const LAST_PCI_DATA_PORT: u16 = PCI_DATA_PORT + 3;
 /// The reset command of a PC's keyboard controller.
 const KEYBOARD_RESET: u8 = 0xfe;
-/// The only event that [`PANIC_PORT`] offers: see `docs/specs/pvpanic.rst` of QEMU.
+/// The event "guest has panicked", the only one that [`PANIC_PORT`] supports: see `docs/specs/pvpanic.rst` of QEMU.
 const PANICKED: u8 = 1;
+/// The bit `SLP_EN` of the ACPI sleep control register. The sleep type is in bits 2 to 4.
 const SLEEP_ENABLE: u8 = 1 << 5;
-/// The start of the configuration space of the host bridge at 00:00.0. Linux uses PCI only if it finds one.
+/// The start of the configuration space of the host bridge at 00:00.0. Linux uses PCI only if it finds a host bridge.
+/// The bytes are the vendor ID 0x1b36, the device ID 0x0008 and, at the end, the class code 0x06 (bridge).
 const HOST_BRIDGE: [u8; 12] = [0x36, 0x1b, 0x08, 0x00, 0, 0, 0, 0, 0, 0, 0, 0x06];
 
 pub(crate) struct Bus {
@@ -58,7 +60,7 @@ impl Bus {
     fn selected_config_register(&self, port: u16) -> Option<(Slot, u64)> {
         let [register, device, bus, flags] = self.pci_config_address.load(SeqCst).to_le_bytes();
         let offset = u64::from(register & 0xfc) + u64::from(port - PCI_DATA_PORT);
-        // Each device has only its first function.
+        // 0x80 is the enable bit. The low 3 bits of `device` select the PCI function, and only function 0 exists.
         (flags == 0x80 && device & 7 == 0).then_some((Slot { bus, device: device >> 3 }, offset))
     }
 
@@ -99,8 +101,9 @@ impl Bus {
             (SLEEP_CONTROL_PORT, [byte]) if *byte == SLEEP_TYPE_POWER_OFF << 2 | SLEEP_ENABLE => {
                 return Some(Event::PowerOff);
             }
+            // 1 is the value that requests a reset through the ACPI reset register.
             (RESET_PORT, [1]) | (KEYBOARD_PORT, [KEYBOARD_RESET]) => return Some(Event::Reset),
-            // Only once: a guest must not fill the queue of events.
+            // A panic is reported only once per boot, so that a guest cannot fill the queue of events.
             (PANIC_PORT, [PANICKED]) if !self.has_panicked.swap(true, SeqCst) => return Some(Event::Panic),
             (PCI_ADDRESS_PORT, [_, _, _, _]) => {
                 self.pci_config_address.store(little_endian_number(data) as u32, SeqCst)
@@ -145,7 +148,7 @@ impl Bus {
         self.functions.iter().for_each(|function| function.resume());
     }
 
-    /// Returns once no device writes to the guest's memory, or interrupts it.
+    /// Pauses all devices. When this returns, no device writes to the guest's memory or raises an interrupt.
     pub(crate) fn halt(&self) {
         self.serial.halt();
         self.functions.iter().for_each(|function| function.halt());

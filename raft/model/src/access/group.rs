@@ -51,6 +51,7 @@ impl Access {
         groups.iter().find(|name| !self.groups.contains_key(*name)).map_or(Ok(()), |name| Err(not_found("group", name)))
     }
 
+    /// Creates or replaces a group. `expect` says whether the group must be absent or present, and in which generation.
     pub(crate) fn put_group(
         &mut self,
         name: &AuthGroupName,
@@ -76,7 +77,8 @@ impl Access {
         Ok(())
     }
 
-    /// Renames a group, or removes it. A later group of the same name does not inherit its members.
+    /// Renames a group, or removes it if `to` is `None`. The identities and mappings that refer to the group are
+    /// updated, so that they do not belong to a later group with the old name.
     pub(crate) fn rename_or_remove_group(&mut self, name: &AuthGroupName, to: Option<&AuthGroupName>) -> Outcome {
         match to {
             Some(to) => rename(&mut self.groups, "group", name, to)?,
@@ -101,7 +103,7 @@ impl Access {
         Ok(())
     }
 
-    /// Moves the permissions on a project to its new name, or removes them.
+    /// Moves the permissions on a project to its new name `to`, or removes them if `to` is `None`.
     pub fn replace_project(&mut self, name: &ProjectName, to: Option<&ProjectName>) {
         let is_on_project = |permission: &Permission| permission.project.as_ref() == Some(name);
         let rename_or_drop = |permission: &Permission| match is_on_project(permission) {

@@ -51,9 +51,10 @@ pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming_
     }
 }
 
-/// Releases the source of a copy that has completed or failed. On success, the copied snapshots become ready.
+/// Ends the source's protection from removal, when the copy `id` has completed or failed. On success, the copied
+/// snapshots become ready.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, has_succeeded: bool) {
-    // A copy that failed, and released its source then, may still be completed by a retry.
+    // The entry may already be gone: a copy that failed has removed it, and may still be completed by a retry.
     state.instance_copy_sources.remove(&id);
     if has_succeeded {
         snapshot_stage::update_stages(state, id.into(), |_, stage| {

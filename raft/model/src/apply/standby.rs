@@ -12,6 +12,7 @@ pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<Nod
     if let Some(unknown_member) = nodes.iter().find(|node| !state.members.contains_key(*node)) {
         return Err(not_found("member", unknown_member));
     }
+    // The owner cannot keep a standby copy. If it is among `nodes`, or if there is no owner, the choice is outdated.
     match instance.placement.owner() {
         Some((owner, _)) if !nodes.contains(&owner) => {}
         Some(_) | None => return Err(Rejected::Stale(format!("instance {} has another home", instance.name))),
@@ -33,7 +34,7 @@ pub(super) fn remove_copy(state: &mut ClusterState, id: InstanceId, node: NodeId
     }
 }
 
-/// Drops all standby copies of a member that is being removed.
+/// Drops the records of all standby copies that a member keeps, because the member is being removed.
 pub(super) fn remove_copies_on(state: &mut ClusterState, node: NodeId) {
     for id in state.standby_instances_on(node).collect::<Vec<_>>() {
         remove_copy(state, id, node);

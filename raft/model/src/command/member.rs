@@ -46,8 +46,8 @@ pub enum MemberCommand {
         id: NodeId,
         health: Health,
     },
-    /// Removes a member. Without `force` it must hold no instances and, from level 9, not the only copy of any image;
-    /// with `force` both are forgotten.
+    /// Removes a member. Without `force`, the member must hold no instances and, from feature level 9, must not hold
+    /// the only copy of any image. With `force`, the records of such instances and images are deleted.
     Remove {
         id: NodeId,
         force: bool,
@@ -56,6 +56,7 @@ pub enum MemberCommand {
     UpdateGroup {
         name: GroupName,
         description: String,
+        /// `None` keeps the current members.
         members: Option<BTreeSet<MemberName>>,
         /// From feature level 10. `None` keeps the current configuration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,12 +67,14 @@ pub enum MemberCommand {
         to: GroupName,
     },
     RemoveGroup(GroupName),
-    /// From feature level 2: orders the evacuation or restore of a member, and marks the member as evacuated or active.
+    /// From feature level 2: orders the evacuation of a member, or its restore, which brings the evacuated instances
+    /// back. Marks the member as evacuated or active.
     #[serde(rename = "Order")]
     OrderEvacuationOrRestore {
         id: NodeId,
         order: Order,
-        /// From feature level 11: the members to which a confirmed plan moves the instances.
+        /// From feature level 11: the member to which each instance moves, if the user has confirmed a plan of the
+        /// moves.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         #[serde(rename = "planned")]
         planned_members: PlannedMembers,

@@ -6,13 +6,15 @@ use crate::keys::project::{LIMITS_DISK, RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS
 use crate::project::Project;
 use crate::{ClusterState, restriction};
 
-/// Minimum values of the limits that a project gets if it has none.
+/// The lowest limits that [`add_count_limits`] sets in a project that lacks them.
 const DEFAULT_SNAPSHOT_LIMIT: u64 = 100;
 const DEFAULT_BACKUP_LIMIT: u64 = 10;
 
-/// Returns the resources that a restricted project with a disk quota allows in any number.
+/// Returns the resources, among snapshots and backups, that the project permits without a limit on their number. The
+/// result is empty unless the project is restricted and has a disk quota.
 pub fn missing_count_limits(project: &Project) -> Vec<Resource> {
-    // The limits for single pools begin with the same name, and 0 only hides a pool.
+    // The prefix matches `limits.disk` and the quotas for single pools, `limits.disk.pool.*`. The value 0 does not
+    // count as a quota, because it only hides a pool from the project.
     let has_quota = project.config.iter().any(|(key, value)| key.starts_with(LIMITS_DISK.name()) && value != "0");
     if !restriction::is_restricted(project) || !has_quota {
         return Vec::new();
@@ -26,8 +28,8 @@ pub fn missing_count_limits(project: &Project) -> Vec<Resource> {
         .collect()
 }
 
-/// Sets the limits that a stored project lacks. Each is at least twice the current count, so that scheduled snapshots
-/// and backups with an expiry continue. Returns whether the project was changed.
+/// Sets the limits that an existing project lacks. Each limit is at least twice the current count, so that schedules
+/// whose snapshots and backups expire still have room for new ones. Returns whether the project was changed.
 pub fn add_count_limits(state: &ClusterState, project: &mut Project) -> bool {
     let missing_limits = missing_count_limits(project);
     for resource in &missing_limits {

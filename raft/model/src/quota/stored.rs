@@ -1,4 +1,5 @@
-//! What a project stores besides its disks: standby copies, images, snapshots and backups.
+//! Counts, for the quotas of a project, what the project stores besides its disks: standby copies, images, snapshots
+//! and backups. Standby copies and images count only from feature level 10.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use crate::level::LEVEL_10;
 use crate::volume::CustomVolume;
 use crate::{ClusterState, ProjectName, VolumeId};
 
-/// Returns the number of standby copies that an instance requests. They count even while no member can keep them, so that
-/// the leader's choice of members is never refused.
+/// Returns the number of standby copies that an instance requests. They count towards the quota even while no member
+/// can keep them. The leader's later choice of members therefore adds no usage, and is never refused by a quota.
 pub(super) fn standby_count(state: &ClusterState, instance: &Instance) -> u64 {
     if state.feature_level < LEVEL_10 {
         return 0;
@@ -18,8 +19,8 @@ pub(super) fn standby_count(state: &ClusterState, instance: &Instance) -> u64 {
     REPLICATION_TARGETS.read(state.config_value(&instance.project, &instance.spec, REPLICATION_TARGETS.name())) as u64
 }
 
-/// Returns the number of standby copies of each storage volume that has any: the highest that one of its instances
-/// requests.
+/// Returns the number of standby copies of each storage volume that has any. It is the highest number that any
+/// instance to which the volume is attached requests.
 pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName) -> BTreeMap<VolumeId, u64> {
     let mut counts = BTreeMap::new();
     for instance in instances(state, project) {
@@ -27,6 +28,7 @@ pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName)
         if copies == 0 {
             continue;
         }
+        // Several members can have a volume of the same name. The instance uses the volume on its own member.
         let is_attached =
             |volume: &&CustomVolume| instance.placement.owner().is_none_or(|(owner, _)| owner == volume.owner);
         for (_, disk) in state.volume_disks(project, &instance.spec) {
@@ -39,12 +41,13 @@ pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName)
     counts
 }
 
-/// Returns the volume that this one replaces at the end of a move.
+/// Returns the source of `volume`, if `volume` is the copy that a move creates and will replace that source.
 pub(super) fn predecessor<'a>(state: &'a ClusterState, volume: &CustomVolume) -> Option<&'a CustomVolume> {
     volume.copy_source().filter(|copy| copy.replaces_source).and_then(|copy| state.volumes.get(&copy.source))
 }
 
-/// Returns the bytes of a project's images. Each counts once: the number of replicas is the administrator's choice.
+/// Returns the bytes of a project's images. Each image counts once, however many members store it, because the
+/// administrator chooses that number.
 pub(super) fn image_bytes(state: &ClusterState, project: &ProjectName) -> u64 {
     if state.feature_level < LEVEL_10 {
         return 0;
@@ -63,7 +66,7 @@ pub(super) fn snapshot_count(state: &ClusterState, project: &ProjectName) -> u64
         + volume_snapshots.filter(|s| s.is_ready_or_being_created()).count()) as u64
 }
 
-/// Returns the number of backups, except those that exist only until they are in a backup target.
+/// Returns the number of backups, except the temporary backups that are being sent to a backup target.
 pub(super) fn backup_count(state: &ClusterState, project: &ProjectName) -> u64 {
     let backups = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
     backups.filter(|backup| backup.stage.is_ready_or_being_created() && !state.is_in_transit_to_target(backup)).count()

@@ -8,9 +8,10 @@ const JINJA_HEADER: &str = "## template: jinja";
 
 /// The value of `users` in a `#cloud-config`.
 pub(super) struct UserList {
-    /// Names, and mappings with a `name`.
+    /// The users. Each entry is a user name, or a mapping with the field `name`.
     pub(super) entries: Vec<Value>,
-    /// Whether it is written as a list, to which another part can append.
+    /// Whether `users` is written as a YAML list. Only then can a later part of multi-part cloud-init data append users
+    /// to it.
     pub(super) is_list: bool,
 }
 
@@ -27,7 +28,8 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, 
 }
 
 impl UserList {
-    /// Returns `None` if the data leaves the users to the image, as every script does.
+    /// Parses cloud-init data. Returns `None` if the data does not set `users`, so that the image's default applies.
+    /// This includes all data that is not a `#cloud-config`, such as a shell script.
     pub(super) fn of(text: &str) -> Option<Self> {
         let text = without_jinja(text.trim_start());
         if !starts_with_header(text.trim_start(), "#cloud-config") {
@@ -37,7 +39,8 @@ impl UserList {
         options.duplicate_keys = DuplicateKeyPolicy::LastWins;
         let users = match serde_saphyr::from_str_with_options::<Document>(&text, options) {
             Ok(document) => document.users?,
-            // A template may be YAML only after the guest has rendered it.
+            // A Jinja template may become valid YAML only when the guest renders it. If the text has a `users:` line,
+            // assume that it sets a list whose entries are unknown.
             Err(_) => text.lines().any(|line| line.starts_with("users:")).then(|| Value::Array(Vec::new()))?,
         };
         let is_list = users.is_array();
@@ -66,7 +69,8 @@ fn starts_with_header(text: &str, header: &str) -> bool {
     text.get(..header.len()).is_some_and(|start| start.eq_ignore_ascii_case(header))
 }
 
-/// Returns a template without its header and its statements, and with plain text in place of its expressions.
+/// Returns a Jinja template without its header and its statements, and with plain text in place of its expressions.
+/// Any other text is returned unchanged.
 fn without_jinja(text: &str) -> String {
     if !starts_with_header(text, JINJA_HEADER) {
         return text.to_owned();

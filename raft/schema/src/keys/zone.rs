@@ -1,4 +1,10 @@
-//! Keys of network zones.
+//! Configuration keys of network zones.
+//!
+//! The table begins with the kind of object, and its title and introduction in the manual. Each entry then has the form
+//! `CONSTANT: type = name, format of the value, default, description`. `live` means that a change takes effect without
+//! a restart. A `Family` stands for all keys whose names match a pattern.
+//!
+//! The name of a peer's TSIG key, `ZONE_NAME`, is the zone's name and the peer's name, joined by an underscore.
 
 use super::check::{BOOL, DOMAINS, TEXT};
 use super::{Family, Key, OptionalKey, table};

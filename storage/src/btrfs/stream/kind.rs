@@ -1,6 +1,7 @@
 //! The command and attribute numbers of Btrfs send streams.
 
-/// Kinds of commands.
+/// Kinds of commands: `BTRFS_SEND_C_*` in the kernel. The variants from `Subvolume` to `Symlink` create an object of
+/// that type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Subvolume,
@@ -20,11 +21,15 @@ pub enum Kind {
     Write,
     Clone,
     Truncate,
+    /// `chmod`.
     Mode,
+    /// `chown`.
     Owner,
+    /// `utimes`.
     Times,
+    /// The end of the stream.
     End,
-    /// Since version 2.
+    /// `fallocate`; since version 2 of the stream format.
     Allocate = 22,
     /// Flags of an inode, such as those of `chattr`; since version 2. They are not transferred.
     Flags,
@@ -59,7 +64,7 @@ impl Kind {
     ];
 }
 
-/// Kinds of attributes.
+/// Kinds of attributes, which are the arguments of a command: `BTRFS_SEND_A_*` in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Attribute {
@@ -69,12 +74,16 @@ pub enum Attribute {
     Mode = 5,
     Uid = 6,
     Gid = 7,
+    /// The device number of a device node.
     Device = 8,
+    /// The modification time.
     Modified = 10,
     XattrName = 13,
     XattrValue = 14,
     Path = 15,
+    /// The new path in a rename.
     PathTo = 16,
+    /// The path to which a hard or symbolic link refers.
     PathLink = 17,
     Offset = 18,
     Data = 19,

@@ -10,8 +10,12 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 use crate::routes::backup::{self, create, delete, export, get, rename};
 use crate::volume_path::VolumePath;
 
-/// `VOLUME_EDITORS` is the access rule of requests that change volumes: a restricted client may change those of its own
-/// projects.
+/// Returns the routes. Each names the callers that may use it, and the right that they need.
+///
+/// `Access::Projects` admits all trusted clients, including those that are restricted to some projects.
+/// `VOLUME_EDITORS` is the access rule of requests that change volumes: a restricted client may change the volumes of
+/// its own projects. `Need::Protect` is the right to manage snapshots and backups, and `Need::Guest` is the right to
+/// access the data of guests.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/backups";
     const ITEM_PATH: &str = "/{kind}/{volume}/backups/{backup}";
@@ -46,8 +50,10 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
     match volume_path.kind()? {
         Kind::Custom => return backup::list(call, VolumePath::Pool(volume_path)).await,
+        // The lookup only checks that the instance exists.
         Kind::Root(kind) => drop(find::instance_of_root(&call, &volume_path, kind)?),
         Kind::Image => {}
     }
-    reply::sync([""; 0])
+    let no_backups = [""; 0];
+    reply::sync(no_backups)
 }

@@ -1,4 +1,9 @@
-// Actions on images and their aliases.
+// Actions on images and their aliases. An action describes a button or menu entry. Its target is the object it acts on.
+//
+// `need` is the required permission, and `applies` says whether the action is offered for a target. `initial` and
+// `fields` describe the form, and `confirm` a confirmation, whose `lost` lists the data that is destroyed. `request`
+// builds the API request, `command` the arguments of the equivalent `basalt` command, and `done` the success message.
+// A test uses `example` to check that the command sends the same request.
 import { CloudDownload, RefreshCw, Tag, Trash2, Upload, X } from "lucide-react";
 import { actionsOn, flag, request } from "../define.ts";
 import { PUBLIC_REMOTE } from "./image-source.ts";
@@ -9,6 +14,7 @@ export interface ImageTarget {
   project: string;
   fingerprint: string;
   aliases: { name: string }[];
+  /** The remote image from which this image is updated, if any. */
   update_source?: unknown;
 }
 

@@ -1,3 +1,4 @@
+// Form controls that edit the configuration keys of an object.
 import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { Badge, Button, Select, Text, TextField } from "../../ui";
@@ -6,23 +7,28 @@ import { type Config, type Inherited, type Key, useKeys, without } from "./keys"
 import "./editor.css";
 
 interface KeyRowProps {
+  /** The key's name, and its documentation from the server. */
   entry: Key;
   config: Config;
   onChange: (config: Config) => void;
+  /** The value that applies unless the object sets its own, and its origin, such as a profile. */
   inherited?: Inherited[string] | undefined;
   error?: string | undefined;
+  /** Shows the badge "changed". */
   changed?: boolean;
   disabled?: boolean | undefined;
 }
 
-const MULTILINE = /^(raw\.|(cloud-init|user)\.(user-data|vendor-data|network-config|meta-data))/;
+/** Matches the names of keys whose values usually have several lines. */
+const MULTILINE_KEY_NAME = /^(raw\.|(cloud-init|user)\.(user-data|vendor-data|network-config|meta-data))/;
 
 export function KeyRow({ entry, config, onChange, inherited, error, changed, disabled }: KeyRowProps) {
   const { name, shortdesc, longdesc = "", defaultdesc, choices, freeform } = entry;
   const value = config[name] ?? "";
   const placeholder = inherited ? inherited.value : defaultdesc ? `Default: ${defaultdesc}` : "Not set";
-  // A short description with an example says all that the long one does.
-  const takes = choices || freeform || shortdesc?.includes("(") ? "" : longdesc.replaceAll("`", "");
+  // The long description says which values the key accepts. It is omitted if the key has a list of choices, if it
+  // accepts any text (`freeform`), or if the short description already has an example in parentheses.
+  const formatHelp = choices || freeform || shortdesc?.includes("(") ? "" : longdesc.replaceAll("`", "");
   const origin =
     inherited && (value ? `Overrides ${inherited.value} from ${inherited.from}.` : `From ${inherited.from}.`);
   const control = {
@@ -32,11 +38,13 @@ export function KeyRow({ entry, config, onChange, inherited, error, changed, dis
     placeholder,
     error,
     disabled,
-    help: [origin, takes].filter(Boolean).join(" "),
+    help: [origin, formatHelp].filter(Boolean).join(" "),
     onChange: (next: string) => onChange({ ...config, [name]: next }),
   };
   const rows =
-    MULTILINE.test(name) || value.includes("\n") ? Math.min(12, Math.max(3, value.split("\n").length)) : undefined;
+    MULTILINE_KEY_NAME.test(name) || value.includes("\n")
+      ? Math.min(12, Math.max(3, value.split("\n").length))
+      : undefined;
   const type = /(secret|password|passphrase)(_key)?$/.test(name) ? "password" : "text";
   return (
     <div className="key-row">
@@ -94,16 +102,18 @@ export function AddKey({ keys, onAdd }: { keys: Key[]; onAdd: (name: string) => 
 
 interface KeyListProps {
   label: string;
+  /** The kind of object whose documented keys are offered, as the server's documentation names it. */
   entity: string | undefined;
   value: Config;
   onChange: (config: Config) => void;
   error: string | undefined;
 }
 
-/** Only the keys that are set, and a way to add one: for a dialog. An added key may have an empty value. */
+/** An editor for dialogs. It shows only the keys that are set, and a field that adds a key with an empty value. */
 export function KeyList({ label, entity, value, onChange, error }: KeyListProps) {
   const { keys, describe } = useKeys(entity);
-  const failed = fieldOf(error, Object.keys(value));
+  // `fieldOf` finds the key that the server's error message is about.
+  const invalidKey = fieldOf(error, Object.keys(value));
   return (
     <fieldset className="field key-rows">
       <legend>{label}</legend>
@@ -113,11 +123,11 @@ export function KeyList({ label, entity, value, onChange, error }: KeyListProps)
           entry={describe(name)}
           config={value}
           onChange={onChange}
-          error={name === failed ? error : undefined}
+          error={name === invalidKey ? error : undefined}
         />
       ))}
       <AddKey keys={keys} onAdd={(name) => onChange({ ...value, [name]: value[name] ?? "" })} />
-      {error && !failed && (
+      {error && !invalidKey && (
         <p className="field-error" role="alert">
           <Text>{error}</Text>
         </p>

@@ -20,6 +20,7 @@ const MENU_ACTIONS = instanceActions.map((action) =>
 
 function Instance({ instance }: { instance: InstanceRow }) {
   const { can, hasExtension } = useAccess();
+  // The permission "guest" covers the data in a guest: running programs, files and logs.
   const canAccessGuest = can("guest", instance.project);
   const canUseConsole = can("console", instance.project);
   const hasScreen = instance.type === "virtual-machine" && !instance.microvm;
@@ -85,6 +86,7 @@ function Instance({ instance }: { instance: InstanceRow }) {
   );
 }
 
+/** `WithInstance` looks up the instance that the URL names. */
 export default function InstancePage() {
   return <WithInstance>{(instance) => <Instance instance={instance} />}</WithInstance>;
 }

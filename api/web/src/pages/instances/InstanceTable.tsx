@@ -79,7 +79,11 @@ function renderStandby({ protection, usage }: InstanceRow): ReactNode {
 
 const memberLabel = ({ location, moving_to }: InstanceRow) => (moving_to ? `${location} → ${moving_to}` : location);
 
-/** Columns that would be empty or equal in all rows are hidden, but filters can still use them. */
+/**
+ * Returns the columns. Those that would be empty or equal in all rows are hidden, but filters can still use them.
+ * `width` is a column's minimum width in pixels, and `grow` its weight when spare width is distributed. If the table is
+ * too narrow, the columns with the highest `optional` numbers are hidden first.
+ */
 function columnsFor(
   showProject: boolean,
   showMember: boolean,
@@ -152,6 +156,7 @@ type Props = { rows: InstanceRow[] | undefined } & Pick<TableProps<InstanceRow>,
 export function InstanceTable({ rows, ...rest }: Props) {
   const anyRow = (test: (row: InstanceRow) => boolean) => rows?.some(test) ?? false;
   const showProject = anyRow((row) => row.project !== rows?.[0]?.project);
+  // The location is "none" on a server that is the only member.
   const showMember = anyRow((row) => row.location !== "none");
   const showTags = anyRow((row) => row.tags.length > 0);
   const showStandby = anyRow((row) => row.wanted_standbys > 0);
@@ -159,6 +164,7 @@ export function InstanceTable({ rows, ...rest }: Props) {
     () => columnsFor(showProject, showMember, showTags, showStandby),
     [showProject, showMember, showTags, showStandby],
   );
+  // Rows can be selected if the user may start and stop instances ("power") in at least one project.
   const renderBulkActions = useAccess().canAnywhere("power")
     ? (selectedRows: InstanceRow[]) => <BulkActions actions={BULK_ACTIONS} targets={selectedRows} />
     : undefined;

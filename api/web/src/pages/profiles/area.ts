@@ -1,4 +1,5 @@
 // Registers the routes, navigation entry and command palette entries of the profile pages.
+// `need` is the permission that an entry requires, and `manual` is the page of the manual that the help button opens.
 import { Layers } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -1,5 +1,6 @@
-//! What an instance passes to cloud-init in its guest: an ID, which changes with its data and its interfaces so that
-//! cloud-init runs again, and a CD with the data, for VMs with a disk `source=cloud-init:config`.
+//! Builds what an instance passes to cloud-init in its guest: an instance ID and, for a VM that has a disk with
+//! `source=cloud-init:config`, a CD with the cloud-init data. The ID changes whenever the cloud-init data or the
+//! network interfaces change, so that cloud-init runs again.
 
 mod iso;
 
@@ -27,7 +28,7 @@ const SEED_KEY: &str = keys::VOLATILE_CLOUD_INIT_SEED.name();
 const ISO_FILE: &str = "cloud-init.iso";
 /// By this label, cloud-init finds the CD.
 const ISO_LABEL: &str = "cidata";
-/// Used unless the configuration has other data.
+/// The default user data and vendor data.
 const EMPTY_CLOUD_CONFIG: &str = "#cloud-config\n{}\n";
 const DEFAULT_NETWORK_CONFIG: &str = "\
 version: 1
@@ -39,8 +40,9 @@ config:
 ";
 
 /// Returns the ID for cloud-init. It is a new one if the data or the interfaces have changed, which is detected by
-/// their checksum, the seed. An instance that was last started by an earlier release keeps its ID until the next
-/// change. A new seed or ID is added to `volatile_changes`.
+/// their checksum, the seed. An instance that was last started by an earlier release has no stored seed, and keeps its
+/// ID until the next change. A new seed or ID is added to `volatile_changes`, the pending changes of the instance's
+/// `volatile.*` keys.
 pub(super) fn get_or_renew_instance_id(
     view: &StateView,
     config: &Config,
@@ -72,8 +74,9 @@ fn seed_checksum(view: &StateView, instance: &Instance, config: &Config) -> Stri
     sha256(&seed).as_str()[..16].to_owned()
 }
 
-/// Creates a VM's CD beside its `state_directory`, if it has a disk for that. A running VM keeps the current CD
-/// until it restarts, and one that resumes with its memory must find the same CD (`keeps_cd`).
+/// Creates a VM's CD image beside its `state_directory`, if the VM has a cloud-init disk, and returns the disks that
+/// use the image. A running VM keeps its current CD until it restarts. With `keeps_cd`, an existing image is not
+/// replaced, because a VM that resumes from saved memory must find the same CD.
 pub(super) async fn create_cd_disks(
     ctx: &Context,
     view: &StateView,
@@ -126,7 +129,7 @@ mod tests {
         let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
         let mut instance = testing::instance("c1");
         instance.spec.config = map(&[(INSTANCE_ID_KEY, "first")]);
-        let mut identified = |change: &dyn Fn(&mut Instance)| {
+        let mut id_after = |change: &dyn Fn(&mut Instance)| {
             change(&mut instance);
             let config = instance.spec.config.clone();
             let mut volatile_changes = VolatileChanges::new(&instance);
@@ -138,14 +141,14 @@ mod tests {
         let set = |key: &'static str, value: &'static str| {
             move |instance: &mut Instance| drop(instance.spec.config.insert(key.into(), value.into()))
         };
-        assert_eq!(identified(&|_| ()), "first", "as before an upgrade");
-        assert_eq!(identified(&set("limits.cpu", "2")), "first");
-        let second = identified(&set("user.user-data", "#!/bin/sh"));
+        assert_eq!(id_after(&|_| ()), "first", "as before an upgrade");
+        assert_eq!(id_after(&set("limits.cpu", "2")), "first");
+        let second = id_after(&set("user.user-data", "#!/bin/sh"));
         assert_ne!(second, "first");
-        assert_eq!(identified(&|_| ()), second);
+        assert_eq!(id_after(&|_| ()), second);
         let nic = map(&[("type", "nic"), ("nictype", "p2p")]);
-        let third = identified(&|instance| drop(instance.spec.devices.insert("lan".into(), nic.clone())));
+        let third = id_after(&|instance| drop(instance.spec.devices.insert("lan".into(), nic.clone())));
         assert_ne!(third, second);
-        assert_eq!(identified(&|_| ()), third);
+        assert_eq!(id_after(&|_| ()), third);
     }
 }

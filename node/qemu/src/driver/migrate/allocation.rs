@@ -1,8 +1,9 @@
 //! Checks that the host has enough free memory for the guest pages that a migration allocates.
 //!
-//! QEMU reads every page of a VM that it sends or receives, and reading a page of shared memory allocates it. So the VM then
-//! occupies its full size, even if it never used its memory or has returned it. The scheduler reserves that size, but a member
-//! can be overcommitted. A migration is refused there, rather than left to the OOM killer.
+//! QEMU reads every page of a VM that it sends or receives, and reading a page of shared memory allocates it. So the VM
+//! then occupies its full size, even if the guest never used its memory or has returned it to the host. The scheduler
+//! reserves that size, but a member can be overcommitted. On such a member the migration is refused, so that it does
+//! not trigger the OOM killer.
 
 use std::sync::{Arc, Weak};
 
