@@ -1,6 +1,6 @@
 //! Writes the log of `basaltd` to standard error.
 
-// Keeps the last lines in memory, for support bundles.
+// Keeps the last lines of the log in memory, so that they can be added to a support bundle (an archive of diagnostics).
 mod recent;
 
 use std::io::{IsTerminal, stderr};
@@ -14,10 +14,11 @@ pub use recent::recent;
 /// Number of lines that may wait to be written. Further lines are dropped.
 const BACKLOG: usize = 10_000;
 
-/// Starts the log of this process. Dropping the result flushes the buffered lines.
+/// Starts the log of this process. `filter` has the syntax of `RUST_LOG`. Dropping the returned guard flushes the
+/// buffered lines.
 ///
-/// A dedicated thread writes the lines, because a write can block for seconds on a busy disk or a stalled pipe. That
-/// must not delay the heartbeats of a leader, or the lease guard, which has to kill guests in time.
+/// A dedicated thread writes the lines, because a write can block for seconds on a busy disk or a stalled pipe. A
+/// blocked write must not delay the heartbeats of a leader, or the lease guard, which has to kill guests in time.
 pub fn start(filter: &str) -> WorkerGuard {
     let (writer, flush_guard) =
         NonBlockingBuilder::default().buffered_lines_limit(BACKLOG).thread_name("log").finish(stderr());

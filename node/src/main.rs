@@ -13,7 +13,8 @@ use basalt_runtime::Shutdown;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// With glibc's allocator, an agent that has handled many objects answers list requests more slowly than a new one.
+/// mimalloc replaces glibc's allocator, with which an agent answers list requests more slowly after it has handled many
+/// objects than just after its start.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -35,13 +36,15 @@ fn start() -> anyhow::Result<()> {
     // rsync.
     if let Some(command) = std::env::args_os().nth(1) {
         let arguments = || std::env::args().skip(2).collect::<Vec<String>>();
+        // Forwards the connections of a container's proxy device.
         if command == proxy::SUBCOMMAND {
             return Ok(proxy::serve::run(&arguments())?);
         }
+        // The lease guard.
         if command == guard::COMMAND {
             return basalt_node::run_guard(&arguments());
         }
-        // The holder keeps the multifd channels of a migrating VM open, even if the agent is killed.
+        // `holder` is a process that keeps the multifd sockets of a migrating VM open, even if the agent is killed.
         if command == holder::SUBCOMMAND {
             return Ok(holder::run(&arguments())?);
         }
@@ -53,7 +56,8 @@ fn start() -> anyhow::Result<()> {
     let flags = Flags::parse();
     let text = read_config_file(&flags)?;
     let config = match parse_config(&flags, &text) {
-        // The configuration error may be why the agent is not running, and the host is about to shut down.
+        // `--stop-guests` runs when the host shuts down. It must work despite an invalid configuration, which may be
+        // the very reason why no agent is running that could stop the guests.
         Err(error) if flags.stop_guests => {
             eprintln!("basaltd: stopping the guests despite this error: {error:#}");
             Config::try_from(flags.override_file(Raw::salvage_guest_settings(&text)))?
@@ -69,7 +73,7 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     if let Some(warning) = warning {
-        // Print the warning directly: it concerns a filter that may silence the log.
+        // Print the warning directly: it is about the log filter, which may suppress it in the log.
         eprintln!("basaltd: {warning}");
     }
     if flags.doctor {
@@ -117,7 +121,7 @@ fn doctor(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the operation on the replicated state that a flag requests, if any. Returns its report.
+/// Saves, restores or recovers the replicated state, if a flag requests that. Returns the text to print.
 fn run_state_command(flags: &Flags, config: &Config) -> Option<anyhow::Result<String>> {
     if let Some(file) = &flags.save_state {
         return Some(basalt_node::save_state(config, file));

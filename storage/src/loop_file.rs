@@ -41,13 +41,14 @@ pub(crate) fn list_files(state_dir: &Path, extension_name: &str) -> io::Result<V
     Ok(paths.into_iter().filter_map(parse_pool_file).collect())
 }
 
-/// Returns the pools whose loop files have holes, if filling all holes would use the reserve of their disk. Does
-/// blocking I/O.
+/// Returns the pools whose loop files have holes, if filling all holes would use the reserve of their disk. The files
+/// of ZFS pools have the extension `img`, and those of Btrfs pools `btrfs`. Does blocking I/O.
 pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut pools = Vec::new();
     let mut unallocated_bytes = 0_u64;
     for (pool, path) in [list_files(state_dir, "img")?, list_files(state_dir, "btrfs")?].concat() {
         let metadata = std::fs::metadata(path)?;
+        // `st_blocks` counts units of 512 bytes.
         let hole_bytes = metadata.len().saturating_sub(metadata.blocks().saturating_mul(512));
         unallocated_bytes = unallocated_bytes.saturating_add(hole_bytes);
         pools.extend((hole_bytes > 0).then_some(pool));
@@ -83,11 +84,11 @@ pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error
     let length = block_in_place(|| file.metadata()).map_err(resize_error)?.len();
     if size < length {
         let reason =
-            format!("size must be at least {}MiB, its current size: a pool can only grow", length.div_ceil(1 << 20));
+            format!("size must be at least {}MiB, its current size: a pool can only grow", length.div_ceil(MIB));
         return Err(Error::invalid(pool, reason));
     }
     block_in_place(|| file.set_len(size)).map_err(resize_error)?;
-    // The file system must not be larger than its file after a crash.
+    // Make the new length durable before the file system grows, so that a crash cannot leave it larger than its file.
     spawn_blocking("sync loop file", move || file.sync_all()).await?.map_err(resize_error)
 }
 
@@ -97,7 +98,7 @@ pub(crate) fn cannot_grow_error(pool: &str) -> Error {
 }
 
 /// Returns a fifth of the free space, between 5 and 30 GiB. A full pool must not fill its disk, so the result is capped
-/// at `spare_bytes`, the free space outside the reserve. It is always large enough for a file system.
+/// at `spare_bytes`, the free space outside the reserve. It is at least 128 MiB, so that a file system fits.
 fn default_size(free_bytes: u64, spare_bytes: u64) -> u64 {
     (free_bytes / 5).clamp(5 * GIB, 30 * GIB).min(spare_bytes / MIB * MIB).max(128 * MIB)
 }
@@ -147,9 +148,9 @@ mod tests {
         for _ in 0..2 {
             grow("pool fast", &path, 2 * GIB).await.unwrap();
         }
-        for (size, says) in [(GIB, "at least 2048MiB"), (u64::MAX, "exceeds the maximum file size")] {
+        for (size, expected_text) in [(GIB, "at least 2048MiB"), (u64::MAX, "exceeds the maximum file size")] {
             let refused = grow("pool fast", &path, size).await.unwrap_err().to_string();
-            assert!(refused.contains(says), "{refused}");
+            assert!(refused.contains(expected_text), "{refused}");
         }
         assert_eq!(std::fs::metadata(&path).unwrap().len(), 2 * GIB);
         assert!(grow("pool fast", &dir.path().join("none"), GIB).await.is_err(), "it is not made");

@@ -19,7 +19,8 @@ pub(crate) fn may_grant<'a>(call: &Call, permissions: impl IntoIterator<Item = &
 
 /// Whether the caller may change an identity, or replace its credentials.
 pub(crate) fn may_manage(call: &Call, id: &IdentityId) -> bool {
-    // A pending certificate without a record may be an unrestricted one.
+    // A pending certificate is one whose client has a token but has not registered yet. Without a record in
+    // `identities` its permissions are unknown and may be unrestricted, so nobody may manage it.
     let is_known = call.view.access.identities.contains_key(id) || call.view.access.has_identity(id, &*call.view);
     is_known && may_grant(call, &call.view.access.permissions(id, &*call.view))
 }
@@ -29,7 +30,7 @@ pub(crate) fn may_inspect<'a>(call: &Call, permissions: impl IntoIterator<Item =
     call.caller.rights.has_on_server(Need::Inspect) || may_grant(call, permissions)
 }
 
-/// Whether `id` is a token that the caller made.
+/// Whether `id` is an API token that the caller created.
 pub(crate) fn is_own_token(call: &Call, id: &IdentityId) -> bool {
     let creator = call.view.access.identities.get(id).and_then(Identity::creator);
     creator.is_some_and(|creator| call.caller.id().as_ref() == Some(creator))
@@ -61,9 +62,9 @@ pub fn find_grantable_groups(call: &Call, names: &[String]) -> Result<BTreeSet<A
 /// Finds an identity that the caller may manage, by its id or its name.
 ///
 /// # Errors
-/// There is none, or several have this name.
-pub fn find_manageable_identity(call: &Call, method: Method, text: &str) -> Result<IdentityId, Error> {
-    find_identity_where(call, method, text, |id| may_manage(call, id))
+/// No such identity exists, or several identities have this name.
+pub fn find_manageable_identity(call: &Call, method: Method, id_or_name: &str) -> Result<IdentityId, Error> {
+    find_identity_where(call, method, id_or_name, |id| may_manage(call, id))
 }
 
 pub(crate) fn find_identity_where(
@@ -74,8 +75,8 @@ pub(crate) fn find_identity_where(
 ) -> Result<IdentityId, Error> {
     let all_ids = all_identity_ids(&call.view);
     let literal_id = IdentityId::new(method, id_or_name);
-    // An id takes precedence over a name, even if the caller may not access that identity, because users of a provider
-    // can choose their names.
+    // An id takes precedence over a name, even if the caller may not access that identity. Users of an OpenID Connect
+    // provider can choose their names, so a user could otherwise pose as another by taking the other's id as a name.
     let is_id = all_ids.contains(&literal_id);
     let has_name = |id: &IdentityId| id.method == method && display_name(&call.view, id) == id_or_name;
     let mut candidates =

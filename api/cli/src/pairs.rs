@@ -1,5 +1,5 @@
-//! Arguments of the forms `key=value` and `name,key=value,...` (devices). The value `-` is standard input, unless that is
-//! a terminal.
+//! Parses command-line arguments of the forms `key=value` and, for devices, `name,key=value,...`. In the first form,
+//! the value `-` is replaced by the contents of standard input, unless standard input is a terminal.
 
 use std::io::{self, IsTerminal};
 
@@ -38,7 +38,8 @@ pub(crate) fn parse_set_arguments(words: &[String]) -> Result<Map> {
     }
 }
 
-/// Trims the trailing newline that a public key has when it comes from a file.
+/// Trims the white space and the byte order mark that surround an SSH public key when it comes from a file. The values
+/// of `cloud-init.ssh-keys.*` have the form `USER:KEY`.
 fn trim_ssh_keys(mut map: Map) -> Map {
     for (_, value) in map.iter_mut().filter(|(key, _)| key.starts_with("cloud-init.ssh-keys.")) {
         if let Some((user, key)) = value.split_once(':') {

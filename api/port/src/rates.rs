@@ -5,11 +5,10 @@ use std::time::Duration;
 /// Totals since the start of a guest or a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
+    /// CPU time used, in nanoseconds.
     pub cpu_ns: u64,
-    /// Bytes from and to disks.
     pub disk_read_bytes: u64,
     pub disk_written_bytes: u64,
-    /// Bytes from and to networks.
     pub network_received_bytes: u64,
     pub network_sent_bytes: u64,
 }
@@ -31,7 +30,8 @@ pub struct Rates {
 }
 
 impl Counters {
-    /// Returns the average rates since `earlier`. A counter that has been reset yields a rate of zero.
+    /// Returns the average rates since `earlier`, or `None` if no time has elapsed. A counter that has been reset
+    /// yields a rate of zero.
     pub fn rates_since(self, earlier: Counters, elapsed: Duration) -> Option<Rates> {
         let rate = |current_value: u64, earlier_value: u64| {
             current_value.saturating_sub(earlier_value) as f32 / elapsed.as_secs_f32()

@@ -18,12 +18,13 @@ use crate::service::Service;
 
 /// Header that passes the original caller between members.
 pub const FORWARDED_IDENTITY_HEADER: &str = "x-basalt-forwarded";
-/// Limits on the response to a request that this member makes itself.
+/// How long [`Call::query_member`] waits for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The largest response body that [`Call::get_from_member`] reads.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 impl Service {
-    /// Sends `request` to `node` on behalf of `caller`, and returns the head of the response.
+    /// Sends `request` to `node` on behalf of `caller`, and returns the response as soon as its headers arrive.
     ///
     /// # Errors
     /// The member cannot be reached, or the request was already forwarded.
@@ -34,7 +35,8 @@ impl Service {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
         if caller.is_from_member {
-            // The sender expected the answer here. Two members that disagree must not bounce the request back and forth.
+            // Another member has forwarded the request because it considers this member responsible. If the request
+            // were forwarded again, two members that disagree could bounce it back and forth.
             return Err(Error::Unavailable("the member responsible for this request is changing: try again".into()));
         }
         request.headers_mut().insert(
@@ -47,7 +49,7 @@ impl Service {
 }
 
 impl Call {
-    /// Requests `path` from another member, and returns the status and the body. The caller sets the deadline.
+    /// Requests `path` from another member, and returns the status and the body. There is no time limit.
     pub async fn get_from_member(&self, node: NodeId, path: &str) -> Result<(StatusCode, Bytes), Error> {
         let request = Request::get(path).header(HOST, "basalt").body(Body::empty()).map_err(internal_error)?;
         let response = self.send_to_member(&self.caller, node, request).await?;

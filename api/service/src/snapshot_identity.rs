@@ -14,15 +14,17 @@ pub(crate) struct SnapshotDifferences {
 }
 
 /// Whether two snapshots hold the same state under the same name. A copied snapshot keeps its creation time to the
-/// microsecond. Only schedules take unrelated snapshots of two volumes at the same time. The id of a scheduled snapshot
-/// is derived from its volume, so two snapshots that both have such an id are not copies of each other.
+/// microsecond, so the same name and time normally identify a copy. The exception is a schedule, which takes unrelated
+/// snapshots of two volumes at exactly the same time. The id of a scheduled snapshot is derived from its own volume and
+/// its time, and the id of a copy is not. Two snapshots that both have such an id are thus not copies of each other.
 fn is_same_snapshot(first: &AnySnapshot, second: &AnySnapshot) -> bool {
     let is_scheduled =
         |snapshot: &AnySnapshot| snapshot.id == snapshot_schedule::snapshot_id(snapshot.volume, snapshot.created_at);
     first.name == second.name && first.created_at == second.created_at && !(is_scheduled(first) && is_scheduled(second))
 }
 
-/// Compares the snapshots of two volumes. With `exclude_older`, those older than the newest common one are not missing.
+/// Compares the snapshots of a copy with those of its source. With `exclude_older`, a snapshot of the source counts as
+/// missing only if it is newer than the newest snapshot that both volumes have.
 pub(crate) fn compare_with_source<'a>(
     source_snapshots: impl Iterator<Item = &'a AnySnapshot>,
     copy_snapshots: impl Iterator<Item = &'a AnySnapshot>,
@@ -72,8 +74,8 @@ mod tests {
         exclude_older: bool,
     ) -> SnapshotDifferences {
         compare_with_source(
-            source.iter().map(|one| one as &AnySnapshot),
-            copy.iter().map(|one| one as &AnySnapshot),
+            source.iter().map(|snapshot| snapshot as &AnySnapshot),
+            copy.iter().map(|snapshot| snapshot as &AnySnapshot),
             exclude_older,
         )
     }

@@ -6,11 +6,14 @@
 //!            source <-- Header: requested snapshots and format ------- target
 //!  fs        source --- index (JSON) --------------------------------> target
 //!            source <-- receipt (JSON) ------------------------------- target
-//!            source --- a stream for each snapshot, then the volume --> target      files: rsync, in both directions
-//!  control   source <-- Verdict (success or failure) ----------------- target      disks: raw bytes
+//!            source --- a stream for each snapshot, then the volume --> target
+//!  control   source <-- Verdict (success or failure) ----------------- target
 //! ```
-//! Between Basalt clusters, the headers negotiate a [`Session`](basalt_transfer::Sessions) that replaces the streams on
-//! `fs`. Other servers ignore that header field.
+//! The index describes the instance or volume, and the receipt says whether the target accepts the index. The stream of
+//! a disk consists of raw bytes. That of a directory tree is an rsync connection, which sends data in both directions.
+//!
+//! Between Basalt clusters, an additional field of the headers negotiates a [session](basalt_transfer::Sessions) of
+//! Basalt's own transfer protocol, which replaces the streams on `fs`. Other servers ignore that field.
 //!
 //! **Invariants.** No field from the other side is trusted: the code that uses a name, number or size validates it, and
 //! messages have a size limit. **Failure.** Either side may end the copy at any time with a [`Verdict`], or by closing
@@ -18,7 +21,7 @@
 //!
 //! **Not here.** Opening the connections, and reading or writing volumes.
 
-// Starts to build a volume whose snapshots and content arrive in sequence.
+// Starts the construction of a volume on the target, which then receives the snapshots and the content in sequence.
 pub mod begin;
 // Transfers disks as raw bytes.
 pub mod block;

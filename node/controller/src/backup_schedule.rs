@@ -8,6 +8,9 @@
 //! raises a warning.
 //!
 //! Restricted projects are backed up, too: see [`are_backups_blocked`].
+//!
+//! A backup verification is a trial restore into temporary instances and volumes. If it is interrupted, this controller
+//! deletes those leftovers. In this file, "target" means a backup target.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -57,12 +60,13 @@ pub struct BackupSchedule {
     is_new_leader: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
     postponed: BTreeMap<SeriesKey, u64>,
-    /// Publishes a warning message, by cause, for each backup that has been postponed for too long.
+    /// Publishes a warning message for each backup that has been postponed for too long. The messages are keyed by
+    /// [`Cause`], which identifies a warning by its kind and the object that it concerns.
     overdue_warnings: watch::Sender<Findings>,
 }
 
 impl BackupSchedule {
-    /// Starts with the next minute.
+    /// Creates the controller, which first handles the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
         let last_minute = clock.now().0 / MINUTE_MICROS;
         BackupSchedule {
@@ -135,10 +139,12 @@ impl Controller for BackupSchedule {
         Wake::after(PERIOD)
     }
 
-    fn on_leadership(&mut self, _: u64) {
+    fn on_leadership(&mut self, _term: u64) {
         self.is_new_leader = true;
     }
 
+    /// Called repeatedly while this member does not lead. A minute counts as handled by the leader once it is
+    /// `PERIOD` old.
     fn reset_as_follower(&mut self) {
         let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
         self.last_handled_minute = self.last_handled_minute.max(finished_minute);
@@ -182,8 +188,9 @@ fn overdue_cause(view: &StateView, key: &SeriesKey, since_minute: u64, current_m
     })
 }
 
-/// Whether an administrator has blocked the backups of a project. The default of `restricted.backups` only blocks backup
-/// files, which users download: `restricted=true` alone must not end the protection of their data.
+/// Whether an administrator has blocked the backups of a project by setting `restricted.backups` explicitly. The
+/// default value of that key blocks only the backup files that users download. It does not block scheduled backups,
+/// because setting `restricted=true` alone must not leave a project's data without them.
 pub(super) fn are_backups_blocked(view: &StateView, name: &ProjectName) -> bool {
     let key = &project::RESTRICTED_BACKUPS;
     view.projects.get(name).is_some_and(|record| key.text(&record.config).is_some() && restriction::blocks(record, key))
@@ -203,7 +210,7 @@ fn begin_command_if_due(
     }
     let first_minute = *minutes.start();
     let current_minute = *minutes.end();
-    // Retention recognizes a scheduled backup by its time, which is an exact minute.
+    // The time must be the exact start of a minute: the retention policy treats any other time as a manual backup.
     let scheduled_at = Timestamp(current_minute * MINUTE_MICROS);
     let last_backup = series.and_then(|series| series.last_attempt.as_ref());
     let is_retry_due = last_backup.is_some_and(|last_backup| {
@@ -254,7 +261,7 @@ mod tests {
     fn is_due_since(state: &ClusterState, first: u64, minute: u64) -> bool {
         let view = StateView::new(Version(1), Arc::new(state.clone()));
         let due = due_backups(&view, |_| first, minute);
-        assert!(due.iter().all(|(_, one)| matches!(one, BackupTargetCommand::Begin { .. })) && due.len() < 2);
+        assert!(due.iter().all(|(_, command)| matches!(command, BackupTargetCommand::Begin { .. })) && due.len() < 2);
         !due.is_empty()
     }
 
@@ -300,17 +307,18 @@ mod tests {
     #[test]
     fn failed_backups_are_made_again() {
         let (mut state, volume) = state(&[("backups.target", "nas")]);
-        let mut after = |current: Option<u128>, failed: Option<&str>, minute: u64| {
+        // The last attempt ended in minute 10, so a retry is due in minute 70.
+        let mut is_due_with = |running_id: Option<u128>, last_failure: Option<&str>, minute: u64| {
             let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
             let last =
-                Some(Run { id: id(1), ended_at: Timestamp(10 * MINUTE_MICROS), failure: failed.map(Into::into) });
-            let series = Series { running_backup_id: current.map(id), last_attempt: last, ..Series::new(volume) };
+                Some(Run { id: id(1), ended_at: Timestamp(10 * MINUTE_MICROS), failure: last_failure.map(Into::into) });
+            let series = Series { running_backup_id: running_id.map(id), last_attempt: last, ..Series::new(volume) };
             state.backup_series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             is_due(&state, minute)
         };
-        assert!(!after(None, Some("full"), 69) && after(None, Some("full"), 70));
-        assert!(!after(None, None, 70), "it has succeeded");
-        assert!(!after(Some(2), Some("full"), 70), "it is being made");
+        assert!(!is_due_with(None, Some("full"), 69) && is_due_with(None, Some("full"), 70));
+        assert!(!is_due_with(None, None, 70), "it has succeeded");
+        assert!(!is_due_with(Some(2), Some("full"), 70), "it is being made");
     }
 
     #[test]
@@ -379,7 +387,7 @@ mod tests {
         assert!(cluster.view().backup_series.is_empty());
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() };
         cluster.apply(&Command::Instance(abort)).unwrap();
-        // Nor does a moment without a leader cost a backup.
+        // A backup whose proposal fails for lack of a leader is postponed too.
         let is_backup = |command: &Command| matches!(command, Command::BackupTarget(_));
         cluster.fail_next(is_backup, ProposeError::NoLeader("there is none".into()));
         schedule.request_due(&cluster.view(), 1, 1).await;
@@ -391,10 +399,12 @@ mod tests {
 
     #[test]
     fn what_lost_members_tried_is_deleted() {
+        // `volatile.verifies` marks a temporary volume, and holds the id of the member that runs the verification.
         let (state, volume) = state(&[("volatile.verifies", "3")]);
         let view = StateView::new(Version(1), Arc::new(state));
-        let of = |lost: u64| trial_cleanup_commands(&view, |member, _| member == NodeId(lost), Timestamp(1));
-        assert_eq!(of(3), [Command::Volume(VolumeCommand::Delete { id: volume })]);
-        assert!(of(2).is_empty());
+        let commands_if_lost =
+            |lost: u64| trial_cleanup_commands(&view, |member, _| member == NodeId(lost), Timestamp(1));
+        assert_eq!(commands_if_lost(3), [Command::Volume(VolumeCommand::Delete { id: volume })]);
+        assert!(commands_if_lost(2).is_empty());
     }
 }

@@ -21,7 +21,7 @@ use crate::{Controller, Wake};
 /// still takes that minute's snapshots.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Takes snapshots.
+/// The controller that proposes the snapshots that are due, once a minute.
 #[derive(Debug)]
 pub struct SnapshotSchedule {
     cluster: Arc<dyn Cluster>,
@@ -66,6 +66,8 @@ impl Controller for SnapshotSchedule {
         Wake::after(PERIOD)
     }
 
+    /// Called repeatedly while this member does not lead. A minute counts as handled by the leader once it is
+    /// `PERIOD` old.
     fn reset_as_follower(&mut self) {
         let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
         self.last_handled_minute = self.last_handled_minute.max(finished_minute);
@@ -109,8 +111,8 @@ mod tests {
     #[test]
     fn volumes_have_schedules_too() {
         let mut state = ClusterState::default();
-        let guarded = testing::map(&[("restricted", "true"), ("restricted.snapshots", "block")]);
-        for (project, config) in [("default", Default::default()), ("guarded", guarded)] {
+        let blocking_config = testing::map(&[("restricted", "true"), ("restricted.snapshots", "block")]);
+        for (project, config) in [("default", Default::default()), ("guarded", blocking_config)] {
             let project = basalt_model::project::Project { config, ..testing::project(project) };
             state.projects.insert(project.name.clone(), project);
         }
@@ -120,10 +122,15 @@ mod tests {
             config: config.clone(),
             ..testing::volume("default", name)
         };
-        let idle = Config::new();
-        let away = CustomVolume { owner: NodeId(2), ..volume("d", "default", &daily) };
-        let all = [volume("a", "default", &daily), volume("b", "default", &idle), volume("c", "guarded", &daily), away];
-        for volume in all {
+        let no_schedule = Config::new();
+        let on_offline_member = CustomVolume { owner: NodeId(2), ..volume("d", "default", &daily) };
+        let volumes = [
+            volume("a", "default", &daily),
+            volume("b", "default", &no_schedule),
+            volume("c", "guarded", &daily),
+            on_offline_member,
+        ];
+        for volume in volumes {
             state.volumes.insert(volume.id, volume);
         }
         let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..testing::member(NodeId(2), "node2") };

@@ -37,7 +37,7 @@ pub(crate) struct Disk {
     pub(crate) readonly: bool,
     /// Mount propagation. With `None`, later mounts on the host appear in the guest.
     pub(crate) propagation: Option<MsFlags>,
-    /// Whether the mount is id-mapped, so that owners on the host appear as the same numeric IDs in the guest.
+    /// Whether the mount is id-mapped, so that files have the same numeric uid and gid in the guest as on the host.
     pub(crate) is_id_mapped: bool,
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io:
     let path = disk.path.clone();
     let result = run_on_own_thread(move || {
         let user_namespace = File::open(format!("/proc/{}/ns/user", init.pid))?;
-        // This also verifies that the pid, and so the user namespace opened above, belongs to the guest.
+        // Opening the namespaces also verifies that the pid, and so the user namespace above, belongs to the guest.
         let guest = GuestNamespaces::open(init)?;
         // The list of mount points is opened first, because it is unreachable from the guest's mount namespace.
         let mut created_mount_points = CreatedMountPoints::in_directory(&directory).open_for_append()?;
@@ -109,6 +109,7 @@ pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::R
     let default_device =
         Disk { source: path.clone(), path: path.clone(), readonly: false, propagation: None, is_id_mapped: false };
     attach(init, default_device, directory.to_owned()).await?;
+    // The default device keeps the mount point, so the path is only removed from the list.
     created_mount_points.forget(&path)
 }
 
@@ -129,13 +130,14 @@ async fn remove_mount_point(init: Process, created_mount_points: &CreatedMountPo
     created_mount_points.forget(&path)
 }
 
-/// Adds the field of the device that an error is about.
+/// Returns a function that prefixes an error with the key of the disk device that it concerns, such as `source` or
+/// `shift` (which requests an id-mapped mount), and with a path.
 fn error_with_field(field: &'static str, path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{field}: {}: {error}", path.display()))
 }
 
-/// Returns a detached copy of the source's mounts. The host's later mounts below it appear in the guest, as with disks
-/// that LXC mounts at start, but not the other way round.
+/// Returns a detached copy of the source's mounts. Mounts that the host later makes below the source appear in the
+/// guest, as with disks that LXC mounts at start. Mounts that the guest makes do not appear on the host.
 fn clone_mount_tree(disk: &Disk) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
@@ -170,6 +172,7 @@ impl GuestNamespaces {
         Ok(())
     }
 
+    /// Removes a mount point if it is an empty directory or an empty file.
     fn remove_empty(&self, path: &Path) {
         let Ok(metadata) = path.symlink_metadata() else { return };
         let result = self.run_in_parent_directory(path, |directory, name| match metadata.is_dir() {

@@ -2,11 +2,12 @@
 //!
 //! A process that enters a guest exposes its executable there, as `/proc/PID/exe`. So that the guest cannot overwrite
 //! the host's file, `lxc-attach` copies itself into a sealed memfd and re-executes, unless it already runs from one.
-//! That takes a third of its run time, which a cached copy saves. The copy is never mapped here.
+//! Copying takes a third of the run time of `lxc-attach`, which a cached copy saves. The agent only holds the
+//! descriptor of the copy, and never maps it into its own memory.
 //!
-//! Seals protect the content, but not the mode or the owner. A guest in which a user maps to the host's root could make
-//! a shared copy useless for all other guests, so such guests do not use it: LXC makes a copy for each of their
-//! commands.
+//! Seals protect the content of the file, but not its mode or its owner. A guest in which a user maps to the host's
+//! root could change those, and so make a shared copy useless for all other guests. Such guests therefore do not use
+//! the shared copy: LXC makes a new copy for each of their commands.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;
@@ -88,7 +89,7 @@ fn copy_to_sealed_memfd(program: &Path) -> io::Result<SealedCopy> {
             result => result?,
         });
         io::copy(&mut File::open(program)?, &mut file)?;
-        // Read-only, because a file that is open for writing cannot be executed.
+        // Remove the write permission: a process that opened the file for writing would prevent its execution.
         file.set_permissions(Permissions::from_mode(0o500))?;
         // LXC re-executes itself unless all of these seals are set.
         fcntl_add_seals(&file, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
@@ -97,7 +98,8 @@ fn copy_to_sealed_memfd(program: &Path) -> io::Result<SealedCopy> {
     })
 }
 
-/// Whether no user in a guest with this config of LXC is the host's root.
+/// Whether the LXC configuration file `config` has an id map in which no user of the guest is the host's root. A line
+/// of the map has the form `lxc.idmap = u FIRST_GUEST_ID FIRST_HOST_ID COUNT`.
 pub(crate) fn lacks_host_root(config: &str) -> bool {
     let maps = config.lines().filter_map(|line| line.strip_prefix("lxc.idmap = u "));
     let mut first_host_ids =
@@ -118,15 +120,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let program = directory.path().join("program");
         let next = directory.path().join("next");
-        let kept = SealedCopyCache::default();
+        let cache = SealedCopyCache::default();
         let install = async |text: &str| {
             std::fs::write(&next, text).unwrap();
             std::fs::rename(&next, &program).unwrap();
-            kept.get_or_create(&program, &HostRunner).await
+            cache.get_or_create(&program, &HostRunner).await
         };
         let texts = ["#!/bin/sh\n# old\n", "#!/bin/sh\n# new\n"];
         let old = install(texts[0]).await.unwrap();
-        assert!(Arc::ptr_eq(&old, &kept.get_or_create(&program, &HostRunner).await.unwrap()));
+        assert!(Arc::ptr_eq(&old, &cache.get_or_create(&program, &HostRunner).await.unwrap()));
         assert!(File::options().write(true).open(&old.path).and_then(|mut file| file.write_all(b"x")).is_err());
         assert!(install("#!/bin/sh\nexit 126\n").await.is_none(), "a copy that does not run is not used");
         let new = install(texts[1]).await.unwrap();

@@ -1,11 +1,13 @@
 //! The driver for microVMs: their life cycle. Each runs in its own monitor process, `basalt-vmm`.
 
+// Access to a running guest through its guest agent and its serial port.
 mod access;
 // Changes to a running VM.
 mod change;
+// Finds the monitor process and the state of a VM.
 mod discover;
 mod host;
-// Gives a copy that resumes with its source's memory its own identity.
+// Gives a copy of a VM an identity of its own when the copy resumes from the saved memory of the original.
 mod identity;
 mod migrate;
 mod start;
@@ -45,7 +47,7 @@ use supervise::RunningGuests;
 const VMM_PROGRAM: &str = "basalt-vmm";
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
-/// A booting guest does not react to its power button.
+/// Interval at which a shutdown presses the power button. The press is repeated because a booting guest ignores it.
 const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the microVMs of one node.
@@ -55,6 +57,7 @@ pub struct MicroDriver {
     boot_id: String,
     /// Path of `basalt-vmm`, and the host capabilities that it has probed.
     probed_vmm: OnceCell<(PathBuf, protocol::Host)>,
+    /// Sends an event when the process of a VM ends.
     watcher: Watcher,
     running_guests: RunningGuests,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
@@ -70,8 +73,8 @@ fn find_vmm_program() -> Option<PathBuf> {
 }
 
 impl MicroDriver {
-    /// Inspects the host and creates `STATE/micro`. A missing `/dev/kvm` or `basalt-vmm` is reported only when a VM
-    /// starts.
+    /// Inspects the host and creates the directory `micro` in `state_dir`. A missing `/dev/kvm` or `basalt-vmm` is
+    /// reported only when a VM starts.
     pub fn new(Options { state_dir, cgroup_prefix, runner, supervisor }: Options) -> Result<Self, Error> {
         let cgroup_layout =
             Layout::read_from_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
@@ -107,7 +110,7 @@ impl MicroDriver {
         result.map_err(|reason| Error::Host(format!("this member cannot run microVMs: {reason}; {REMEDY}")))
     }
 
-    /// Kills the VM, also one whose start was interrupted.
+    /// Kills the VM and removes its cgroups, even if its start was interrupted.
     async fn kill_guest(&self, id: InstanceId) -> Result<(), Error> {
         if let Some(process) = process_from_pid_file(&self.host.directory(id)) {
             kill(id, process).await?;
@@ -142,7 +145,8 @@ impl InstanceDriver for MicroDriver {
         Engine::Vmm
     }
 
-    /// Most hosts need no microVMs, so nothing counts as missing.
+    /// Reports the version of `basalt-vmm`, if microVMs can run here. If they cannot, no missing facility is reported,
+    /// because most hosts do not need microVMs.
     async fn probe(&self) -> Probe {
         Probe { version: self.probe_vmm_once().await.ok().map(|(_, host)| host.version.clone()), ..Probe::default() }
     }
@@ -158,11 +162,13 @@ impl InstanceDriver for MicroDriver {
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.host.read_stamp(id)? else { return Ok(None) };
         let guest_status = self.status(&stamp).await?;
-        // The guest has ended by itself, unless another operation has just started it again. `discover` returns the
-        // last start, and the monitor process if that is alive.
+        // Remove the cgroups of a guest that has ended by itself, unless another task has just started it again.
+        // `discover` returns the record of the last start, and the monitor process if that is alive. While the lock is
+        // held, it may also determine the outcome of a start that a crash has interrupted.
+        let may_resolve_start = true;
         if guest_status.state == State::Stopped
             && let Some(_lock) = self.locks.try_lock(id)
-            && self.discover(id, true).await?.1.is_none()
+            && self.discover(id, may_resolve_start).await?.1.is_none()
         {
             self.host.remove_cgroups(id).await?;
         }
@@ -184,8 +190,9 @@ impl InstanceDriver for MicroDriver {
         if self.host.read_stamp(id)?.is_none() {
             return Ok(());
         }
+        let may_resolve_start = true;
         if !mode.force
-            && let (_, Some(process)) = self.discover(id, true).await?
+            && let (_, Some(process)) = self.discover(id, may_resolve_start).await?
         {
             await_shutdown(id, mode, self.shut_down_cleanly(id, process)).await?;
         }
@@ -205,7 +212,7 @@ impl InstanceDriver for MicroDriver {
     async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
         if !self.has_guest(id) {
-            // A cgroup of this name may belong to the other VM engine.
+            // Do not remove the cgroups: if the instance runs in QEMU, its cgroups have the same names.
             return Ok(());
         }
         self.kill_guest(id).await?;
@@ -230,7 +237,7 @@ impl InstanceDriver for MicroDriver {
         Ok(Usage {
             memory_total: status.memory_after_balloon_bytes.min(hardware.memory_bytes),
             cpu_count: hardware.vcpu_count,
-            // The cgroup's processes are the monitor's, not the guest's.
+            // The number is unknown: the cgroup counts the processes of the monitor, not those inside the guest.
             process_count: 0,
             steal_ns: steal_time_ns(Path::new(&format!("/proc/{}/task", process.pid))),
             disks: disks.map(|(disk_usage, name)| (name, disk_usage)).collect(),
@@ -238,12 +245,13 @@ impl InstanceDriver for MicroDriver {
         })
     }
 
+    /// Returns the guest's network interfaces.
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
         self.reported_links(id).await
     }
 
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
-        // Without its record, a running VM may have any disk.
+        // The record is the file that lists the VM's hardware. If it is unreadable, assume that the VM uses `source`.
         let Ok(record) = self.host.read_record(id) else { return true };
         record.hardware.disks.iter().any(|disk| disk.path == source && !disk.readonly)
     }
@@ -268,6 +276,7 @@ impl InstanceDriver for MicroDriver {
         Some(self)
     }
 
+    /// Returns the part of the driver that accepts connections from guests to the guest API (`/dev/lxd/sock`).
     fn guest_calls(&self) -> Option<&dyn GuestCalls> {
         Some(self)
     }

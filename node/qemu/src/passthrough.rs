@@ -6,8 +6,8 @@
 //!   return   bind the host's driver again -> remove the claim
 //! ```
 //! **Invariants.** A device is claimed from before the host loses it until the host has it back. So `basaltd` can
-//! finish either step after a restart, and no VM returns a device that another VM uses: the kernel would block until
-//! that VM ends.
+//! finish taking or returning a device after a restart, and it never returns a device that another VM uses. The kernel
+//! would block such an attempt until that VM ends.
 
 mod claim;
 mod pci;
@@ -58,7 +58,8 @@ pub(crate) fn find(name: &str, device_config: &Passthrough) -> Result<Option<Hos
     })
 }
 
-/// Takes a device from the host. Idempotent. After a failure, a part of it may have been taken: see [`return_to_host`].
+/// Takes a device from the host. Idempotent. After a failure, the device may be partly taken, which
+/// [`return_to_host`] undoes.
 pub(crate) async fn take_from_host(
     runner: &dyn CommandRunner,
     vm: &ClaimingVm,
@@ -68,7 +69,7 @@ pub(crate) async fn take_from_host(
     let sysfs = Path::new(SYSFS);
     let result = match device {
         HostDevice::Pci(device) => {
-            // A failure is harmless if the driver is built in. Otherwise, the next step reports that it is missing.
+            // A failure is harmless if the driver is built in. Otherwise, `take_from_host` reports it as missing.
             if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::VFIO_DRIVER)).await {
                 tracing::debug!(%error, "cannot load the PCI passthrough driver");
             }
@@ -138,7 +139,8 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Refuses a device through which the host has its own disks or network: it would lose them without a warning.
+/// Refuses a device that provides a disk or a network interface that the host uses. The host would lose that disk or
+/// interface without a warning.
 fn check_unused_by_host(sysfs: &Path, device: &Path) -> Result<(), String> {
     use std::os::unix::fs::OpenOptionsExt;
 
@@ -156,7 +158,7 @@ fn check_unused_by_host(sysfs: &Path, device: &Path) -> Result<(), String> {
     let belongs_to_device =
         |disk: &PathBuf| is_below_device(disk) || sorted_entries(&disk.join("device")).iter().any(is_below_device);
     for name in disks.iter().filter(|disk| belongs_to_device(disk)).map(|disk| file_name(disk)) {
-        // Mounts, swap, pools and arrays all hold their disks exclusively, see open(2).
+        // Mounts, swap, storage pools and RAID arrays all hold their disks exclusively: see `O_EXCL` in open(2).
         let open_result =
             std::fs::File::options().read(true).custom_flags(nix::libc::O_EXCL).open(Path::new("/dev").join(&name));
         if open_result.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {

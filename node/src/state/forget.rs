@@ -1,22 +1,23 @@
-//! Removes the parts of a restored state that may be out of date.
+//! Removes the parts of the replicated state that may be out of date after that state was restored from a backup.
 
 use basalt_model::access::{Access, IdentityId, Method};
 use basalt_model::{ClusterState, Table};
 
-/// Drops all instances and volumes, and leaves no tombstones, so that `basalt recover` can recreate them from the
-/// current records in the pools.
+/// Drops all instances and volumes from the state, so that `basalt recover` can recreate them from the current records
+/// that the storage pools keep with the data. Adds no tombstones, which are the records that an object was deleted.
 ///
 /// Agents would otherwise act on the old entries. They would repeat a restore or a refresh over newer data, or abort a
-/// move that has ended and remove the only copy. Snapshots taken after the backup would have no names. Deleting an
-/// instance that seems lost would remove it from the member that it has moved to.
+/// move that has ended and remove the only copy. Snapshots taken after the backup would have no names, because the old
+/// state does not list them. An instance that has moved since the backup would seem lost, and a user who then deletes
+/// it would destroy the intact instance on its new member.
 pub(super) fn drop_instances_and_volumes(state: &mut ClusterState) {
     let old_state = std::mem::take(state);
-    // Logins may have ended since, and login links may have been used. Pending certificates are dropped with their
-    // tokens.
+    // Since the backup, users may have logged out, and single-use login links may have been used. A client that has not
+    // redeemed its token yet has an identity that is named after the token. That identity is dropped with the token.
     let mut access = Access { logins: Default::default(), ..old_state.access };
     old_state.tokens.keys().for_each(|token| access.remove_identity(&IdentityId::new(Method::Tls, token)));
-    // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it. The `*_removed`
-    // fields count the removals that tombstones record, and the `*_numbered` fields hold the last number given out.
+    // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it. The fields
+    // `removed_*_count` count the removals that tombstones record, and `last_*_number` hold the last number given out.
     *state = ClusterState {
         instances: Default::default(),
         instance_names: Table::default(),
@@ -62,6 +63,7 @@ pub(super) fn drop_instances_and_volumes(state: &mut ClusterState) {
         address_sets: old_state.address_sets,
         last_address_set_number: old_state.last_address_set_number,
         pools: old_state.pools,
+        // Pools and networks that are configured for some members, but not created yet.
         pending_objects: old_state.pending_objects,
         failover: old_state.failover,
         leftover_root_disks: old_state.leftover_root_disks,

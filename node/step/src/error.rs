@@ -1,4 +1,4 @@
-//! Errors of steps, classified by how the agent reacts to them. A step is one operation that the agent performs on its
+//! Errors of steps, classified by how the agent reacts to them. A step is one action that the agent performs on its
 //! host.
 
 use basalt_model::reason::Problem;
@@ -55,7 +55,7 @@ impl StepError {
         }
     }
 
-    /// Returns the problems to record.
+    /// Returns the error as a list of problems, the form in which it is recorded in the replicated state.
     pub fn problems(&self) -> Vec<Problem> {
         if let StepError::Problems(problems) = self { problems.clone() } else { vec![Problem::other(self.to_string())] }
     }
@@ -99,8 +99,8 @@ impl StepError {
         }
     }
 
-    /// Whether the cause is a condition of the host that may change later, for example when a disk is mounted or an
-    /// interface appears.
+    /// Whether the error is due to a condition of the host or the cluster that may change later, for example when a
+    /// disk is mounted or an interface appears.
     pub fn is_host_condition(&self) -> bool {
         match self {
             StepError::NoSpace(_)
@@ -129,7 +129,7 @@ impl From<String> for StepError {
     }
 }
 
-/// Converts a reason that is known without asking the host.
+/// Converts a fixed message into a refusal. Such a message does not come from the host's tools, so a retry cannot help.
 impl From<&str> for StepError {
     fn from(reason: &str) -> Self {
         StepError::Refused(reason.to_owned())

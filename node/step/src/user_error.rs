@@ -8,9 +8,9 @@ use basalt_model::instance::Instance;
 use basalt_model::reason::{Problem, Reason};
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-/// Paths that are the same on every system, and may be what the user has to know.
+/// Paths that are shown unchanged. They are the same on every host, and the user may need them to understand an error.
 const COMMON_PATHS: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
-/// Directories whose direct entries are the same on every system.
+/// Directories whose direct entries may be shown, because their names are the same on every host.
 const COMMON_DIRECTORIES: [&str; 2] = ["/dev", "/sbin"];
 /// Directories whose whole trees may be shown. The first is the API's path prefix.
 const COMMON_TREES: [&str; 5] = ["/1.0", "/etc", "/lib/modules", "/proc/sys", "/var/lib/cloud"];
@@ -44,7 +44,8 @@ pub fn redact(text: &str, user_paths: &[String]) -> String {
     output
 }
 
-/// Like [`redact`], for the problems of an instance or its move that the member `local_member` records.
+/// Redacts the problems of an instance or of its move, and returns them as a reason that the member `local_member` can
+/// record in the replicated state.
 pub fn recorded_reason(view: &ClusterState, id: InstanceId, local_member: NodeId, problems: &[Problem]) -> Reason {
     let user_paths = view.instances.get(&id).map(|instance| configured_paths(view, instance)).unwrap_or_default();
     redacted_reason(view, local_member, problems, &user_paths).for_level(view.feature_level)
@@ -55,7 +56,7 @@ pub fn redact_for_record(view: &ClusterState, id: InstanceId, local_member: Node
     recorded_reason(view, id, local_member, &[Problem::other(text)]).to_string()
 }
 
-/// Like [`redact`], for an error that the member `local_member` records. Adds a hint where the full text can be read.
+/// Like [`redact`], but if anything was removed, adds a hint that the log of `local_member` has the full text.
 pub fn redact_with_hint(view: &ClusterState, local_member: NodeId, text: &str, user_paths: &[String]) -> String {
     redacted_reason(view, local_member, &[Problem::other(text)], user_paths).to_string()
 }
@@ -68,6 +69,7 @@ fn redacted_reason(
 ) -> Reason {
     let problems: Vec<Problem> =
         full_problems.iter().map(|problem| Problem::new(problem.cause, redact(&problem.text, user_paths))).collect();
+    // The member whose log has the full text, if anything was removed.
     let logged_on = if problems == full_problems {
         None
     } else {
@@ -120,7 +122,7 @@ fn without_commands(text: &str) -> String {
     output + rest
 }
 
-/// Returns the path at the start of `text`, if a path can begin after `previous_char`.
+/// Returns the path or quoted ZFS dataset at the start of `text`, if one can begin after `previous_char`.
 fn leading_path(text: &str, previous_char: char) -> Option<&str> {
     if !previous_char.is_whitespace() && !"\"'(=:[<,".contains(previous_char) {
         return None;
@@ -205,10 +207,10 @@ mod tests {
         let mut instance = testing::instance("c1");
         instance.spec.config = map(&[("raw.lxc", "lxc.mount.entry = /srv/my opt/my none bind")]);
         instance.spec.devices = [("web".to_owned(), map(&[("listen", "unix:/run/web.sock")]))].into();
-        let own = configured_paths(&ClusterState::default(), &instance);
+        let user_paths = configured_paths(&ClusterState::default(), &instance);
         let text = "the line lxc.mount.entry = /srv/my/a opt/my: no; unix:/run/web.sock: Address already in use";
-        assert_eq!(redact(text, &own), text);
-        assert_eq!(redact("/srv/pool/1", &own), "1");
+        assert_eq!(redact(text, &user_paths), text);
+        assert_eq!(redact("/srv/pool/1", &user_paths), "1");
         let missing = "device cd: /srv/iso/Windows 11 (x64).iso: No such file or directory";
         assert_eq!(redact(missing, &["/srv/iso/Windows 11 (x64).iso".into()]), missing);
     }

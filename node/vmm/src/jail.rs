@@ -15,8 +15,9 @@ use crate::protocol::{Config, VSOCK_DIRECTORY};
 use crate::sys;
 pub(crate) use seccomp::{Role, restrict_thread};
 
-/// All directories in the jail: the guest's configuration share, and the sockets of its vsock device.
+/// The directory in the jail with the configuration files that the guest can read over 9P.
 pub(crate) const SHARE_DIRECTORY: &str = "/share";
+/// The only other directory in the jail. It holds the sockets of the guest's vsock device.
 pub(crate) const SOCKET_DIRECTORY: &str = "/vsock";
 /// Bytes of stack for each thread.
 const THREAD_STACK_BYTES: usize = 1 << 20;
@@ -41,7 +42,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     if ruleset.add_rule(share)?.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
         eprintln!("this kernel has no Landlock; the rest of the jail is in effect");
     }
-    // The handler `sys::refused` names the system call that seccomp has refused, and ends the process.
+    // The signal handler prints the number of the system call that seccomp has refused, and ends the process.
     Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused)?)
 }
 
@@ -78,7 +79,7 @@ fn change_root(config: &Config) -> Result<()> {
     Ok(chdir("/")?)
 }
 
-/// Starts a thread that can make only the system calls of its role.
+/// Starts a thread that is restricted by seccomp. `role` selects the system calls that it may make.
 pub(crate) fn spawn(
     name: String,
     role: Role,

@@ -1,29 +1,30 @@
 //! Requests to `basalt-vmm`, and its responses.
 //!
-//! A client connects, sends one [`Request`] as a line of JSON, and reads one line with a `Result<T, Failure>`. A file that goes
-//! with a request is sent with its first byte (`SCM_RIGHTS`, see unix(7)). A monitor outlives upgrades of its client, so requests
-//! and fields are only ever added.
+//! A client connects, sends one [`Request`] as a line of JSON, and reads one line with a `Result<T, Failure>`. If a
+//! request needs a file or a socket, the descriptor is passed with the first byte of the request (`SCM_RIGHTS`, see
+//! unix(7)). A monitor keeps running while its client is upgraded, so requests and fields are only ever added.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Per-VM maximums.
+/// The maximum numbers of virtual CPUs, disks and network interfaces of one VM.
 pub const MAX_PROCESSORS: u32 = 128;
 pub const MAX_DISKS: usize = 26;
 pub const MAX_INTERFACES: usize = 16;
-/// Bytes in the command line of a kernel: all that Linux takes on x86-64.
+/// The maximum length of the kernel command line in bytes, which is the limit of Linux on x86-64.
 pub const MAX_COMMAND_LINE: usize = 2047;
 /// The longest request or answer in bytes.
 pub const MAX_LINE: usize = 1 << 20;
-/// The directory with the sockets of vsock(7), in [`Config::runtime_directory`], and the socket there that leads into
-/// the guest. A client sends `CONNECT <port>\n`, and reads `OK <port>\n`. The guest's own connections go to
-/// `guest_<port>`.
+/// The subdirectory of [`Config::runtime_directory`] with the Unix sockets that carry the guest's vsock(7) connections.
+/// A connection that the guest opens goes to the socket `guest_<port>` there.
 pub const VSOCK_DIRECTORY: &str = "vsock";
+/// The socket in [`VSOCK_DIRECTORY`] for connections to the guest. A client sends `CONNECT <port>\n`, and reads
+/// `OK <port>\n`.
 pub const VSOCK_SOCKET: &str = "guest";
 
-/// A VM.
+/// The configuration of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     /// The runtime directory, in which the monitor creates `console.sock`, `console.log`, `console.old` and the
@@ -91,26 +92,26 @@ pub struct Interface {
 /// A request to a monitor. The answer is `()`, unless stated otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Answers a [`Status`], and never waits.
+    /// Returns a [`Status`] at once, even while another request is in progress.
     Status,
-    /// Answers the [`Processor`] that the guest sees.
+    /// Returns the [`Processor`] that the guest sees.
     #[serde(rename = "Processor")]
     DescribeProcessor,
     /// Has no answer: the connection gets a line for each [`Notice`].
     Watch,
-    /// Loads the kernel into an empty VM.
+    /// Loads the kernel into an empty VM, which is a VM in [`Stage::Empty`].
     Boot,
     /// Restores an empty VM from the file that comes with the request. The monitor maps the file, so it must not change
     /// afterwards.
     Restore,
     /// Loads into an empty VM the state that another monitor sends to the socket that comes with the request.
     Receive,
-    /// Lets the guest run. This also ends a migration.
+    /// Lets the guest run. If its memory is being sent for a migration, this also stops tracking changed pages.
     Resume,
     /// Pauses the guest, and flushes its disks.
     Pause,
     PressPowerButton,
-    /// Announces the guest's location to the switches of its networks.
+    /// Sends an announcement on each of the guest's interfaces, so that switches learn where its MAC addresses are.
     Announce,
     /// Asks the guest to use this many bytes of its memory.
     Balloon {
@@ -132,7 +133,7 @@ pub enum Request {
     TrackDiskChanges {
         name: String,
     },
-    /// Answers the next changed ranges of a disk from the byte offset `start_offset` on, as offsets and lengths, and
+    /// Returns the next changed ranges of a disk from the byte offset `start_offset` on, as offsets and lengths, and
     /// marks them as clean.
     #[serde(rename = "TakeChanges")]
     TakeDiskChanges {
@@ -140,14 +141,14 @@ pub enum Request {
         #[serde(rename = "from")]
         start_offset: u64,
     },
-    /// Sends memory to the socket while the guest runs: all pages if `sends_all_pages` is set, or else those that have
-    /// changed. Answers a [`Round`].
+    /// Sends memory to the socket that comes with the request, while the guest runs: all pages if `sends_all_pages` is
+    /// set, or else those that have changed. Returns a [`Round`].
     SendMemory {
         #[serde(rename = "all")]
         sends_all_pages: bool,
     },
-    /// Halts the processors of a guest that is being sent for this time, at most a second. Repeating it throttles the
-    /// guest.
+    /// Halts the virtual CPUs for the given time, at most a second, while the guest's memory is being sent. Repeating
+    /// the request throttles the guest.
     #[serde(rename = "Stall")]
     HaltProcessors {
         milliseconds: u16,
@@ -176,7 +177,7 @@ pub enum Cause {
     /// A disk of the host is full.
     #[serde(rename = "Full")]
     StorageFull,
-    /// The limit of a request is too low.
+    /// The saved guest does not fit into the `max_bytes` of a [`Request::Save`].
     #[serde(rename = "Limit")]
     LimitTooLow,
     #[serde(other)]
@@ -259,7 +260,7 @@ pub struct Processor {
 }
 
 impl Processor {
-    /// Returns why a guest with this processor cannot resume where guests get the `host` processor.
+    /// Returns why a guest that has seen this processor cannot resume on a host that offers the processor `host`.
     pub fn describe_missing_features(&self, host: &Processor) -> Option<String> {
         if self.vendor != host.vendor {
             return Some(format!(
@@ -281,10 +282,10 @@ mod tests {
 
     #[test]
     fn a_guest_goes_on_where_it_loses_no_feature() {
-        let of =
+        let cpu =
             |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("CPUID 7.0:ebx".into(), bits)].into() };
-        assert_eq!(of("a", 0b01).describe_missing_features(&of("a", 0b11)), None);
-        assert!(of("a", 0b11).describe_missing_features(&of("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
-        assert!(of("a", 0).describe_missing_features(&of("b", 0)).unwrap().contains("vendor is \"b\""));
+        assert_eq!(cpu("a", 0b01).describe_missing_features(&cpu("a", 0b11)), None);
+        assert!(cpu("a", 0b11).describe_missing_features(&cpu("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
+        assert!(cpu("a", 0).describe_missing_features(&cpu("b", 0)).unwrap().contains("vendor is \"b\""));
     }
 }

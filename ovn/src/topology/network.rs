@@ -1,7 +1,7 @@
 //! Generates the northbound rows for the internal side of a network: router, switch, DHCP, router advertisements, DNS.
 //!
 //! In the names and keys of rows, `lr` is a logical router, `ls` a logical switch, `lrp` and `lsp` are their ports, and
-//! `int` is the internal side.
+//! `int` is the internal side, to which the guests are connected.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -66,7 +66,7 @@ fn configure_router_advertisements(port: &mut crate::nb::Row, net: &Network) {
         port.put_map_entry(column, "dnssl", domains.join(","));
     }
     // OVN supports only one name server in router advertisements.
-    if let Some(server) = resolvers(net, false).first() {
+    if let Some(server) = ipv6_resolvers(net).first() {
         port.put_map_entry(column, "rdnss", server.as_str());
     }
 }
@@ -103,6 +103,14 @@ fn resolvers(net: &Network, is_ipv4: bool) -> Vec<String> {
     if configured_servers.is_empty() { router_address.into_iter().collect() } else { configured_servers }
 }
 
+fn ipv4_resolvers(net: &Network) -> Vec<String> {
+    resolvers(net, true)
+}
+
+fn ipv6_resolvers(net: &Network) -> Vec<String> {
+    resolvers(net, false)
+}
+
 fn search_domains(net: &Network) -> Vec<&str> {
     if net.search_domains.is_empty() {
         Some(net.domain.as_str()).filter(|domain| !domain.is_empty()).into_iter().collect()
@@ -127,7 +135,7 @@ fn add_dhcp4_options(rows: &mut Rows, net: &Network) {
         router_address,
     );
     options.put_map_entry("options", "mtu", net.mtu.to_string());
-    options.put_map_entry("options", "dns_server", format!("{{{}}}", resolvers(net, true).join(", ")));
+    options.put_map_entry("options", "dns_server", format!("{{{}}}", ipv4_resolvers(net).join(", ")));
     if !net.domain.is_empty() {
         options.put_map_entry("options", "domain_name", format!("\"{}\"", net.domain));
     }
@@ -144,7 +152,7 @@ fn add_dhcp6_options(rows: &mut Rows, net: &Network) {
     }
     let options = rows.add(Table::DhcpOptions, net.row_key("dhcp6"));
     options.set_text("cidr", gateway.trunc().to_string()).put_map_entry("options", "server_id", net.mac.to_string());
-    options.put_map_entry("options", "dns_server", format!("{{{}}}", resolvers(net, false).join(", ")));
+    options.put_map_entry("options", "dns_server", format!("{{{}}}", ipv6_resolvers(net).join(", ")));
     let domains = search_domains(net);
     if !domains.is_empty() {
         options.put_map_entry("options", "domain_search", format!("\"{}\"", domains.join(",")));
@@ -159,6 +167,7 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
     if net.domain.is_empty() {
         return;
     }
+    // Maps each DNS name to the id of the instance that gets it, and to the addresses of that instance.
     let mut records: BTreeMap<String, (&str, Vec<String>)> = BTreeMap::new();
     for port in &net.ports {
         let addresses = port.ipv4.iter().map(ToString::to_string).chain(port.ipv6.iter().map(ToString::to_string));
@@ -166,6 +175,7 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
         if addresses.is_empty() || net.confinement.ports_without_dns.contains(&port.key) {
             continue;
         }
+        // The key of a port is `INSTANCE_ID/DEVICE`.
         let instance = port.key.split('/').next().unwrap_or_default();
         let name = format!("{}.{}", port.hostname, net.domain).to_lowercase();
         let (first_instance, record_addresses) = records.entry(name).or_insert_with(|| (instance, Vec::new()));
@@ -184,7 +194,8 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
 }
 
 /// Makes the router drop packets from the internal switch unless they have an internal source address. Peerings and
-/// access lists use the same address sets.
+/// ACLs also refer to the address sets that this function adds. The policies that allow the internal addresses have a
+/// higher priority (600) than the policy that drops the rest (500).
 fn add_source_policies(rows: &mut Rows, net: &Network) {
     let set_name = |family: &str| format!("basalt_net{}_routes_{family}", net.number);
     let inport = format!("inport == \"{}-lr-lrp-int\"", net.row_name_prefix());

@@ -1,7 +1,7 @@
 //! The encoding of commands, snapshots and messages between members: MessagePack, with the names of fields and variants.
 //!
-//! Encoding uses `rmp_serde`, but decoding uses the `reader` module. The reader of `rmp_serde` is instantiated for each
-//! field type, and would be the largest part of the binary.
+//! Encoding uses `rmp_serde`, but decoding uses the `reader` module. The deserializer of `rmp_serde` is generic code
+//! that the compiler instantiates for each field type, so it would be the largest part of the binary.
 
 mod reader;
 
@@ -27,7 +27,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     T::deserialize(&mut reader::Reader::new(bytes))
 }
 
-// These are not generic, so the code for the two large types is generated once, in this crate.
+// The two methods below are not generic, so the large decoders for `Command` and `ClusterState` are compiled once, in
+// this crate, and not in each crate that calls them.
 
 impl Command {
     /// See [`decode`].

@@ -1,14 +1,15 @@
 //! Volumes: the root disks of instances, and the custom volumes that users create and attach.
 //!
-//! [`Volume`] is either kind. Snapshots, backups, jobs, transfers and waits are written against it, so that a feature works
-//! for both. Only the stored [`Record`] differs: a root volume is part of its instance's record and has its id. The two
-//! forms remain because members of released versions must compute the same state during a rolling upgrade.
+//! [`Volume`] is either kind. The code for snapshots, backups, jobs and transfers, and the code that waits for them,
+//! takes a `Volume`, so that a feature works for both kinds. Only the stored [`Record`] differs: a root volume is part
+//! of its instance's record and has the instance's id. The two forms are needed because members of released versions
+//! must compute the same state during a rolling upgrade.
 
 // Storage volumes that move along with an instance.
 mod attached_move;
 mod custom;
 mod find;
-// Instance groups.
+// Instance groups: an instance, its storage volumes, and the instances that share them.
 mod group;
 mod job;
 mod report;
@@ -24,8 +25,10 @@ pub use custom::{CustomVolume, DEFAULT_DISK_SIZE, Origin};
 pub use find::FEATURE;
 pub(crate) use find::has_own_volumes;
 pub use group::InstanceGroup;
+// `Work` is what a job does, and `CopyOf` names the source of a copy or a refresh.
 pub use job::{CopyOf, Job, JobRecord, Work};
 pub use report::Report;
+// `Custody` is the access that a member has to a volume in a shared pool.
 pub use shared::Custody;
 
 use crate::instance::{self, Config, Instance, Intent, Kind};
@@ -143,7 +146,8 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Returns the API path below which the volume's snapshots and backups are, without `?project=`.
+    /// Returns the API path of the volume, or of the instance for a root volume, without `?project=`. The paths of the
+    /// volume's snapshots and backups begin with it.
     pub fn path(self) -> String {
         match self.record {
             Record::Root(instance) => format!("/1.0/instances/{}", instance.name),
@@ -230,7 +234,7 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Whether the volume waits for content from outside the cluster.
+    /// Whether the volume waits for content from outside the cluster, either for its creation or for a refresh.
     pub fn awaits_content(self) -> bool {
         match (self.stage(), self.record) {
             (Stage::Pending, Record::Root(instance)) => instance.spec.origin == instance::Origin::External,

@@ -1,5 +1,5 @@
-//! Notices: what members have recently reported to the leader about themselves, such as a shutdown or a lag. They are
-//! kept in memory only.
+//! Notices: what members have recently reported to the leader about themselves, such as that they are shutting
+//! down or are lagging behind. Notices are kept in memory only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -51,8 +51,8 @@ impl Core {
         self.call_while_leader(leader, time_limit, self.request_read_index_from(leader)).await?
     }
 
-    /// Waits until another voter leads, and returns it. The voters are asked, because a new leader cannot announce itself to
-    /// a member whose cluster port is closed.
+    /// Waits until another voter leads, and returns its id. This member polls the voters, because a new leader cannot
+    /// contact it if its TCP port for cluster traffic is closed or blocked.
     pub(crate) async fn wait_for_successor(&self) -> u64 {
         let wait_until_leads = |voter: u64| async move {
             while self.request_read_index_from(voter).await.is_err() {
@@ -60,6 +60,7 @@ impl Core {
             }
             voter
         };
+        // The engine is the `openraft` library.
         let membership = self.engine_metrics().membership_config;
         let other_voters = membership.voter_ids().filter(|voter| *voter != self.identity.node_id.0);
         let mut polls: FuturesUnordered<_> = other_voters.map(wait_until_leads).collect();
@@ -84,11 +85,13 @@ impl Core {
 
     /// Records a message that a leader has sent to this member.
     pub(crate) fn record_leader_contact(&self) {
-        self.record_contact(false);
+        let is_relayed = false;
+        self.record_contact(is_relayed);
     }
 
     /// Records contact with a leader; `is_relayed` means through a member that passes the log on to spare members.
-    /// After more than the longest election timeout without contact, the read index for catching up is reset.
+    /// If the previous contact is older than the longest election timeout, this member may have missed changes. Then
+    /// `catch_up_index`, the read index that it must apply to be up to date, is cleared, so that it is requested again.
     pub(super) fn record_contact(&self, is_relayed: bool) {
         let mut contact = self.leader_contact.lock();
         self.is_relayed.store(is_relayed, Ordering::Relaxed);
@@ -98,9 +101,9 @@ impl Core {
         *contact = Some(Instant::now());
     }
 
-    /// Gets the read index after each period without leader contact. The commit index in the leader's messages cannot
-    /// be used, because the messages may have been delayed by the leader's backoff, or in the buffers of a broken link.
-    /// Runs until it is dropped.
+    /// Sets `catch_up_index` to the leader's read index after each period without leader contact. The commit index in
+    /// the leader's messages cannot be used, because it may be outdated: the messages may have been delayed by the
+    /// leader's backoff, or in the buffers of a broken link. Runs until the future is dropped.
     pub(super) async fn track_catch_up_index(&self) {
         let mut index_changes = self.catch_up_index.subscribe();
         while index_changes.wait_for(Option::is_none).await.is_ok() {

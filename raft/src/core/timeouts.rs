@@ -1,5 +1,5 @@
-//! Time limits for proposals and reads. A busy leader is slow, but will answer. So a limit only counts from the last
-//! contact with a leader that has a quorum.
+//! Time limits for proposals and reads. A busy leader is slow, but will answer. A time limit is therefore measured from
+//! the last contact with a working leader, which is a leader that has a quorum.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -26,7 +26,8 @@ impl ContactTimeout {
         ContactTimeout { limit, started_at: now, last_contact: now }
     }
 
-    /// Whether the time is up. Must be called at short intervals.
+    /// Whether the time is up. Must be called at short intervals, because it learns of contact with a working leader
+    /// only from `has_contact`.
     pub(crate) fn has_expired(&mut self, has_contact: bool) -> bool {
         if has_contact {
             self.last_contact = Instant::now();
@@ -36,7 +37,8 @@ impl ContactTimeout {
 }
 
 impl Core {
-    /// Whether waiting may help: there is a leader with a quorum, and this member can store its entries.
+    /// Whether waiting may help: there is a working leader, this member is not stopping, and its disk has space for the
+    /// leader's log entries.
     pub(crate) fn expects_progress(&self) -> bool {
         self.has_working_leader() && !self.stopping.is_cancelled() && self.log.check_reserved_space().is_ok()
     }

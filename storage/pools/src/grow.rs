@@ -1,5 +1,5 @@
-//! Changes to an open pool that can fail, and so are made before the cluster state is updated: growing the loop file
-//! and changing mount options.
+//! Enlarges the loop file of an open pool, and changes its mount options. A loop file is a sparse file that holds the
+//! pool's file system. Both changes can fail, so they are made before the cluster state is updated.
 
 use std::time::Duration;
 
@@ -71,13 +71,13 @@ mod tests {
 
     #[test]
     fn a_pool_that_has_grown_is_not_opened_again() {
-        let held = testing::pool("fast");
+        let open_pool = testing::pool("fast");
         let with = |key, value| {
             let member_config = [(NodeId(1), testing::map(&[(key, value)]))].into();
-            Pool { member_config, ..held.clone() }
+            Pool { member_config, ..open_pool.clone() }
         };
-        assert!(is_same_definition(&held, &with("size", "2GiB")));
-        assert!(!is_same_definition(&held, &with("source", "/srv")));
+        assert!(is_same_definition(&open_pool, &with("size", "2GiB")));
+        assert!(!is_same_definition(&open_pool, &with("source", "/srv")));
     }
 
     #[test]
@@ -88,22 +88,22 @@ mod tests {
         state.members.insert(NodeId(1), first);
         let pool =
             |kind, source: &str| Pool { kind, config: testing::map(&[("source", source)]), ..testing::pool("fast") };
-        let reported = |state: &ClusterState, pool: &Pool| grow_command_hint(state, pool, NodeId(1));
-        let plain = Some("basalt storage set fast size=SIZE".to_owned());
+        let hint = |state: &ClusterState, pool: &Pool| grow_command_hint(state, pool, NodeId(1));
+        let hint_without_target = Some("basalt storage set fast size=SIZE".to_owned());
         for (kind, source, expected) in [
             (PoolKind::Dir, "", &None),
-            (PoolKind::Btrfs, "", &plain),
+            (PoolKind::Btrfs, "", &hint_without_target),
             (PoolKind::Btrfs, "/dev/sdb", &None),
-            (PoolKind::Zfs, "", &plain),
+            (PoolKind::Zfs, "", &hint_without_target),
             (PoolKind::Zfs, "tank", &None),
         ] {
-            assert_eq!(reported(&state, &pool(kind, source)), *expected, "{kind:?} {source}");
+            assert_eq!(hint(&state, &pool(kind, source)), *expected, "{kind:?} {source}");
         }
         let mut second = testing::member(NodeId(2), "node2");
         second.announced.storage_drivers = testing::map(&[("zfs", ZFS_FUSE)]);
         state.members.insert(NodeId(2), second);
         let btrfs = pool(PoolKind::Btrfs, "");
-        assert!(reported(&state, &btrfs).unwrap().ends_with(" --target node1"));
+        assert!(hint(&state, &btrfs).unwrap().ends_with(" --target node1"));
         assert_eq!(grow_command_hint(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
     }
 }

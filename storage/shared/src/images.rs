@@ -1,6 +1,9 @@
-//! Unpacked instance images in a shared pool. Each has a register (a key-value store) with a manifest, and an image in
-//! the storage backend with one snapshot that volumes are cloned from. Members that unpack the same image at once each
-//! add a complete copy.
+//! Unpacked instance images in a shared pool.
+//!
+//! The data of an instance image is in a backend image, which is an RBD image or a file in the shared storage. Volumes
+//! are cloned from the only snapshot of that backend image. Each instance image also has a register, a key-value store
+//! in the shared storage, with a manifest that names the backend image. A draft is a backend image under construction,
+//! which no manifest names yet. Members that unpack the same instance image at once each add a complete copy.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,14 +43,15 @@ pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) ->
     let images = backend.list_images().await?;
     let register = image_register(backend, fingerprint);
     register.destroy().await?;
+    // `image_epoch` parses the name of a backend image, and succeeds only if the name belongs to this register.
     for image in images.iter().filter(|image| image_epoch(&register.name, image).is_some()) {
         backend.remove_image(image).await?;
     }
     Ok(())
 }
 
-/// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Does blocking
-/// I/O.
+/// Returns the size of an ext4 file system that can hold the files of a directory. An eighth and 128 MiB are added, to
+/// leave room for a journal that also suits the file system after it has been enlarged. Does blocking I/O.
 fn file_system_size_for(directory: &Path) -> io::Result<u64> {
     // The default bytes-per-inode ratio of ext4.
     const BYTES_PER_INODE: u64 = 16 << 10;
@@ -76,15 +80,15 @@ impl SharedPool {
             None => Err(Error::not_found(format!("{origin} in {}", self.backend.error_context()))),
         };
         if matches!(clone_result, Err(Error::NotFound { .. })) {
-            // The image was removed, or the agent was killed, during registration. The next request unpacks the image
-            // again.
+            // The backend image is missing if the image was removed, or the agent was killed, while the image was being
+            // registered. Remove the manifest, so that the next request unpacks the image again.
             register.remove(register::latest_manifest_key(&keys).into_iter().collect()).await?;
         }
         clone_result
     }
 
-    /// Unpacks an image on the host, where its size and kind are determined, and writes it into a draft (an image under
-    /// construction).
+    /// Unpacks an instance image on the host, where its size and content type are determined, and writes it into a
+    /// draft.
     async fn unpack(&self, register_name: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
         let backend = &*self.backend;
         // A `Scratch` is a temporary working area on this host; `export` returns its local paths.
@@ -128,6 +132,7 @@ impl Images for SharedPool {
         let register = image_register(&*self.backend, fingerprint);
         let store_image = async {
             let mut draft = self.unpack(register.name.clone(), files, progress).await?;
+            // The second argument is the id of the snapshot's content. A state says where that content is stored.
             let current_state = draft.snapshot(BASE_SNAPSHOT, BASE_SNAPSHOT.into()).await?.state;
             if self.has(fingerprint).await? {
                 return Ok(());
@@ -140,15 +145,15 @@ impl Images for SharedPool {
                 epoch,
                 is_custom_volume: false,
                 content,
-                // Whether QEMU opens the image with its own client.
+                // True would mean that QEMU connects to the shared storage itself, instead of opening a local device.
                 is_opened_by_qemu: false,
                 current_state,
                 snapshots: Vec::new(),
             };
             let json =
                 serde_json::to_vec(&manifest).map_err(|error| self.backend.io_error("store image", error.into()))?;
-            // The number is the manifest's sequence number: of several concurrent copies, the highest is the current
-            // one.
+            // The manifest gets a random sequence number, so that members that store the image concurrently do not
+            // overwrite each other's manifests. The manifest with the highest number is the one in use.
             register.put(&Key { epoch, entry: Entry::Manifest(Uuid::new_v4().as_u64_pair().0) }, &json).await
         };
         let result = Box::pin(store_image).await;

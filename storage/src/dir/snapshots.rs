@@ -1,4 +1,9 @@
 //! Snapshots in a dir pool. A snapshot is a copy of the volume's whole directory, or hard links to its qcow2 layers.
+//!
+//! A state is the content of a volume at one [`Point`]: now, or in a snapshot. It is layered if its disk is a chain of
+//! qcow2 files. A [`Guid`] identifies the content of a snapshot, and is the same in every copy. A [`Draft`] is a copy
+//! of a volume that is mostly made while its guests run, and that can then become a snapshot. `Inner` is the state that
+//! all clones of a [`DirStore`] share.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -56,8 +61,8 @@ impl Snapshots for DirStore {
         self.run_blocking("remove snapshot", move |inner| {
             let directory = inner.snapshots_directory(id)?;
             let path = directory.join(snapshot.to_string());
-            // The files of a snapshot that was made from a regular draft (a copy prepared in advance) are reused by the
-            // next draft.
+            // If the snapshot was made from a periodic draft, its files are kept, so that the next draft has to copy
+            // only the changes.
             inner.keep_for_next_draft(id, snapshot, &path);
             inner.discard(&path, "remove snapshot")?;
             // Fails if other snapshots remain, or if the directory is gone already.
@@ -68,6 +73,7 @@ impl Snapshots for DirStore {
         .await
     }
 
+    /// Returns the number of bytes that removing the snapshot would free.
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         self.run_blocking("measure snapshot", move |inner| {
             match inner.find_state_directory(id, Point::Snapshot(snapshot))? {
@@ -80,6 +86,8 @@ impl Snapshots for DirStore {
         .await
     }
 
+    /// Returns the size that a volume needs for the snapshot's content: the length of its disk, or else the bytes that
+    /// its files occupy. The latter come from the file system's quota accounting if that is enabled.
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         if let Some(length) = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await? {
             return Ok(length);
@@ -102,7 +110,8 @@ impl Snapshots for DirStore {
 }
 
 impl Inner {
-    /// Directory of a volume's snapshots.
+    /// Returns the directory of a volume's snapshots. A refresh stores the snapshots that it adds in a separate
+    /// directory, so this function first moves any such snapshots into the returned directory.
     fn snapshots_directory(&self, id: VolumeId) -> Result<PathBuf, Error> {
         let stamp = self.read_stamp(id)?;
         let snapshots_root = self.pool_directory.join("snapshots");
@@ -152,7 +161,8 @@ impl Inner {
 
     fn take_snapshot(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<(), Error> {
         self.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
-            self.copy_state(id, Point::Now, to, true, &mut |_| {})
+            let may_share_layers = true;
+            self.copy_state(id, Point::Now, to, may_share_layers, &mut |_| {})
         })
     }
 
@@ -169,7 +179,7 @@ impl Inner {
         if stamps.iter().any(|stamp| stamp.snapshot == snapshot) {
             return Ok(());
         }
-        // Completes a shift of the files' owners that a crash has interrupted.
+        // A shift changes the uids and gids of all files to another id map. Complete it if a crash has interrupted it.
         shift::finish_interrupted(&self.volume_path(id).join(ROOTFS))?;
         let directory = self.snapshots_directory(id)?;
         let target = directory.join(snapshot.to_string());
@@ -204,7 +214,7 @@ impl Inner {
                 self.convert_to_layers(&temp)?;
             }
             self.stamp_copy(&temp, || stamp.write(&temp))?;
-            // Set the limit after the last file is written, because the content may exceed it.
+            // Set the size limit (quota) after the last file is written, because the content may exceed it.
             self.copy_limit(&self.volume_path(id), &temp)?;
             self.commit(id, cancellation, || self.exchange(&temp, id))
         });
@@ -247,7 +257,7 @@ impl Inner {
             .map_err(|error| self.io_error("copy volume", error))
     }
 
-    /// Writes the stamp of a copy, and syncs both.
+    /// Writes the stamp of a copy, and flushes the copy and the stamp to disk.
     fn stamp_copy(&self, copy: &Path, write_stamp: impl FnOnce() -> io::Result<()>) -> Result<(), Error> {
         write_stamp()
             .and_then(|()| self.capabilities.tree_operations.sync_copies(copy))

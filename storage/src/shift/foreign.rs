@@ -1,5 +1,5 @@
-//! Translates the user and group ids in directory trees from other servers, whose files are shifted to that server's id
-//! map.
+//! Translates the user and group ids in a directory tree that comes from another server. That server has shifted the
+//! files: on disk, they have the host ids of its id map instead of the ids that the guest sees.
 
 use std::io;
 use std::path::Path;
@@ -43,8 +43,8 @@ fn guest_id(ranges: &[IdRange], id: u32) -> u32 {
     range.map_or(id, |range| range.first_guest_id.saturating_add(id - range.first_disk_id))
 }
 
-/// Translates the owners of the tree at `root` from the map `ids` to the guest's own ids. Not crash-safe, so only for a
-/// tree under construction: after an interruption, the tree must be recreated.
+/// Translates the uids and gids of all files below `root` from the map `ids` to the guest's own ids. This is not
+/// crash-safe, so use it only for a tree under construction: after an interruption, the tree must be recreated.
 pub async fn translate(root: &Path, ids: &ForeignIdMap) -> Result<(), Error> {
     if *ids == ForeignIdMap::default() {
         return Ok(());
@@ -63,7 +63,7 @@ pub async fn translate(root: &Path, ids: &ForeignIdMap) -> Result<(), Error> {
     spawn_blocking("translate owners", translate_tree).await?
 }
 
-/// Translates the owner of one file. That clears set-uid bits and capabilities, so both are restored afterwards.
+/// Translates the uid and gid of one file. chown(2) clears set-uid bits and file capabilities, so both are set again.
 fn translate_entry(node: &Node, ids: &ForeignIdMap) -> io::Result<()> {
     let attributes = node.attributes();
     let uid = ids.guest_uid(attributes.uid);

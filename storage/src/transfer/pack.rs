@@ -1,5 +1,6 @@
 //! Writes the entries of a directory tree as the records of a volume stream. The data of a file follows its record as
-//! runs, each with an offset and a length. All functions do blocking I/O.
+//! runs, which are contiguous byte ranges, each with an offset and a length. A [`Node`] is an open entry of the tree.
+//! All functions do blocking I/O.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -49,12 +50,9 @@ impl Packer<'_> {
     pub(super) fn write_data(&mut self, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
         if attributes.size > 0 {
-            // Open the file for reading only.
-            self.write_content(
-                &node.reopen(true, false, false)?,
-                attributes.size,
-                attributes.allocated_bytes >= attributes.size,
-            )?;
+            let (read, write, append) = (true, false, false);
+            let is_dense = attributes.allocated_bytes >= attributes.size;
+            self.write_content(&node.reopen(read, write, append)?, attributes.size, is_dense)?;
         }
         Run::END.write(self.out)
     }
@@ -107,7 +105,8 @@ impl Packer<'_> {
     }
 }
 
-/// The record of an entry, without the data of a file.
+/// Returns the record of an entry, without the data of a file. `ids` translates the host's user and group ids to those
+/// of the guest.
 pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Record> {
     let attributes = node.attributes();
     let mut xattrs = Vec::new();
@@ -118,7 +117,8 @@ pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Rec
             xattrs.push((name, value));
         }
     }
-    // Flags and Btrfs subvolumes are encoded as additional extended attributes.
+    // `Properties` are the inode flags, and whether a directory is a Btrfs subvolume. They are encoded as additional
+    // extended attributes.
     xattrs.extend(Properties::read(node)?.encode());
     // Sort the attributes, because file systems list them in any order and records are compared for equality.
     xattrs.sort();

@@ -185,8 +185,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-/// Splits the arguments of `--property` into the instance and the rest. The instance is required: the server has no
-/// properties.
+/// Splits the arguments of a command with `--property` into the instance name and the rest. Properties are fields such
+/// as the description. The instance is required, because the server has no properties.
 fn split_instance(words: &[String]) -> Result<(&str, &[String])> {
     match words {
         [instance, rest @ ..] if !rest.is_empty() => Ok((instance.as_str(), rest)),
@@ -243,9 +243,11 @@ async fn report_deferred_keys(
     let new_config = requested_config.unwrap_or(&empty_config);
     let changed_keys: BTreeSet<&String> =
         old_config.keys().chain(new_config.keys()).filter(|key| old_config.get(*key) != new_config.get(*key)).collect();
-    // The change has succeeded, so a failure to read the key tables only omits the notes.
+    // The key tables are the server's documentation of all configuration keys. The change has already succeeded, so a
+    // failure to read them only omits the notes.
     let Ok(key_tables) = reference::read_key_tables(client).await else { return };
-    // `boot.*` keys obviously apply to the next start, so they need no note.
+    // `boot.*` keys obviously apply to the next start, so they need no note. For the other keys, `liveupdate` says
+    // whether a change takes effect while the instance runs.
     let is_deferred = |key: &&String| {
         !key.starts_with("boot.")
             && reference::find(&key_tables, INSTANCE_KEYS, key).is_some_and(|entry| entry.liveupdate == "no")

@@ -149,7 +149,8 @@ pub(crate) fn set_help_texts(noun: &'static str, delete_help: &'static str) -> i
     }
 }
 
-/// `get`, `set` and `unset`, for an object that the arguments `A` identify.
+/// `get`, `set` and `unset`, for an object that the arguments `A` identify. They act on configuration keys or, with
+/// `--property`, on fields of the object such as its description.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand<A: Args> {
     /// Print the value of a key
@@ -191,13 +192,13 @@ impl<A: Args> KeyCommand<A> {
 struct Editable {
     description: String,
     config: Map,
-    /// Accepted because `show` prints it, but an edit cannot move an object.
+    /// The member that holds the object. The field is accepted because `show` prints it, but an edit cannot change it.
     #[serde(skip_serializing)]
     location: Option<String>,
 }
 
 impl Editable {
-    /// Returns a warning if the user has changed the location in `full_object`.
+    /// Returns a warning if the edited location differs from that in `full_object`, the object as the server sent it.
     fn location_warning(&self, full_object: &serde_json::Value) -> Option<String> {
         let current_location = full_object["location"].as_str().unwrap_or("none");
         let edited_location = self
@@ -222,7 +223,7 @@ pub(crate) async fn get<T: Configurable>(client: &Client, path: Path, key: &Key)
 
 /// Sets keys.
 pub(crate) async fn set<T: Configurable>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
-    // With `--property`, this sets fields of the object in place of configuration keys, and nothing is left to do.
+    // With `--property`, the call below sets fields of the object instead, and returns `None`: nothing is left to do.
     let Some(keys) = pairs.keys_or_set_properties(client, path.clone()).await? else { return Ok(()) };
     change::<T>(client, path, |object| {
         object.config().extend(keys);

@@ -1,4 +1,5 @@
-//! `basalt top`: live resource usage of members and instances, the busiest first. Printed once without a terminal.
+//! `basalt top`: live resource usage of members and instances, the busiest first. If standard output is not a terminal,
+//! the tables are printed only once.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -15,7 +16,7 @@ use crate::number::parse_number;
 use crate::output;
 use crate::table::Table;
 
-/// Moves the cursor to the top left and clears the rest of the screen, which does not flicker.
+/// Moves the cursor to the top left and clears the screen from there. This sequence redraws without flicker.
 const REDRAW: &str = "\x1b[H\x1b[J";
 const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
@@ -38,6 +39,7 @@ fn parse_interval(text: &str) -> Result<u64, String> {
 struct Sample {
     taken_at: Instant,
     members: Vec<(Member, Option<MemberState>)>,
+    /// The instances, each with its runtime state.
     instances: Vec<Full>,
 }
 
@@ -63,7 +65,8 @@ async fn watch(client: &Client, all_projects: bool, interval: Duration, mut prev
     loop {
         tokio::time::sleep(interval).await;
         let current_sample = take_sample(client, all_projects).await?;
-        let rows = usize::from(crate::terminal::size().1);
+        let (_columns, rows) = crate::terminal::size();
+        let rows = usize::from(rows);
         let screen: Vec<String> =
             render(&previous_sample, &current_sample, rows).lines().take(rows - 1).map(str::to_owned).collect();
         output::print_unescaped(&format!("{REDRAW}{}\n", screen.join("\n")))?;
@@ -106,6 +109,7 @@ fn render(previous_sample: &Sample, current_sample: &Sample, rows: usize) -> Str
     }
     text.push_str(&members.render_compact());
     text.push('\n');
+    // Three rows are taken by the headings of the two tables and the empty line between them.
     text.push_str(
         &instance_table(previous_sample, current_sample, rows.saturating_sub(current_sample.members.len() + 3))
             .render_compact(),
@@ -125,7 +129,7 @@ fn instance_table(previous_sample: &Sample, current_sample: &Sample, rows: usize
             // The first sample of an instance has no rate yet.
             let usage = previous_cpu_ns.get(&key_of(instance)).copied().filter(|&usage| usage > 0);
             let spent_ns = usage.map_or(0, |usage| instance.state.cpu.usage.saturating_sub(usage).max(0));
-            // Nanoseconds of CPU time per second, in percent.
+            // One percent of a CPU is 1e7 nanoseconds of CPU time per second.
             (spent_ns as f64 / 1e7 / elapsed_seconds, instance)
         })
         .collect();

@@ -1,4 +1,8 @@
 //! Moves of an instance to another member, pool or project, and copies to and from other servers.
+//!
+//! An instance's placement target ([`Target`]) says where it may run: on any member, on a named member, or in a cluster
+//! group. A request sets it with `?target=`. In this file, "target" means the placement target, except in
+//! `target_member` and `target_epoch`, which are the destination of a move and the instance's epoch there.
 
 mod downtime;
 pub mod plan;
@@ -145,15 +149,18 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     if let GuestEffect::MustStop(why) = guest {
         stopped::require_stopped(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
-    // The request may name the member that an earlier preview has returned.
+    // A client can preview a move to learn which member the scheduler would choose, and then name that member in
+    // `planned_member`. That member then becomes the destination in `command`.
     let planned_choice = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
     let warning =
         spec::lost_interface::warning(&call.view, &instance.project, &instance.spec, &plan.project, &plan.spec);
     let MovePlan { name, project, .. } = plan;
+    // `container_only` is the older name of `instance_only`.
     let without_snapshots = body.instance_only || body.container_only;
     let new_epoch = propose_move(&call, &instance, command).await?;
     if let (Some(Choice { node, why }), Some(epoch)) = (planned_choice, new_epoch) {
-        // This only records why the scheduler chose that member, and is refused if the move has already ended.
+        // This command only records why the scheduler chose that member, so its failure is ignored. It is refused if
+        // the move has already ended.
         let _ =
             call.propose(Command::Instance(InstanceCommand::ChooseMember { id: instance.id, epoch, node, why })).await;
     }
@@ -204,19 +211,21 @@ pub(crate) async fn move_running(
         may_restart: false,
     };
     if let Some(new_epoch) = propose_move(call, instance, Command::Instance(move_command)).await? {
-        wait_for_move(call, id, new_epoch, true, handle).await?;
+        let is_live = true;
+        wait_for_move(call, id, new_epoch, is_live, handle).await?;
     }
     call.publish_event("instance-migrated", url, Some(&instance.project));
     Ok(())
 }
 
-/// Begins a move. Returns the epoch that the instance gets with its new volume; `None` if there is nothing to transfer, and
-/// the move is done.
+/// Begins a move. Returns the epoch that the instance gets with its new volume, or `None` if there is nothing to
+/// transfer and the move is done.
 async fn propose_move(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
     // If the instance's shared pool is reported as failed, give the members time to check it again.
     wait::pool::await_pool_recovery(&call.tasks, instance.id.into()).await;
     call.propose(command).await?;
-    // A quick move may have ended by now.
+    // A quick move may have ended by now, so its epoch is read from `highest_epoch`: the last epoch that was assigned
+    // to a move or a rebuild of the instance.
     let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
     Ok(highest_epoch.filter(|new_epoch| *new_epoch > instance.pending.highest_epoch))
 }
@@ -253,7 +262,7 @@ impl AbortGuard {
 
 impl Drop for AbortGuard {
     fn drop(&mut self) {
-        // This member's operations also end when it is restarted, which is no reason to abort a move.
+        // The guard is also dropped when the agent shuts down, for example for a restart. The move then continues.
         let is_stopping = self.call.tasks.spawner.shutdown().is_cancelled();
         if is_stopping {
             return;
@@ -373,12 +382,14 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
         }
         set_root_pool(&call.view, project, &mut spec, &pool)?;
     } else if !body.devices.iter().flatten().any(|(_, device_config)| device::is_root(device_config)) {
-        // Clients send the current profiles in every move. Only different profiles count as a request for their pool.
+        // Clients send the current profiles in every move. The instance therefore moves to the pool that its profiles
+        // name only if the request changes the list of profiles.
         let has_new_profiles = spec.profiles != current_spec.profiles;
         stay_in_pool(&call.view, instance, project, &mut spec, has_new_profiles)?;
     }
     spec::check_ineffective_settings(&call.view, project, &spec, Some(instance))?;
     spec::unfulfilled::check_failover(&call.view, project, &spec, Some(instance))?;
+    // `complete` validates the keys and devices as a whole, and gives new interfaces their MAC addresses.
     spec::complete(&call.view, project, spec, Some(current_spec))
 }
 

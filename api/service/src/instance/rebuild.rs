@@ -1,4 +1,5 @@
-//! Rebuilds root file systems.
+//! Rebuilds an instance: replaces its root file system, and keeps its configuration. Each rebuild gets a new epoch,
+//! which identifies it.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::image::Image;
@@ -32,7 +33,8 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
         let epoch = propose_rebuild(&call, &instance, spec).await?;
         return start_wait_operation(&call, instance, epoch);
     };
-    // Everything except the image is checked before the response.
+    // The image has to be downloaded, which happens in an operation. All checks that do not need the image are made
+    // first, so that their errors are returned in the response. An empty root disk stands in for the image.
     if call.view.snapshots_of_instance(instance.id).next().is_some() {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
@@ -83,15 +85,16 @@ fn image_keys(image: &Image) -> impl Iterator<Item = (String, String)> {
 
 /// Returns the command that rebuilds the instance as `spec` says.
 fn rebuild_command(instance: &Instance, mut spec: Spec) -> Command {
+    // A new value of the key `volatile.uuid.generation` tells the guest that its disk was replaced.
     volatile::renew_generation_uuid(&mut spec.config);
     let id = instance.id;
-    let expect = Some(instance.generation);
+    let expected_generation = Some(instance.generation);
     let rebuild = InstanceCommand::Rebuild {
         id,
         spec: Box::new(spec),
         deletes_snapshots: false,
         at: clock::now(),
-        expected_generation: expect,
+        expected_generation,
     };
     Command::Instance(rebuild)
 }
@@ -101,8 +104,8 @@ async fn propose_rebuild(call: &Call, instance: &Instance, spec: Spec) -> Result
     let command = rebuild_command(instance, spec);
     stopped::require_stopped(call, instance, &command, running::REBUILD)?;
     call.propose(command).await?;
-    // `highest_epoch` is the last epoch that the instance was given, which is that of the rebuild. The rebuild may have
-    // failed by now, but no epoch is given out twice.
+    // `highest_epoch` is the last epoch that the instance was given, which is that of the rebuild. It keeps that value
+    // even if the rebuild has already failed, because no epoch is given out twice.
     let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
     highest_epoch.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
 }

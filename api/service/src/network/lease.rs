@@ -26,6 +26,7 @@ pub async fn leases(call: Call, name: String) -> ObjectResult<Vec<Lease>> {
 /// Returns the leases of a network that the caller may see.
 pub(crate) async fn visible_leases(call: &Call, network: &Network) -> Vec<Lease> {
     match network.kind {
+        // The addresses on logical networks, and on bridges that span the cluster, are read from the replicated state.
         NetworkKind::Ovn => return logical::leases(call, network),
         // A physical network lists the addresses of the OVN routers that use it as their uplink.
         NetworkKind::Physical => return logical::router_leases(call, network),
@@ -33,9 +34,10 @@ pub(crate) async fn visible_leases(call: &Call, network: &Network) -> Vec<Lease>
         NetworkKind::Bridge => {}
     }
     let mut leases = cluster_dhcp_leases(call, network).await;
+    // A member that forwards the request adds the following addresses itself.
     if !call.caller.is_from_member {
         let known_leases = leases_from_state(call, network);
-        leases.retain(|l| !known_leases.iter().any(|f| f.address == l.address));
+        leases.retain(|lease| !known_leases.iter().any(|known_lease| known_lease.address == lease.address));
         leases.extend(known_leases);
         leases.extend(gateway_leases(call, network));
         leases.extend(logical::router_leases(call, network));

@@ -1,5 +1,5 @@
 //! Assesses the failover and the standby copies of an instance, using the same conditions as the leader when it decides
-//! on a failover.
+//! on a failover. Each result is a [`Verdict`] for users: a level, a short summary, and a reason.
 
 use basalt_model::ClusterState;
 use basalt_model::instance::Instance;
@@ -31,11 +31,14 @@ fn usable_copy_ages(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> O
 pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Verdict {
     let view = assessor.view;
     let is_automatic = view.wants_failover(instance);
+    // A volume is "shared" if it is in a shared pool, where other members can reach it without a standby copy. The root
+    // volume has the id of its instance.
     if !is_automatic && configured_copy_count(view, instance) == 0 && !view.is_shared_volume(instance.id) {
         return verdict(Level::Off, "Off", "the instance is down while its member is");
     }
-    let is_unassigned = view.standby_members_of(instance.id).next().is_none() && !view.is_shared_volume(instance.id);
-    if is_unassigned && configured_copy_count(view, instance) > 0 {
+    let lacks_standby_member =
+        view.standby_members_of(instance.id).next().is_none() && !view.is_shared_volume(instance.id);
+    if lacks_standby_member && configured_copy_count(view, instance) > 0 {
         let reason = "no member keeps a standby copy so far; if that lasts, `basalt warning list` has the cause";
         return verdict(Level::Bad, "No copy yet", reason);
     }

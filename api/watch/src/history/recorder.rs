@@ -1,5 +1,5 @@
-//! Feeds the history of a member: records samples, fetches the history of instances that have moved here, and removes that of
-//! deleted objects.
+//! Maintains this member's history of resource usage: records samples, fetches the history of instances that have moved
+//! here, and removes the history of deleted objects. An object is the member itself, a pool or an instance.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ pub struct Recorder {
     last_host_counters: Option<(Instant, Counters)>,
     /// Instances whose history was fetched, each with its epoch at that time.
     fetched_epochs: BTreeMap<InstanceId, Epoch>,
-    /// Instances that have a history here but another owner, each with the time, in seconds since 1970, at which that
-    /// was first seen.
+    /// Instances that have a history here but have moved to another member, each with the time, in seconds since 1970,
+    /// at which a pass first noticed the move.
     departure_times: BTreeMap<InstanceId, u64>,
 }
 
@@ -60,6 +60,7 @@ impl Recorder {
         loop {
             self.run_pass(now_secs()).await;
             let step_micros = SAMPLE_STEP_SECS * 1_000_000;
+            // Sleep until 100 ms after the beginning of the next interval.
             tokio::time::sleep(Duration::from_micros(step_micros - clock::now().0 % step_micros + 100_000)).await;
         }
     }
@@ -169,7 +170,8 @@ impl Recorder {
         if objects.is_empty() || self.service.tasks.cluster.raft_status().is_view_stale {
             return;
         }
-        // After a restart, the local state may be older than the files.
+        // After a restart, this member's copy of the replicated state may be older than the history files, and lack
+        // objects that exist. A state that a quorum has confirmed decides what is removed.
         let Ok(confirmed_view) = self.service.confirmed_view().await else { return };
         objects.retain(|object| is_obsolete(&confirmed_view, object));
         let remove_objects = move |store: &Store| objects.iter().try_for_each(|object| store.remove(object));
@@ -177,8 +179,8 @@ impl Recorder {
     }
 }
 
-/// Builds a point from one sample. A point has the CPU usage and its peak, which are equal here. NaN marks a missing
-/// value.
+/// Builds a point, the array of values for one interval, from one sample. `memory` and `disk` are the used bytes. The
+/// first two values are the mean and the peak CPU usage, which are equal for one sample. NaN marks a missing value.
 fn build_point(rates: Option<Rates>, memory: Option<u64>, disk: Option<u64>) -> Point {
     let [memory, disk] = [memory, disk].map(|bytes| bytes.map_or(f32::NAN, |bytes| bytes as f32));
     let [cpu, read_rate, write_rate, receive_rate, send_rate] = rates.map_or([f32::NAN; 5], |rates| {

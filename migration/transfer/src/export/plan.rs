@@ -1,5 +1,9 @@
 //! Plans a transfer on the sender: which states (snapshots or the current content) are sent, on which base, and in
 //! which format.
+//!
+//! The base is content that the receiver already has, so that only the changes to it are sent. It is either a common
+//! snapshot, or the receiver's current files, of which the receiver then sends a description with checksums. A native
+//! format is the stream format of a file system, such as that of `zfs send`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +22,7 @@ pub(super) struct StateToSend {
     pub(super) point: Point,
     /// The id of the snapshot that the receiver makes of this state. `None` for the last state.
     pub(super) snapshot: Option<SnapshotId>,
-    /// The state's content has this id in every copy.
+    /// Identifies the content of the state, and is the same in every copy of the volume.
     pub(super) guid: Guid,
 }
 
@@ -60,6 +64,7 @@ impl Plan {
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last_state_snapshot.into() },
         });
         let receiver_guids: BTreeSet<Guid> = request.receiver_states.iter().copied().collect();
+        // The index of each state in `snapshots`, which is ordered oldest first. `None` for the current content.
         let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
         let first_position = positions[0].unwrap_or(snapshots.len());
         let is_common = |(_, guid): &(SnapshotId, Guid)| receiver_guids.contains(guid);
@@ -83,7 +88,8 @@ impl Plan {
         let bytes = match (&native, &base_snapshot) {
             (None, _) => {
                 let last_point = states.last().map_or(Point::Now, |state| state.point);
-                delta::measure(open_state(store, volume, last_point).await?).await?.0 * states.len() as u64
+                let (bytes_per_state, _) = delta::measure(open_state(store, volume, last_point).await?).await?;
+                bytes_per_state * states.len() as u64
             }
             // The size of an incremental stream is unknown until it is sent.
             (Some(_), Some(_)) => 0,
@@ -101,8 +107,8 @@ impl Plan {
         })
     }
 
-    /// Returns the plan as the receiver gets it. `keeps_snapshot` says whether the sender keeps the last state as the
-    /// base of the next precopy round.
+    /// Returns the summary of the plan that is sent to the receiver.
+    /// `keeps_snapshot` says whether the sender keeps the last state as the base of the next precopy round.
     pub(super) fn offer(&self, source: VolumeId, keeps_snapshot: bool) -> Offer {
         let base = match (self.base_snapshot, self.compares_with_description) {
             (Some((_, guid)), _) => Base::Known(guid),
@@ -135,7 +141,8 @@ pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<A
 /// common. It is also preferred in pools where a snapshot is a full copy: both ends cache the checksums of their
 /// volumes, so a description is faster than reading a snapshot.
 pub(super) async fn needs_receiver_description(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
-    // With `Never` the sender takes no snapshot of the current content, and with `Taken` that snapshot exists already.
+    // `Freeze` says whether the sender takes a snapshot of the current content. With `Never` it takes none, and with
+    // `Taken` the snapshot exists already. Both are used in pools where a snapshot is a full copy.
     if !request.can_describe_content
         || request.receiver_states.is_empty()
         || matches!(export.snapshot_policy, Freeze::Never | Freeze::Taken(_))

@@ -1,8 +1,8 @@
-//! Disks that are storage volumes.
+//! Prepares the disk devices of an instance whose source is a storage volume.
 //!
 //! On disk, files have the uids and gids that guests see, so that all containers and VMs see the same ones: each
-//! container gets an id-mapped mount. If the file system does not support that, the ids are changed on disk: see
-//! [`FilesystemVolume`].
+//! container gets an id-mapped mount. If the file system does not support that, the ids are changed ("shifted") on disk
+//! to the container's id map: see [`FilesystemVolume`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +30,7 @@ use crate::Context;
 pub(crate) struct FilesystemVolume {
     pub(crate) device: String,
     pub(crate) volume: VolumeId,
+    /// The volume's root directory on the host.
     pub(crate) root: Root,
 }
 
@@ -48,7 +49,8 @@ pub(super) async fn build(
         Err(error) => error,
     };
     let is_optional = !disk_config.required && matches!(error, StepError::Host(_));
-    // A running guest must not lose a volume only because its pool is unresponsive.
+    // An optional volume that cannot be opened is left out. For a running guest that would detach the volume, which
+    // must not happen only because the pool is unresponsive.
     if is_optional && (!is_running || pool_responds(ctx, view, instance, disk_config).await) {
         tracing::info!(device, why = %error, "skipping a storage volume that is not there");
         return Ok(None);
@@ -94,7 +96,7 @@ async fn open_as_disk(
         Attached::Directory(root) => {
             let subpath = PathBuf::from(&disk_config.subpath);
             check_subpath(root.path.clone(), subpath.clone()).await?;
-            // The host mounts the volume for a container, which cannot reach it directly.
+            // A container cannot reach the volume's directory itself, so the host bind-mounts it with these options.
             let mut options = MountOptions {
                 is_id_mapped: root.supports_idmap_mounts,
                 is_non_recursive: true,
@@ -110,8 +112,8 @@ async fn open_as_disk(
     }
 }
 
-/// Checks that a volume has the directory or file to expose to a guest. No path component may be a link: guests could
-/// redirect it.
+/// Checks that a volume has the directory or file to expose to a guest. No path component may be a symbolic
+/// link, because a guest could point the link elsewhere.
 async fn check_subpath(root: PathBuf, subpath: PathBuf) -> Result<(), StepError> {
     if subpath.as_os_str().is_empty() {
         return Ok(());

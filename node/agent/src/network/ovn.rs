@@ -2,9 +2,9 @@
 //! chassis, the interfaces of its guests, and the uplinks.
 //!
 //! ```text
-//!   [ovn] of the configuration --> system-id, encapsulation, southbound         (chassis)
-//!   view: interfaces here      --> ports of the integration bridge, iface-id    (this module)
-//!   view: uplinks              --> a bridge to the outside, and its mapping     (uplink)
+//!   [ovn] in basaltd.toml      --> system-id, encapsulation, southbound address   (module `chassis`)
+//!   view: interfaces here      --> ports of the integration bridge, iface-id      (this module)
+//!   view: uplinks              --> a bridge to the outside, and its mapping       (module `uplink`)
 //!                                        |
 //!                    the switch's database --> ovs-vswitchd, ovn-controller
 //! ```
@@ -17,9 +17,9 @@
 //! Nothing else in the database is changed, except what the configuration specifies. The ports of an incoming live
 //! migration are added before the VM is paused, so that OVN knows them by the time it resumes.
 //!
-//! **Failure.** Everything is checked again in each pass of an instance and on the timer, and at once for an instance
-//! whose ports were removed by another program (`lost_ports`). If the switch is unreachable, guests with such
-//! interfaces cannot start; running guests are not affected.
+//! **Failure.** The ports are checked again in each pass for an instance and periodically, and at once for an instance
+//! whose ports were removed by another program (`lost_ports`). If the switch is unreachable, guests with interfaces on
+//! logical networks cannot start; running guests are not affected.
 
 mod chassis;
 pub mod config;
@@ -47,12 +47,14 @@ use crate::Context;
 use crate::device::nic;
 use crate::network::ovn::config::OvnConfig;
 
-/// How long a start waits for the leader to choose the addresses, which it does as soon as it sees the interface.
+/// How long the start of a guest waits for the leader to choose the IP addresses of its interfaces. The leader does so
+/// as soon as it sees an interface.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a start then waits for the port to come up. The guest already runs by then, and keeps trying.
+/// How long the start of a guest waits for a port to come up. The guest is already running during this wait, and
+/// continues to run if the time limit passes.
 const PORT_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a pass waits for the switch's first answer if there are networks that need it. Responses to changes of
-/// bridges wait for the end of the pass.
+/// How long a pass waits for the switch's first answer if there are networks that need the switch. The limit is short
+/// because API requests that change a bridge are answered only after the pass has ended.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Key from which ovn-controller reads the datapath type.
 const DATAPATH_TYPE_KEY: &str = "ovn-bridge-datapath-type";
@@ -74,7 +76,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Does nothing until [`Overlay::run`] or a pass of the agent.
+    /// Creates the value without touching the host. [`Overlay::run`] and the agent's passes make the changes.
     pub fn new(switch: Switch, options: OvnConfig, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
         let chassis = watch::Sender::new(None);
         let fault = watch::Sender::new(None);
@@ -102,7 +104,9 @@ impl Overlay {
         if let Some(unmet_requirement) = self.unmet_requirement(view, instance).await {
             return Err(unmet_requirement);
         }
-        self.reconcile_ports(view, Some(instance), instance.id, true).await
+        // The guest counts as running, because its ports must exist before it starts.
+        let is_running = true;
+        self.reconcile_ports(view, Some(instance), instance.id, is_running).await
     }
 
     /// Returns the reason why a start of this instance would fail, if there is one.
@@ -179,7 +183,8 @@ impl Overlay {
         }
     }
 
-    /// Returns how the host end of an interface on a logical network is attached, and its MTU.
+    /// Returns how the host end of an interface on a logical network is attached, and its MTU. Unless `bridge.mtu` is
+    /// set explicitly, the default MTU is lowered to what fits into the tunnels between members.
     pub(crate) async fn attachment_and_mtu(&self, port: &port::Port<'_>) -> (Attachment, u32) {
         let key = keys::logical::BRIDGE_MTU;
         let mtu = u32::try_from(key.of(&port.network.config)).unwrap_or(u32::MAX);
@@ -215,10 +220,11 @@ impl Overlay {
         link.mtu.checked_sub(overhead)
     }
 
-    /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
+    /// Whether the switch uses its userspace datapath (`netdev`) instead of the kernel's.
     async fn uses_userspace_datapath(&self) -> bool {
         let reported_datapath = self.switch.settings().await.ok().and_then(|settings| datapath(&settings));
-        // A running guest gets its new configuration even while the switch is unreachable.
+        // Fall back to the configured datapath, so that a running guest can be reconfigured even while the switch is
+        // unreachable.
         reported_datapath.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
     }
 
@@ -308,6 +314,7 @@ fn datapath(settings: &SwitchSettings) -> Option<String> {
 fn instance_of_port(port: &str) -> Option<InstanceId> {
     let (number, rest) = port.strip_prefix("basalt-net")?.split_once("-instance-")?;
     number.parse::<u32>().ok()?;
+    // The instance id is a UUID, which has 36 characters.
     if rest.as_bytes().get(36) != Some(&b'-') {
         return None;
     }

@@ -1,5 +1,5 @@
-//! Tracks which version of the replicated state OVN's northbound database holds. The response to a change of a network
-//! waits until the database holds that change.
+//! Tracks which version of the replicated state OVN's northbound database holds. An API request that changes a network
+//! is answered only when the database holds that change.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ impl WrittenVersion {
         }
     }
 
-    /// Records a complete pass.
+    /// Records a pass that has written `version` to the database, except for the networks in `refusals`.
     pub(super) fn record_complete_pass(&self, version: Version, refusals: Refusals) {
         self.0.send_replace(Outcome { version, refusals, wait_deadline: None });
     }

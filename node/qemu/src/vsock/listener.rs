@@ -1,4 +1,4 @@
-//! Connections from all guests whose vsock(7) is provided by the host kernel.
+//! Accepts vsock(7) connections from all guests whose vsock device is provided by the host kernel.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -29,7 +29,8 @@ impl Listener {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let connection = self.0.async_io(Interest::READABLE, |socket| Ok(accept_with(socket, flags)?)).await?;
         let guest_cid = getpeername::<VsockAddr>(connection.as_raw_fd())?.cid();
-        // Reading, writing and closing are the same for stream sockets of all families.
+        // The vsock connection can be wrapped in a `UnixStream`, because reading, writing and closing are the same for
+        // stream sockets of all families.
         Ok((UnixStream::from_std(connection.into())?, guest_cid))
     }
 }

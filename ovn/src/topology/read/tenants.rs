@@ -1,5 +1,10 @@
-//! Reads the confinement of the restricted projects on each logical network: which destinations their ("confined")
-//! interfaces may reach.
+//! Computes from the replicated state the confinement of the restricted projects on each logical network: which
+//! destinations their ("confined") interfaces may reach.
+//!
+//! Here, a [`Tenant`] is a restricted project with interfaces on a network, and a [`Port`] is the switch port of an
+//! interface. Protected subnets are those that do not count as the internet. A tenant cannot reach them, except for its
+//! `reachable_subnets`, the `router_listeners` (listen addresses of the forwards and load balancers of logical
+//! networks), and the `services` (TCP and UDP ports that members publish, such as the web console).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -16,7 +21,7 @@ const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0
 /// The project of each interface, by the key of its port.
 pub(super) type ProjectsByPort<'a> = BTreeMap<String, &'a ProjectName>;
 
-/// Returns the confinement of each network that has confined interfaces, by its number.
+/// Returns the confinement of each network that has confined interfaces, by network number.
 pub(super) fn read(
     state: &ClusterState,
     networks: &BTreeMap<u32, Network>,
@@ -83,7 +88,8 @@ fn tenant_confinement(
             reachable_subnets
                 .extend(peer_ports.get(other_project).into_iter().flatten().flat_map(|port| subnets(port)));
         }
-        // The projects of both networks have agreed to a peering.
+        // The project that owns the network may reach the whole of each peer network, because the projects of both
+        // networks have agreed to the peering.
         if network.project == **project {
             reachable_subnets.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
         }

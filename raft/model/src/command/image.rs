@@ -38,13 +38,13 @@ pub enum ImageCommand {
         name: AliasKey,
         to: AliasName,
     },
-    /// From feature level 2: changes the editable fields of an image. Supersedes `Update`.
+    /// Changes the editable fields of an image. Requires feature level 2, and supersedes `Update`.
     Edit {
         #[serde(rename = "fingerprint")]
         image: ImageKey,
         edit: Box<Edit>,
     },
-    /// From feature level 2: removes a cached image that has not been used since `unused_since`.
+    /// Removes a cached image that has not been used since `unused_since`. Requires feature level 2.
     Expire {
         #[serde(rename = "fingerprint")]
         image: ImageKey,

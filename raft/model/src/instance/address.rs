@@ -24,14 +24,15 @@ impl fmt::Display for Address {
     }
 }
 
-/// Returns the addresses fixed in a spec itself, not in its profiles, including hardware addresses that were generated.
+/// Returns the static addresses in the spec itself, not those in its profiles. Includes the generated MAC addresses,
+/// which are stored in the keys `volatile.DEVICE.hwaddr`.
 pub(crate) fn in_spec(spec: &Spec) -> Vec<Address> {
     let entries = keys::instance::VOLATILE_HWADDR.of(&spec.config);
     let generated_macs = entries.filter_map(|(_, mac)| mac.parse().ok().map(Address::Mac));
     generated_macs.chain(spec.devices.values().flat_map(in_device)).collect()
 }
 
-/// Returns the addresses fixed in the configuration of a device.
+/// Returns the static addresses in the configuration of a device.
 pub(crate) fn in_device(device_config: &BTreeMap<String, String>) -> impl Iterator<Item = Address> + use<> {
     let ipv4 = nic::IPV4_ADDRESS.of(device_config).map(|ip| Address::Ip(ip.into()));
     let ipv6 = nic::IPV6_ADDRESS.of(device_config).map(|ip| Address::Ip(ip.into()));

@@ -1,21 +1,20 @@
 //! Live migrations: moves during which the guest runs for as long as possible.
 //!
-//! ```text
-//!  target                                        replicated      source
-//!  fetches the volume, then what has changed     Copying         the guest runs
-//!    the rest is small ------AdvanceMove------>  Stopping        stops the guest
-//!                                                Stopped  <--AdvanceMove-- it is down
-//!  fetches the last changes --CommitMove------>  is the owner    removes its copy
-//!  starts the guest
-//! ```
-//! A VM continues with its memory intact. The source sends the memory while the VM runs:
+//! The [`LiveStage`] is part of the replicated state. A member changes it with the command `AdvanceMove`, and the
+//! target ends the move with `CommitMove`. A guest that is restarted by the move goes through these stages:
 //!
-//! ```text
-//!  fetches the volume, then takes the memory     Copying         the VM runs
-//!                                                Paused   <--AdvanceMove-- it is paused, and little is left to send
-//!                                                Sent     <--AdvanceMove-- the target has everything
-//!  resumes the VM -------CommitMove------>  is the owner    removes its copy
-//! ```
+//! 1. `Copying`: the guest runs on the source. The target fetches the volume, and then the changes to it.
+//! 2. `Stopping`: the target sets this stage when few changes remain. The source stops the guest.
+//! 3. `Stopped`: the source sets this stage when the guest is down. The target fetches the last changes.
+//! 4. The target commits the move, becomes the owner and starts the guest. The source removes its copy.
+//!
+//! A VM that continues with its memory intact goes through these stages:
+//!
+//! 1. `Copying`: the VM runs on the source. The target fetches the volume, and then receives the memory.
+//! 2. `Paused`: the source sets this stage when it has paused the VM, and little memory is left to send.
+//! 3. `Sent`: the source sets this stage when the target has received everything.
+//! 4. The target resumes the VM and becomes the owner by committing the move. The source removes its copy.
+//!
 //! If the guest stops by itself during the copy, the move continues as that of a stopped instance. If the move is
 //! aborted later, the source starts or resumes the guest, unless it is still running.
 //!
@@ -58,7 +57,7 @@ pub enum LiveStage {
 }
 
 impl LiveStage {
-    /// Whether `next` may follow.
+    /// Whether a move may advance from this stage to `next`.
     pub fn leads_to(self, next: Self) -> bool {
         matches!(
             (self, next),
@@ -68,7 +67,7 @@ impl LiveStage {
         )
     }
 
-    /// Whether everything is ready for the commit.
+    /// Whether the move may be committed in this stage, which makes the target the owner.
     pub fn can_commit(self) -> bool {
         matches!(self, LiveStage::Stopped | LiveStage::Sent | LiveStage::Lost)
     }

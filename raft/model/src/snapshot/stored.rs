@@ -1,5 +1,7 @@
-//! The serialized forms of snapshots in the state, in commands and in recovery records. They are fixed by earlier
-//! releases, and differ between root volumes and custom volumes.
+//! The serialized forms of snapshots in the replicated state, in commands, and in the records that pools keep for
+//! `basalt recover`. The forms must stay compatible with earlier releases, and differ between root volumes and custom
+//! volumes. A snapshot's `spec` is the configuration of its instance or volume at the time of the snapshot, and its
+//! `stage` says where it is in its life cycle.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

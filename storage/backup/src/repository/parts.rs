@@ -1,5 +1,5 @@
-//! Stores streams as sequences of objects. Each part fits into memory, so a failed request can be repeated, and no
-//! store needs multipart uploads.
+//! Splits a backup stream into parts, and stores each part as one object in the backup target (a directory or an S3
+//! bucket). Each part fits into memory, so a failed request can be repeated, and no multipart uploads are needed.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ pub(super) const PART_SIZE: usize = 8 << 20;
 /// Number of parts of a stream that are encrypted or transferred at once. Each takes up to twice its size in memory.
 const MAX_PARTS_IN_FLIGHT: usize = 4;
 
-/// A stream in parts.
+/// The number and size of the parts of a stored stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Parts {
     /// Number of objects.
@@ -36,7 +36,8 @@ pub(super) fn part_name(stream: &str, number: u32) -> String {
 }
 
 impl Repository {
-    /// Stores a stream up to its end. No upload outlasts a failed call, so the caller can remove the parts.
+    /// Reads `input` to its end, and stores it in parts whose names begin with `stream`. After a failure, waits for all
+    /// uploads to end before it returns, so that the caller can remove the parts.
     pub(super) async fn store_stream(
         &self,
         stream: &str,
@@ -70,7 +71,7 @@ impl Repository {
         result
     }
 
-    /// Starts to store a part. The task returns the size of the object.
+    /// Starts a task that compresses, encrypts ("seals") and stores a part. The task returns the size of the object.
     fn spawn_upload(&self, name: String, content: Vec<u8>) -> Task<Result<u64, Error>> {
         let repository = self.clone();
         spawn("upload backup part", async move {

@@ -7,8 +7,9 @@ use basalt_client::Client;
 
 use crate::{progress, terminal};
 
-/// Downloads the files of an image into the directory `target`, or under that file name. A second file, the root file
-/// system, gets the suffix `.root`, as with Incus.
+/// Downloads the files of an image. If `target` is a directory, the files get the names that the server proposes.
+/// Otherwise `target` names the first file, and a second file, the root file system, gets the additional suffix
+/// `.root`, as with Incus.
 pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) -> Result<Vec<PathBuf>> {
     let name = target.file_name().and_then(|name| name.to_str());
     let name = if target.is_dir() { None } else { Some(name.context("the name of the file is not valid UTF-8")?) };
@@ -26,7 +27,8 @@ pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) ->
     files
 }
 
-/// Returns the path for a downloaded file. `part` is its index if the image has several files.
+/// Returns the path for a downloaded file. `name` is the file name of the path `target` that the user gave, and
+/// `proposed_name` comes from the server. `part` is the index of the file if the image has several files.
 fn file_path(target: &Path, name: &str, proposed_name: &str, part: Option<usize>) -> PathBuf {
     let extension = proposed_name.split_once('.').map_or("", |(_, extension)| extension);
     match part {

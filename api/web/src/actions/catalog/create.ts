@@ -1,4 +1,6 @@
-// The action that creates an instance, and the conversion of its form into a request.
+// The action that creates an instance, and the conversion of its form into a request. An action declares a form, an API
+// request, and the equivalent `basalt` command. The action's target is the object that the action applies to. The
+// form field `target` is unrelated: it names the member for the instance.
 import { Plus } from "lucide-react";
 import {
   actionsOn,
@@ -13,6 +15,7 @@ import {
 import { fromYaml } from "../editor/draft.ts";
 import { imageField, imageSource } from "./image-source.ts";
 
+/** Configuration keys with their values, for an instance or a device. */
 type Keys = Record<string, string>;
 
 /** The target of the action: the project, and the settings that the chosen profiles provide. */
@@ -68,6 +71,7 @@ export type CreationInput = typeof INITIAL;
 const inheritedPlaceholder = (value: string | undefined) => (value ? `${value} (from the profiles)` : undefined);
 const isVm = ({ type }: CreationInput) => type === "virtual-machine";
 const sourceOf = (input: CreationInput) => (input.source === "iso" && !isVm(input) ? "image" : input.source);
+/** The pool of the instance's own root disk device, which it needs if the form sets a pool or a size; else empty. */
 const poolOf = (target: CreationTarget, input: CreationInput) => input.pool || (input.size ? target.pool : "");
 
 function configOf({ cpu, memory, config }: CreationInput): Keys {
@@ -121,6 +125,8 @@ export const createInstance = actionsOn<CreationTarget>()({
   icon: Plus,
   need: "edit",
   initial: () => INITIAL,
+  // A field with `half` is half as wide, and one with `need` is hidden from users who lack that permission. `key` is
+  // the server's name for the field in error messages, and `entity` selects the list of valid configuration keys.
   fields: ({ project, pool, inherited }, input) => [
     { name: "name", half: true, label: "Name", required: true, placeholder: "web1" },
     {
@@ -235,7 +241,10 @@ export const createInstance = actionsOn<CreationTarget>()({
     flag("ephemeral", input.ephemeral),
   ],
   stdin: (_, { yaml }) => (yaml.trim() ? yaml : undefined),
+  // The notification after success.
   done: (_, { name, start }) => `${start ? "Launched" : "Created"} ${name}`,
+  // A test checks that the command for this example sends the same requests as the action. `reads` holds the responses
+  // to the command's preliminary `GET` requests.
   example: {
     target: { project: "default", pool: "default", devices: EXAMPLE_PROFILE_DEVICES },
     reads: { "/1.0/profiles/default": { devices: {} }, "/1.0/profiles/base": { devices: EXAMPLE_PROFILE_DEVICES } },

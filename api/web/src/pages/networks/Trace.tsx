@@ -6,9 +6,10 @@ import { useProject } from "../../shell";
 import { Button, Columns, Command, capitalize, Facts, Form, Link, Notice, Panel, Skeleton, Text } from "../../ui";
 import "./trace.css";
 
+const MAX_SUGGESTED_ADDRESSES = 500;
 const INITIAL_INPUT = { instance: "", address: "", protocol: "icmp", port: "" };
 
-/** Shows the ACL rule that decided a trace. The trace identifies it by its direction and index. */
+/** Shows the ACL rule that decided the outcome of a packet trace. `index` counts the rules of one direction. */
 function Rule({ acl, direction, index }: { acl: string; direction: string; index: number }) {
   const { project } = useProject();
   const { data } = useGet("/1.0/network-acls/{name}", { name: acl, project });
@@ -20,6 +21,7 @@ function Rule({ acl, direction, index }: { acl: string; direction: string; index
   return rule && <Facts items={[["ACL", link], ...fields]} />;
 }
 
+/** Shows the steps of a traced packet. `end` is the server's sentence about what finally happened to the packet. */
 function TracePath({ trace: { steps, outcome, end } }: { trace: Schema<"NetworkTrace"> }) {
   const [, acl, direction = "", index] = /ACL (\S+), (ingress|egress) rule (\d+)/.exec(end) ?? [];
   const isBlocked = outcome === "dropped" || outcome === "rejected";
@@ -58,6 +60,7 @@ export function Trace() {
   });
   const { data, error, refetch } = useRequest<Schema<"NetworkTrace">>(
     { method: "get", url },
+    // `every: false` turns off the periodic repetition of the request.
     { enabled: Boolean(submittedInput), every: false },
   );
   const addresses = instances.flatMap((row) => row.addresses.map((value) => ({ value, label: row.name })));
@@ -80,11 +83,19 @@ export function Trace() {
                 options: instances.map(({ name }) => name),
                 help: "It must be on an OVN network.",
               },
-              { name: "address", label: "To address", required: true, free: true, options: addresses.slice(0, 500) },
+              {
+                name: "address",
+                label: "To address",
+                required: true,
+                // The options are only suggestions: any text is accepted.
+                free: true,
+                options: addresses.slice(0, MAX_SUGGESTED_ADDRESSES),
+              },
               { name: "protocol", label: "Protocol", options: ["icmp", "tcp", "udp"] },
               input.protocol !== "icmp" && { name: "port", label: "Port", type: "number", required: true },
             ]}
           />
+          {/* Shows the equivalent `basalt` command line. */}
           <Command
             text={shell([
               "network",

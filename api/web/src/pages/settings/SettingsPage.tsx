@@ -4,6 +4,9 @@ import { request, useSession } from "../../api";
 import { BASE_PATH, Facts, Page, Panel, Tabs, Text } from "../../ui";
 
 export default function SettingsPage() {
+  // `need` is the permission that editing requires, and `entity` selects the list of valid configuration keys. The
+  // editor also shows the equivalent command, `basalt NOUN set WORDS`. `words` are the arguments that identify the
+  // object, and are empty because `basalt config set` without an instance name changes the server.
   const editor = (
     <ObjectEditor
       source={request("get", "/1.0", {})}

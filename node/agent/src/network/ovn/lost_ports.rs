@@ -1,5 +1,6 @@
 //! Detects instance ports that another program removes from Open vSwitch or takes down. The affected instances are
-//! reconciled at once, without waiting for the periodic check.
+//! reconciled at once, without waiting for the periodic check. To wake an instance is to make the agent run a pass for
+//! it. The `iface_id` of a bound port is the name of its logical port in OVN.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,31 +107,31 @@ mod tests {
     #[test]
     fn lost_is_what_was_there_and_is_not() {
         let id = |n: u8| InstanceId(uuid::Uuid::from_u128(n.into()));
-        let seen = |ports: Vec<BoundPort>| PortSnapshot::of(ports, BTreeSet::new());
-        let full = || vec![port("a", id(1), Some("br-int")), port("b", id(2), Some("br-int"))];
-        let before = seen(full());
-        assert_eq!(before.instances_that_lost_ports(&seen(full())), BTreeSet::new());
+        let snapshot = |ports: Vec<BoundPort>| PortSnapshot::of(ports, BTreeSet::new());
+        let both_ports = || vec![port("a", id(1), Some("br-int")), port("b", id(2), Some("br-int"))];
+        let before = snapshot(both_ports());
+        assert_eq!(before.instances_that_lost_ports(&snapshot(both_ports())), BTreeSet::new());
         assert_eq!(
-            before.instances_that_lost_ports(&seen(vec![port("a", id(1), Some("br-int"))])),
+            before.instances_that_lost_ports(&snapshot(vec![port("a", id(1), Some("br-int"))])),
             BTreeSet::from([id(2)])
         );
         assert_eq!(
-            before.instances_that_lost_ports(&seen(vec![port("a", id(1), None)])),
+            before.instances_that_lost_ports(&snapshot(vec![port("a", id(1), None)])),
             BTreeSet::from([id(1), id(2)])
         );
-        let mut more = full();
+        let mut more = both_ports();
         more.push(port("c", id(3), Some("br-int")));
-        assert_eq!(before.instances_that_lost_ports(&seen(more)), BTreeSet::new(), "what is new is nobody's loss");
-        let off = || {
-            let mut all = full();
+        assert_eq!(before.instances_that_lost_ports(&snapshot(more)), BTreeSet::new(), "what is new is nobody's loss");
+        let b_down = || {
+            let mut all = both_ports();
             all[1].is_down = true;
-            seen(all)
+            snapshot(all)
         };
-        assert_eq!(before.instances_that_lost_ports(&off()), BTreeSet::from([id(2)]));
-        assert_eq!(off().instances_that_lost_ports(&off()), BTreeSet::new(), "it was looked at when it went off");
-        assert_eq!(off().instances_that_lost_ports(&before), BTreeSet::new());
+        assert_eq!(before.instances_that_lost_ports(&b_down()), BTreeSet::from([id(2)]));
+        assert_eq!(b_down().instances_that_lost_ports(&b_down()), BTreeSet::new(), "it was looked at when it went off");
+        assert_eq!(b_down().instances_that_lost_ports(&before), BTreeSet::new());
         // Ports of other programs are ignored.
         let foreign = BoundPort { iface_id: "vm1".into(), ..port("f", id(4), None) };
-        assert_eq!(seen(vec![foreign]), seen(Vec::new()));
+        assert_eq!(snapshot(vec![foreign]), snapshot(Vec::new()));
     }
 }

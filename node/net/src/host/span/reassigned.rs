@@ -1,4 +1,5 @@
-//! Blocks IP addresses that the cluster has reassigned from one guest interface to another, for their former holder.
+//! Keeps a guest interface from using an IP address that the cluster has reassigned to another interface. The interface
+//! that had the address is its "former holder". This applies to bridges that span the cluster through a VXLAN tunnel.
 //!
 //! A running guest keeps its old address until its next DHCP request, but the cluster may assign that address at once.
 //! A guest also keeps its old addresses through a live migration, so every host records the former addresses of all
@@ -16,9 +17,10 @@ use crate::{BridgeSpec, Error, HwAddr, IfName, dnsmasq};
 
 /// One line for each address: hardware address, IP address, and whether the interface still has it.
 const ADDRESSES_FILE: &str = "addresses";
-/// The directory for the state of the table.
+/// The subdirectory of the bridge's state directory that records which nftables rules were loaded.
 const TABLE_DIRECTORY: &str = "reassigned";
-/// Former addresses per interface. Without a limit, a tenant could make the file grow indefinitely.
+/// Maximum number of former addresses that are recorded per interface. Without a limit, a tenant could make
+/// [`ADDRESSES_FILE`] grow indefinitely.
 const MAX_FORMER_ADDRESSES: usize = 16;
 
 /// The addresses that the cluster has assigned to an interface.
@@ -36,7 +38,8 @@ type AddressRecord = (HwAddr, IpAddr, bool);
 /// Records the assignments, and returns whether the rules must change.
 pub(super) fn record(state: &StateDirectory, assignments: &[Assignment]) -> Result<bool, Error> {
     let old_records = read(state)?;
-    // Before the bridge spanned the cluster, two hosts may have leased the same address.
+    // Include this host's DHCP leases as former addresses: before the bridge spanned the cluster, the DHCP servers of
+    // two hosts may have leased the same address to different guests.
     let leased_addresses =
         dnsmasq::read_leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address, false)));
     let new_records = updated_records(old_records.iter().copied().chain(leased_addresses), assignments);
@@ -60,8 +63,8 @@ pub(super) async fn enforce(
     let table_state = state.subdirectory(TABLE_DIRECTORY);
     table_state.create()?;
     let table = table(&table_state, &spec.name);
-    // A saved ruleset can restore a table that Basalt has removed, which would block an address for its rightful
-    // holder.
+    // Ask the kernel whether the table exists. Loading a saved nftables ruleset can bring back a table that Basalt has
+    // removed, and the old rules would block an address for the interface that has it now.
     if lost_addresses.is_empty() && table.list(runner).await?.is_some() {
         return table.remove(runner).await;
     }
@@ -101,11 +104,14 @@ fn updated_records(
         addresses_by_mac.entry(mac).or_default().push(ip);
     }
     let mut records = Vec::new();
-    for Assignment { mac, addresses, is_guest_stopped: is_off } in assignments {
+    for Assignment { mac, addresses, is_guest_stopped } in assignments {
         records.extend(addresses.iter().map(|ip| (*mac, *ip, true)));
         let mut listed_addresses: BTreeSet<IpAddr> = addresses.iter().copied().collect();
-        let former_addresses =
-            addresses_by_mac.remove(mac).into_iter().flatten().filter(|ip| !is_off && listed_addresses.insert(*ip));
+        let former_addresses = addresses_by_mac
+            .remove(mac)
+            .into_iter()
+            .flatten()
+            .filter(|ip| !is_guest_stopped && listed_addresses.insert(*ip));
         records.extend(former_addresses.take(MAX_FORMER_ADDRESSES).map(|ip| (*mac, ip, false)));
     }
     records
@@ -120,8 +126,9 @@ fn reassigned_addresses(records: &[AddressRecord]) -> BTreeSet<(HwAddr, IpAddr)>
     former_addresses.filter(|(mac, ip)| owners.get(ip).is_some_and(|owner| owner != mac)).collect()
 }
 
-/// Drops packets to a reassigned address of a guest, and the guest's announcements of it. Other packets from the
-/// address pass: the guest renews its lease from it, and may be the router of the new owner.
+/// Returns the nftables chains that drop packets to a guest for its reassigned address, and the guest's ARP and
+/// neighbour discovery messages for that address. Other packets with that source address are allowed: the guest sends
+/// its DHCP renewal from it, and may be a router that forwards the packets of the new holder.
 fn chains(lost_addresses: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
     let mut send_rules = Vec::new();
     let mut receive_rules = Vec::new();
@@ -135,7 +142,8 @@ fn chains(lost_addresses: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
             }
             IpAddr::V6(ip) => {
                 send_rules.push(format!("{from_guest} ip6 saddr {ip} icmpv6 type nd-neighbor-solicit drop"));
-                // nft 1.0 has no name for the target address.
+                // nft 1.0 has no name for the target address field of a neighbour advertisement. It is matched by its
+                // position: 128 bits, starting 384 bits after the beginning of the IPv6 header.
                 send_rules.push(format!(
                     "{from_guest} icmpv6 type nd-neighbor-advert @nh,384,128 0x{:032x} drop",
                     ip.to_bits()

@@ -1,11 +1,13 @@
 //! The relay: a routed VXLAN link between all members, which carries the traffic of network forwards to the member that
-//! runs their target.
+//! runs their target. In this file, a target is the address of the guest to which a forward sends its traffic. `bsx0`
+//! is the relay's interface.
 //!
 //! ```text
 //! client -> member with the listen address --bsx0--> member of the target -> bridge -> guest
-//!           translates the destination,              records in the connection's mark
-//!           marks the packet by that target          where the replies have to go
 //! ```
+//! The first member translates the destination address, and gives the packet the mark of the target's member. The
+//! second member records in the connection's mark (`ct mark`) the member to which the replies have to go.
+//!
 //! The source address is not translated, so the guest and its access lists see the client's address wherever the guest
 //! runs. The bridges cannot carry this traffic, because all members have the same addresses there. Each packet mark
 //! selects the route to one member.
@@ -32,7 +34,9 @@ const TABLE: &str = "basalt__relay";
 const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 64, 0), 18);
 /// The relay's packet and connection marks have this prefix, and a member's `Endpoint` number in their lowest bits.
 const MARK_PREFIX: u32 = 0xb000_0000;
+/// Mask for the prefix of a mark.
 const PREFIX_BITS: u32 = 0xf000_0000;
+/// Mask for all bits of a mark that the relay uses: the prefix, and 14 bits for the `Endpoint` number.
 const MARK_BITS: u32 = PREFIX_BITS | 0x3fff;
 
 /// What this host needs to pass traffic to the guests of other members, and to receive traffic for its own guests.
@@ -80,6 +84,7 @@ pub(super) struct Endpoint(u16);
 
 impl Endpoint {
     pub(super) fn for_member(member: u64) -> Self {
+        // The number of host addresses in `SUBNET`, which is a /18.
         const HOSTS: u64 = 16_382;
         Endpoint(u16::try_from(member.saturating_sub(1) % HOSTS + 1).expect("the remainder has 14 bits"))
     }
@@ -111,8 +116,7 @@ fn is_our_mark(mark: u32) -> bool {
 }
 
 impl Host {
-    /// Brings the relay to its specification; removes it if there is no other member. The caller makes one such call
-    /// at a time.
+    /// Configures the relay as `relay` specifies, or removes it if there is no other member. Calls must not overlap.
     pub async fn ensure_relay(&self, relay: &Relay) -> Result<(), Error> {
         let name = interface();
         let state = StateDirectory::for_relay(&self.state_dir);
@@ -146,15 +150,17 @@ impl Host {
         let Some(own_endpoint) = relay.member_endpoints.get(&relay.local_member_id) else { return Ok(None) };
         let peers = relay.peers().map(|(_, address)| address.clone()).collect();
         let span = Span { own_endpoint: own_endpoint.clone(), peer_endpoints: peers, ..Span::default() };
-        // Problems are discarded: the tunnels of the bridges have the same ends, and report them.
+        // The last argument collects problems. They are discarded, because the tunnels of the bridges have the same
+        // ends and report the same problems.
         Ok(self.resolve_tunnel_ends(&span, &self.list_links().await?, &mut Vec::new()).await)
     }
 }
 
-/// Returns the index of the link.
+/// Creates or updates the relay's VXLAN interface, and returns its interface index.
 async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<u32, Error> {
     let local_endpoint = Endpoint::for_member(relay.local_member_id);
-    let link = ensure_vxlan(name, VXLAN_ID, ends.local, name).await?;
+    let interface_for_errors = name;
+    let link = ensure_vxlan(name, VXLAN_ID, ends.local, interface_for_errors).await?;
     flood_to(name, link.index, &ends.peers).await?;
     if link.mac != Some(local_endpoint.mac()) || link.mtu != relay.mtu || !link.up {
         let change = LinkChange {
@@ -176,6 +182,8 @@ async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<
     Ok(link.index)
 }
 
+/// Returns the relay's nftables chains. `inward` translates listen addresses to targets, and `steer` sets the marks.
+/// The chains with the suffix `_own` do the same for packets that this host sends itself.
 fn chains(relay: &Relay) -> Vec<String> {
     // Guests and outside hosts must not reach the members' own addresses on the link.
     let guard_rules = [format!("oifname \"{INTERFACE}\" ip daddr {SUBNET} drop")];
@@ -185,8 +193,8 @@ fn chains(relay: &Relay) -> Vec<String> {
     }
     let forwards: Vec<String> =
         forward::in_match_order(&relay.forwards).map(|f| forward::rule_with_condition(f, "")).collect();
-    // br_netfilter also passes on the frames of a LAN that only cross a bridge. They are skipped, because this host has
-    // no route back to their source.
+    // With br_netfilter, the IP hooks also see frames of a LAN that merely cross a bridge. Those frames must not be
+    // translated. The rule recognizes them by the lack of a route back to their source.
     let routed_source_rules = ["fib saddr . iif oif exists jump forwards".to_owned()];
     let mut arrival_rules = Vec::new();
     for peer in relay.peers().map(|(id, _)| Endpoint::for_member(*id)) {
@@ -194,7 +202,8 @@ fn chains(relay: &Relay) -> Vec<String> {
         arrival_rules.push(format!("ct direction original ether saddr {} {store_mark}", peer.mac()));
     }
     let steering_rules = [format!("iifname \"{INTERFACE}\" goto arriving"), "goto choose_member".to_owned()];
-    // The tunnel's own packet inherits the mark, and would be routed into the tunnel again.
+    // The outer VXLAN packet inherits the mark of the inner packet. Unless the mark is cleared, the outer packet would
+    // be routed into the tunnel again.
     let clear_mark_rules = [format!("oifname \"{INTERFACE}\" meta mark set 0")];
     let base_chains = [
         guard_chain,
@@ -213,6 +222,7 @@ fn chains(relay: &Relay) -> Vec<String> {
     regular_chains.into_iter().chain(base_chains.into_iter().flatten()).collect()
 }
 
+/// Returns the nftables condition that matches connections that have arrived through the relay.
 fn relayed_condition() -> String {
     format!("ct mark and {PREFIX_BITS:#010x} == {MARK_PREFIX:#010x}")
 }
@@ -233,12 +243,13 @@ fn member_marking_rules(relay: &Relay) -> Vec<String> {
 }
 
 fn source_nat_rules(relay: &Relay) -> Vec<String> {
-    // Translating the source to itself keeps the NAT of other bridges from choosing an address that the other member
-    // has too.
+    // Only the first source NAT rule that matches a connection takes effect. Translating the source to itself therefore
+    // keeps the NAT rules of bridges from replacing it with an address that the receiving member has too.
     let keep_source = |family: &str| format!("oifname \"{INTERFACE}\" snat {family} to {family} saddr");
     let mut rules = vec![keep_source("ip"), keep_source("ip6")];
     for subnet in &relay.subnets {
-        // A guest would answer its neighbour directly, and not from the address that the neighbour has contacted.
+        // Masquerade if the client is in the subnet of the target. Otherwise the target would answer the client
+        // directly, from its own address and not from the listen address that the client has contacted.
         let family = if subnet.addr().is_ipv4() { "ip" } else { "ip6" };
         rules.push(format!("{} {family} saddr {subnet} {family} daddr {subnet} masquerade", relayed_condition()));
     }
