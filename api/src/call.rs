@@ -1,4 +1,8 @@
 //! Reads the caller, the state and the parameters of an HTTP request.
+//!
+//! The "local state" is this member's copy of the replicated state, which may be outdated. The "confirmed state" is a
+//! copy that a quorum has confirmed to be current. A caller is "revocable" if its rights come from the replicated
+//! state, and so may have been withdrawn without this member knowing.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -27,8 +31,8 @@ use crate::rules::{Access, Consistency, Need, ProjectFeature, Rules};
 
 /// Time that a non-voting member waits for the leader's confirmation, before it answers from its local state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
-/// Time that a member with a stale state waits for the current certificates, before it lets a caller act in a guest.
-/// This is enough to catch up after a restart.
+/// Time that a member with a stale state waits for the confirmed state, to check that a revocable caller is still
+/// trusted before it runs a request such as `exec`. The time suffices to catch up after a restart.
 const TRUST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parts of an instance's state that callers can leave out.
@@ -96,9 +100,8 @@ fn if_match_etag(headers: &HeaderMap) -> Option<String> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UseConfirmedState;
 
-/// Returns the state to answer from. The caller was authorized with the local state, and is checked again in a newer
-/// one. A caller is "revocable" if its rights come from the state, and may have been withdrawn without this member
-/// knowing.
+/// Returns the state to answer from. The caller was authorized with the local state, so it is checked again if a newer
+/// state is used.
 async fn select_view(
     api: &Api,
     parts: &Parts,
@@ -108,11 +111,15 @@ async fn select_view(
     let local_view = api.latest_view();
     let is_local_enough = match consistency {
         Consistency::Local => true,
-        // The generation in the command protects the object, but does not indicate whether the caller is still trusted.
+        // An optimistic change can start from the local state, because its command is refused if the object's
+        // generation is outdated. That check does not cover the caller's rights, so a revocable caller needs the
+        // confirmed state.
         Consistency::Optimistic => parts.extensions.get::<UseConfirmedState>().is_none() && !caller.is_revocable(),
+        // These routes read, merge changes into, or exclusively change the current version of an object.
         Consistency::Confirmed | Consistency::Merged | Consistency::Serialized(_) => false,
     };
     let newer_view = match local_view.is_initialised() {
+        // This host is not in a cluster yet.
         false => return Ok(bootstrap::placeholder_state(&local_view)),
         true if is_local_enough => try_confirmed_view(api, caller, &parts.method).await,
         true => Some(api.confirmed_view().await?),
@@ -175,10 +182,11 @@ impl HttpCall {
     }
 
     /// For a route that takes either JSON or a file: reads the body into memory, as the router does for other routes.
+    /// Returns the permit under which the body counts against the memory limit for buffered bodies.
     pub(crate) async fn buffer_body(&self) -> Result<Arc<Option<OwnedSemaphorePermit>>, Error> {
         let (mut request, buffer_permit) = self.api.body_buffers.read(&self.caller, self.request.take()?).await?;
         let buffer_permit = Arc::new(buffer_permit);
-        // The body also occupies its space while the request is forwarded.
+        // The request holds the permit too, because the body stays in memory while the request is forwarded.
         request.extensions_mut().insert(buffer_permit.clone());
         self.request.put_back(request);
         Ok(buffer_permit)
@@ -189,8 +197,8 @@ impl HttpCall {
         self.api.forward(&self.caller, node, self.request.take()?).await
     }
 
-    /// Forwards a request that reads an operation. The response may say that the operation has ended, so its result must
-    /// be visible here.
+    /// Forwards a request that reads an operation, and waits until this member's state is as recent as that of `node`.
+    /// A client that learns that the operation has ended then also sees its result through this member.
     pub(crate) async fn forward_to_operation(&self, node: NodeId) -> Reply {
         self.api.forward_and_catch_up(&self.caller, node, self.request.take()?).await
     }
@@ -205,7 +213,7 @@ impl HttpCall {
         self.query(name).is_some_and(is_true)
     }
 
-    /// Returns `recursion`; an invalid number counts as 0.
+    /// Returns the query parameter `recursion`; an invalid number counts as 0.
     pub(crate) fn recursion(&self) -> u8 {
         let number = self.query("recursion").and_then(|v| v.split(';').next()?.parse().ok());
         number.unwrap_or(0)
@@ -231,7 +239,8 @@ impl HttpCall {
     /// Waits for a project that another member may have created a moment ago. A missing project is not an error here:
     /// clients name their project in every request, even before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
-        // Restricted callers must not be able to discover which projects exist.
+        // Restricted callers must not be able to discover which projects exist, unless they have the right to manage
+        // projects (`Need::Tenancy`).
         let may_discover = self.caller.has_full_access() || self.caller.rights.has_anywhere(Need::Tenancy);
         if self.query("project").is_some() && may_discover && self.project().is_err() {
             // Without a quorum, this member's state decides.

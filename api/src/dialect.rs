@@ -23,7 +23,7 @@ impl Dialect {
         if agent.to_ascii_lowercase().contains("incus") { Dialect::Incus } else { Dialect::Lxd }
     }
 
-    /// Returns `environment.server`.
+    /// Returns the field `environment.server` of `GET /1.0`.
     pub(crate) fn server_name(self) -> &'static str {
         match self {
             Dialect::Lxd => "lxd",
@@ -31,7 +31,7 @@ impl Dialect {
         }
     }
 
-    /// Returns `environment.server_version`: the version whose formats Basalt implements.
+    /// Returns the field `environment.server_version` of `GET /1.0`: the version whose formats Basalt implements.
     pub(crate) fn server_version(self) -> &'static str {
         match self {
             Dialect::Lxd => "5.0.2",

@@ -1,5 +1,8 @@
-//! Reference of all configuration keys, generated from the registry that also validates them: for programs at `GET
-//! /1.0/metadata/configuration`, for people in `node/docs/config-keys.md` (a test compares; `WRITE_GOLDEN=1` rewrites it).
+//! The reference of all configuration keys, generated from the tables that also validate them. `OBJECTS` has one table
+//! for each kind of object, and a key's `check` defines the values that the key accepts.
+//!
+//! Programs read the reference at `GET /1.0/metadata/configuration`, and people in `node/docs/config-keys.md`. A test
+//! checks that this page is up to date, or rewrites it if `WRITE_GOLDEN=1` is set.
 
 use std::collections::BTreeMap;
 
@@ -53,6 +56,7 @@ fn key_reference() -> wire::Configuration {
 
 /// Handles `GET /1.0/metadata/configuration`, which is open to every caller, as in LXD and Incus.
 pub(crate) async fn get(_: crate::call::HttpCall) -> Reply {
+    // In the Incus API, a "sync" response carries the result itself instead of an operation.
     reply::sync(key_reference())
 }
 
@@ -75,7 +79,7 @@ mod tests {
              `ipv4.address` or `ipv6.address` with its next DHCP request: restart it to apply the address.\n",
         );
         for Object { title, how_to_set: how, keys, .. } in OBJECTS {
-            // Only the keys of instances differ by their type.
+            // The column "For" is needed only if some keys apply to containers alone or to VMs alone.
             let by_kind = keys.iter().any(|key| key.only_instance_kind.is_some());
             let (head, line) = if by_kind { (" For |", "---|") } else { ("", "") };
             write!(page, "\n## {title}\n\n{how}\n\n| Key |{head} Takes | Default | Live | What it does |\n").unwrap();

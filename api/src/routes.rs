@@ -1,5 +1,5 @@
-//! The route table, and the handlers that need more than [`crate::handler`] does: streams, uploads, and differences
-//! between the APIs of LXD and Incus.
+//! The route table, and the handlers that cannot use the generic adapters of [`crate::handler`]: those for streams,
+//! for uploads, and for differences between the APIs of LXD and Incus.
 
 mod audit;
 mod auth;
@@ -60,7 +60,10 @@ mod tests {
     use crate::route::Verb;
     use crate::rules::Consistency;
 
-    /// A wrong consistency rule shows only with concurrent requests or without a quorum.
+    /// Checks the consistency rules directly, because a wrong rule has an effect only with concurrent requests or
+    /// without a quorum. `Local` reads this member's state, and `Confirmed` a state that a quorum has confirmed.
+    /// `Merged` runs the handler again after a concurrent change, and `Optimistic` does the same but starts from this
+    /// member's state. `Serialized` changes run one at a time.
     #[test]
     fn changes_that_cross_are_merged_or_take_turns() {
         let table = all();

@@ -1,11 +1,12 @@
 //! Diagnoses an OVN logical network: compares its expected state with what is found in each component.
 //!
 //! ```text
-//!  state --wanted--> ports, owners, gateways, MTU ----.
-//!  state --topology--> rows ---- northbound rows ----+--> findings: component, problem, remedy
-//!  southbound: chassis, bindings, progress ----------+
-//!  switches of the hosts ----------------------------'
+//!  expected_network   derives the ports, their members, the gateways and the MTU from the cluster state
+//!  check_rows         compares the rows of the northbound database with the desired rows
+//!  check_bindings     checks the chassis and the port bindings in the southbound database
+//!  check_hosts        checks the Open vSwitch of each host
 //! ```
+//! The checks return findings, each of which names a component, a problem and a remedy.
 //! These functions do no I/O; the caller collects the data. A component that could not be inspected is reported as a
 //! finding too, so a network counts as healthy only if all of it was inspected.
 

@@ -1,5 +1,6 @@
-//! Keeps the group's membership in step with the members in the replicated state: [`basalt_model::member::voting`]
-//! plans one change at a time, and [`reconcile`] executes it.
+//! Keeps the Raft group's membership consistent with the members in the replicated state:
+//! [`basalt_model::member::voting`] plans one change at a time, and [`reconcile`] executes it. [`Core`] is this
+//! member's Raft node.
 //!
 //! A member is removed in two steps. First it loses its vote ([`demote`]) and, if it leads, its leadership. Only then
 //! does the removal enter the log. So a removed member can stop at once, and a crash between the steps changes only who
@@ -23,7 +24,7 @@ use tracing::{info, warn};
 use crate::core::{Core, PendingRemovals};
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a voter may be silent before a learner takes its place. A restart of its agent takes less.
+/// How long a voter may be silent before a learner takes its place. A restart of the voter's agent takes less time.
 const SILENCE_LIMIT: Duration = Duration::from_secs(4);
 
 /// Executes the next change, if any. A failure is logged, and the next call tries again.
@@ -55,8 +56,8 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
 }
 
 /// Like [`next_change`], but replaces voters that have shut down or fallen silent (`departed_members`) by learners, and
-/// gives no vote to such a member. `is_caught_up` alone cannot exclude them, because it briefly stays true after a
-/// shutdown.
+/// gives no vote to such a member. `is_caught_up` tells whether a member keeps up with the leader's log. It cannot
+/// exclude departed members by itself, because it briefly stays true after a shutdown.
 fn next_change_after_shutdowns(
     state: &ClusterState,
     group: &Group,
@@ -137,12 +138,14 @@ pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Opt
 /// Returns the group's membership, or `None` while a change is in progress: only one change runs at a time.
 fn settled_group(core: &Core, pending_removals: &PendingRemovals) -> Option<Group> {
     let raft_metrics = core.engine_metrics();
-    let is_settled = raft_metrics.committed_membership_config.log_id() == raft_metrics.membership_config.log_id();
-    if !is_settled {
+    // A change is in progress while the latest membership entry is not committed.
+    let is_committed = raft_metrics.committed_membership_config.log_id() == raft_metrics.membership_config.log_id();
+    if !is_committed {
         return None;
     }
     let membership = raft_metrics.membership_config.membership();
-    let joint_target = match membership.get_joint_config().as_slice() {
+    // During joint consensus, the configuration has two sets of voters: the old one and the next one.
+    let joint_target_voters = match membership.get_joint_config().as_slice() {
         [_, next_voters] => Some(next_voters.clone()),
         _ => None,
     };
@@ -151,24 +154,27 @@ fn settled_group(core: &Core, pending_removals: &PendingRemovals) -> Option<Grou
     Some(Group {
         voters,
         learners,
-        joint_target_voters: joint_target,
+        joint_target_voters,
         pending_removals: pending_removals.current(),
+        // Spare members that have asked for log entries which were already purged.
         lagging_spares: core.lag_notices.current(),
     })
 }
 
 async fn apply_change(core: &Core, change: Change) -> Result<(), String> {
     let raft = &core.raft;
+    // A member that loses its vote stays in the group as a learner.
+    let retain = true;
     match change {
         Change::AddLearners(learners) => {
             let addition =
                 ChangeMembers::AddNodes(learners.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect());
-            raft.change_membership(addition, true).await.map(drop).map_err(|e| e.to_string())
+            raft.change_membership(addition, retain).await.map(drop).map_err(|e| e.to_string())
         }
-        Change::SetVoters(voters) => raft.change_membership(voters, true).await.map(drop).map_err(|e| e.to_string()),
+        Change::SetVoters(voters) => raft.change_membership(voters, retain).await.map(drop).map_err(|e| e.to_string()),
         Change::RemoveLearners(ids) => {
             let removal = ChangeMembers::RemoveNodes(ids);
-            raft.change_membership(removal, true).await.map(drop).map_err(|e| e.to_string())
+            raft.change_membership(removal, retain).await.map(drop).map_err(|e| e.to_string())
         }
         Change::TransferLeadership(to) => raft.trigger().transfer_leader(to).await.map_err(|e| e.to_string()),
     }

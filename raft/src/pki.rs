@@ -46,7 +46,8 @@ impl std::fmt::Debug for KeyAndCertificate {
     }
 }
 
-/// Validity of certificates. Expiry revokes no access here: members are removed by id, clients by fingerprint.
+/// Validity of certificates. It can be long, because Basalt does not rely on expiry to revoke access: it refuses a
+/// removed member by its id, and a removed client by its fingerprint.
 const VALIDITY_YEARS: i64 = 20;
 /// How far the start of a certificate's validity lies in the past, because the clocks of new hosts may be behind.
 const BACKDATE: Duration = Duration::days(2);

@@ -20,7 +20,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Returns the sums of `view`.
+    /// Brings the cache up to date with `view`, and returns the sums.
     pub(crate) fn update(&mut self, view: &ClusterState) -> &Sums {
         let previous_state = std::mem::replace(&mut self.last_state, view.clone());
         let changed_ids = match view.instances.changed_since(&previous_state.instances) {
@@ -31,9 +31,11 @@ impl Ledger {
             }
         };
         let profiles = Profiles::of(view);
+        // Subtract the old version of each changed instance, and add the new version.
         for (state, sign) in [(&previous_state, -1), (view, 1)] {
             for instance in changed_ids.iter().filter_map(|id| state.instances.get(id)) {
-                self.sums.add_instance(view, &profiles, instance, sign, true);
+                let count_family = true;
+                self.sums.add_instance(view, &profiles, instance, sign, count_family);
             }
         }
         &self.sums
@@ -41,7 +43,7 @@ impl Ledger {
 }
 
 /// Whether an unchanged instance needs the same resources in both states, so that the sums can be updated
-/// incrementally.
+/// incrementally. The members' memory sizes matter because a memory limit can be a percentage.
 fn have_same_inputs(old_state: &ClusterState, new_state: &ClusterState) -> bool {
     fn memory_sizes(state: &ClusterState) -> impl Iterator<Item = (NodeId, u64)> {
         state.members.values().map(|member| (member.id, member.announced.memory_bytes))

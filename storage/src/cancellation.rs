@@ -1,6 +1,6 @@
-//! Cancellation of blocking steps. A blocking step keeps running when the future that waits for it is dropped. The
-//! step's final, visible change must not happen after the caller has moved on, so that change is only made while the
-//! future exists.
+//! Cancellation of blocking steps: work that runs on a separate thread, and so keeps running when the future that waits
+//! for it is dropped. The step's final, visible change must not happen after the caller has stopped waiting, so that
+//! change is only made while the future exists.
 
 use std::io;
 use std::sync::Arc;

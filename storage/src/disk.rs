@@ -3,12 +3,14 @@
 //! ```text
 //! <volume>/root.img     a disk: a sparse raw file of the size that the guest sees
 //!          root.iso     or an ISO image, with its exact length
-//!          state/       small files of the VM driver
+//!          state/       small files of the VM's engine, such as the firmware state
 //! ```
 //!
 //! Otherwise the volume is like that of a container, so snapshots, copies and streams treat the disk like any other
 //! file. The type of a volume follows from its files: if it has neither a disk file nor `rootfs`, its disk is a device
-//! that the driver provides. All functions that are not `async` do blocking I/O.
+//! that the storage driver provides. All functions that are not `async` do blocking I/O.
+//!
+//! A parameter named `origin` describes what a new volume is made from, such as `image x`. It is the subject of errors.
 
 mod gpt;
 
@@ -27,7 +29,7 @@ use crate::{Attached, Content, Error, Root, TreeView};
 /// The disk, in the directory of its volume or image.
 pub const DISK_FILE: &str = "root.img";
 const ISO_FILE: &str = "root.iso";
-/// The directory for the VM driver's small files.
+/// The directory for the small files of the VM's engine.
 pub const STATE_DIRECTORY: &str = "state";
 /// Entries of a volume that the host opens by path: the name, and whether the entry is a directory.
 const HOST_OPENED_ENTRIES: [(&str, bool); 4] =
@@ -55,7 +57,7 @@ pub(crate) fn describe_attached_device(directory: &Path, device: PathBuf) -> io:
     Ok(Attached::Device { disk: device, state_directory: ensure_state_directory(directory)?, size })
 }
 
-/// Creates the directory for the VM driver's small files if it is missing, and returns its path.
+/// Creates [`STATE_DIRECTORY`] in a volume's directory if it is missing, and returns its path.
 pub fn ensure_state_directory(directory: &Path) -> io::Result<PathBuf> {
     block_in_place(|| {
         let state = directory.join(STATE_DIRECTORY);
@@ -71,8 +73,8 @@ pub fn has_external_disk(directory: &Path) -> io::Result<bool> {
     Ok(detect_content(directory)?.0 == Content::Files && !fs::try_exists(directory.join(ROOTFS))?)
 }
 
-/// The raw disk or ISO image of a volume: a file, or a block device, whose length is only found by seeking to its end.
-/// `None` for a volume of files. Blocks.
+/// Returns the path of the raw disk or ISO image of an opened volume or snapshot; `None` for a volume of files. The
+/// path may name a block device, whose length is only found by seeking to its end.
 pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
     match view.device() {
         Some(device) => Ok(Some(device.to_owned())),
@@ -81,7 +83,7 @@ pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
     }
 }
 
-/// Like [`disk_of`], and also returns the length. Blocks.
+/// Like [`disk_of`], and also returns the disk's length in bytes.
 pub fn path_and_length(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
     disk_of(view)?.map(|disk| length(&disk).map(|length| (disk, length))).transpose()
 }
@@ -147,15 +149,14 @@ pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
     File::options().write(true).create_new(true).mode(0o600).open(directory.join(name)).map(drop)
 }
 
-/// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` says in errors
-/// what the volume is made from, here and below.
+/// Checks that a directory holds the expected kind of `content`, and returns the size of its disk.
 pub fn check_directory(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
     refuse_links(directory, origin)?;
     let (actual_content, size) = detect_content(directory).map_err(|error| prepare_error(directory, error))?;
     check_content(actual_content, content, origin).map(|()| size)
 }
 
-/// Refuses a directory in which the host would follow a link. `origin` is named in errors.
+/// Refuses a directory in which the host would follow a symbolic link.
 pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
     for (name, is_directory) in HOST_OPENED_ENTRIES {
         match fs::symlink_metadata(directory.join(name)) {
@@ -169,7 +170,7 @@ pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses content of another kind than the expected one. `origin` is named in errors.
+/// Refuses content of another kind than the expected one.
 pub fn check_content(actual: Content, expected: Content, origin: &str) -> Result<(), Error> {
     let describe = |content| match content {
         Content::Files => "a file system",
@@ -183,8 +184,8 @@ pub fn check_content(actual: Content, expected: Content, origin: &str) -> Result
     }
 }
 
-/// Refuses a new volume whose origin is of another kind, and sets the size of a disk: the requested one, or else at
-/// least `min_size`. `origin` is named in errors.
+/// Checks that a new volume holds the expected kind of `content`, and resizes its disk to `size`. Without `size`, the
+/// disk grows to at least `min_size`.
 pub fn check_and_resize(
     directory: &Path,
     content: Content,
@@ -217,7 +218,8 @@ pub fn new_size(origin_size: u64, size: Option<u64>, min_size: u64, origin: &str
     }
 }
 
-/// Gives a disk or ISO image under construction this size, which may be smaller. Its content is not adapted.
+/// Extends or truncates the file of a disk or ISO image under construction to `size` bytes, if a size is given. The
+/// partition table is left unchanged.
 pub fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
     block_in_place(|| {
         let resize_file = || -> io::Result<()> {
@@ -274,7 +276,7 @@ pub fn cannot_shrink_error(current_size: u64, size: u64) -> Error {
     Error::invalid("size", format!("a disk cannot shrink: it is {current_size} MiB, and {size} MiB were requested"))
 }
 
-/// The size that a disk gets if this one is requested.
+/// Rounds a requested disk size up to a non-zero multiple of [`SIZE_ALIGNMENT`].
 pub fn aligned_size(size: u64) -> u64 {
     size.max(1).checked_next_multiple_of(SIZE_ALIGNMENT).unwrap_or(u64::MAX - u64::MAX % SIZE_ALIGNMENT)
 }

@@ -1,4 +1,7 @@
 //! Opening, removing and probing pools: the only module that knows every local driver.
+//!
+//! Several agents may share a host, so each state directory has a name, which is recorded in its pools. The code calls
+//! it the "member name", but it is not the member's name in the cluster. The module `state_id` stores it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +15,8 @@ use basalt_runtime::CommandRunner;
 use crate::{Error, StorageHost, Store, btrfs, dir, loop_file, memory, state_id, zfs, zpool};
 
 impl StorageHost {
-    /// Creates the host for a state directory, and assigns the directory a name if it has none. Blocks.
+    /// Creates the context in which the storage drivers work on a state directory, and assigns the directory a name if
+    /// it has none. Does blocking I/O.
     pub fn open(state_dir: &Path, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let state_dir = state_id::normalise(state_dir);
         let member = state_id::ensure_member_name(&state_dir)
@@ -21,7 +25,7 @@ impl StorageHost {
     }
 
     /// Gives a state directory the name of a lost one, so that it can open the lost directory's pools. A directory that
-    /// contains pools keeps the name under which they were created. Blocks.
+    /// contains pools keeps the name under which they were created. Does blocking I/O.
     pub fn restore_member_name(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
         let result = pools_in_state_dir(state_dir).and_then(|pools| {
             if pools.is_empty() {
@@ -117,14 +121,14 @@ fn not_local_error(kind: PoolKind) -> Error {
     Error::unsupported(format!("driver {}", kind.as_str()), "this is only possible for local pools")
 }
 
-/// The pools in a state directory, whether the cluster knows them or not. Blocks.
+/// The pools in a state directory, whether the cluster knows them or not. Does blocking I/O.
 pub fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
     let zfs_pools = zpool::pools_in_default_files(state_dir)?;
     let btrfs_pools = btrfs::pools_in_default_files(state_dir)?;
     let mut pools = Vec::new();
     for (name, _) in dir::pools_in_state_dir(state_dir)? {
-        // A mounted Btrfs pool looks like a `dir` pool.
-        // `memory` holds the records of where each pool was created.
+        // A mounted Btrfs pool looks like a `dir` pool, so skip it. Also skip a directory that is only the mount point
+        // for data elsewhere, which the module `memory` knows because it records where each pool was created.
         if !btrfs_pools.contains(&name) && !memory::is_mount_point_only(state_dir, &name)? {
             pools.push((name, PoolKind::Dir));
         }

@@ -1,4 +1,5 @@
-//! The default names of zpools. Such a name contains the name of the member that created the zpool.
+//! The default names of zpools, `basalt-MEMBER-POOL`. `MEMBER` identifies the state directory of the agent that created
+//! the zpool. Although it has the type `MemberName`, it is not the member's name in the cluster.
 
 mod label;
 
@@ -20,7 +21,6 @@ pub(crate) fn default_name(member: &MemberName, pool: &PoolName) -> String {
 pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut pools = Vec::new();
     for (pool, path) in loop_file::list_files(state_dir, "img")? {
-        // `name_on` reads the name of the zpool from the label on a file or device.
         pools.extend(name_on(&path)?.map(|_| pool));
     }
     Ok(pools)

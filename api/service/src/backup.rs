@@ -5,6 +5,9 @@
 //!  GET  …/{b}/export    generates the file from the snapshot while it is sent, so it takes no space here
 //!  POST …               [`restore`]: unpacks an uploaded file into an instance or a volume while it arrives
 //! ```
+//!
+//! The index of a backup file (`backup/index.yaml`) describes the instance or volume in it. An instance's backup may
+//! include its attached storage volumes. Each of them then has its own backup record, and all form a "snapshot group".
 
 // Preserves an instance's assigned IPv4 addresses across a backup and restore.
 pub(crate) mod addresses;
@@ -67,7 +70,7 @@ fn prepare_event(call: &Call, volume: Volume<'_>, action: &str, name: &BackupNam
 /// deleted.
 pub fn index_of_backup(view: &StateView, backup: &Backup) -> Option<Index> {
     let volume = view.volume(backup.volume)?;
-    let mut index = index::build_index(view, volume, backup, volume.pool()?).0;
+    let (mut index, _snapshot_ids) = index::build_index(view, volume, backup, volume.pool()?);
     index.volumes = attached_volumes(view, backup.volume, backup.id)?;
     index.project_created_at = view.projects.get(volume.project()).map(|project| clock::to_rfc3339(project.created_at));
     // The location distinguishes volumes of the same name, even after they are deleted.
@@ -109,15 +112,18 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
         if with_volumes {
             saved_disks::check_volume_project_restriction(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
         }
-        // Pass `true` even if `with_volumes` is false: the attached volumes that a backup includes by default are then
-        // missing only because the client has excluded them, which needs no warning.
-        warnings = omission_warnings(saved_disks::describe_omitted_disks(&call.view, instance, true));
+        // The attached volumes that a backup includes by default can be missing only if the client has excluded them,
+        // which needs no warning. They therefore count as included even if `with_volumes` is false.
+        let counts_volumes_as_included = true;
+        let omitted_disks = saved_disks::describe_omitted_disks(&call.view, instance, counts_volumes_as_included);
+        warnings = omission_warnings(omitted_disks);
     }
-    let may_be_written = volume.users().iter().any(|user| user.is_running_or_starting());
+    let may_be_written = volume.users().iter().any(|instance| instance.is_running_or_starting());
     let options = Options {
         with_volumes,
         omits_snapshots: body.instance_only || body.container_only || body.volume_only,
-        // LXD and Incus store custom volumes as directories, and cannot read an optimized stream of one.
+        // A native ("optimized") stream is the send format of the pool's file system. LXD and Incus store custom
+        // volumes as directories, and cannot read a native stream of a custom volume.
         uses_native_stream: body.optimized_storage
             && volume.instance().is_some()
             && pool_kind.has_lxd_compatible_streams(),

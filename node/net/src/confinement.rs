@@ -1,5 +1,8 @@
 //! The desired confinement of the guests of restricted projects ("confined guests") on the bridges of this host: the
 //! destinations that these guests may reach.
+//!
+//! Confined guests may reach the internet, but protected subnets only as far as the policy allows. The guests of one
+//! project on one bridge form a group, which can have its own DNS resolver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +18,8 @@ use crate::{DnsName, HwAddr, IfName};
 pub struct Policy {
     /// All managed bridges.
     pub bridges: BTreeMap<IfName, Bridge>,
-    /// An unchanged group keeps its `Arc` from one policy to the next, so that it is compared by pointer.
+    /// The groups of confined guests. An unchanged group keeps its `Arc` from one policy to the next, so that a
+    /// comparison of the pointers shows that it is unchanged.
     pub groups: BTreeMap<GroupId, Arc<Group>>,
     /// Interfaces of guests that are known not to be confined. Any other interface keeps its firewall rules while it is
     /// on a bridge, because its guest may still be running.
@@ -24,9 +28,10 @@ pub struct Policy {
     pub protected_subnets: Vec<IpNet>,
     /// `HOST:PORT` of the TCP listeners that trust members. No guest of any project may reach them.
     pub cluster_endpoints: BTreeSet<String>,
-    /// The ports that members publish, which confined guests may reach.
+    /// The TCP and UDP ports that members publish, which confined guests may reach even on protected addresses.
     pub services: Vec<Service>,
-    /// A TCP port that confined guests may reach on every address of this host.
+    /// The TCP port of the member's web listener, if it listens on all addresses. Confined guests may reach it on every
+    /// address of this host.
     pub web_port: Option<u16>,
 }
 
@@ -48,12 +53,13 @@ pub struct GroupId {
     pub project: String,
 }
 
-/// The port of the name server of each group that has one.
+/// The port number on which each group's resolver listens, for the groups that have a resolver.
 pub type ResolverPorts = BTreeMap<GroupId, u16>;
 
 /// The guests of one project on one bridge of this host, and what they may reach besides the internet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Group {
+    /// The bridge ports of the group's guests.
     pub ports: Vec<Port>,
     /// The interfaces on the same bridge, of any host, that the group may reach.
     pub reachable_macs: BTreeSet<HwAddr>,

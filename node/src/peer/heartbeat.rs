@@ -1,5 +1,6 @@
-//! Heartbeats: each member reports to the leader that it is alive and how loaded it is, and the leader calls it back.
-//! Neither is written to the Raft log. The response to a heartbeat renews the member's lease.
+//! Heartbeats: each member reports to the leader that it is alive and how loaded it is. The leader also "calls back":
+//! it probes each member's API port and cluster port, the TCP port for traffic between members. Neither heartbeats nor
+//! probes are written to the Raft log. The response to a heartbeat renews the member's lease.
 //!
 //! In a large cluster, members that do not vote use the longer [`health::heartbeat_interval`], but only while they have
 //! a lease from the current leader. A new leader thus hears from all members within a [`HEARTBEAT_INTERVAL`].
@@ -130,14 +131,15 @@ async fn send_periodically(
         let heartbeat = Heartbeat::of_host(space.free_bytes());
         heartbeats.record(raft_status.local_id, heartbeat.clone().into());
         // Keep the connection open: a handshake for each heartbeat of a thousand members would take half a core of the
-        // leader. Only voters reconnect each time, which shows that the leader's port is open: see `unheard`.
+        // leader. Only voters reconnect each time, so that their heartbeats prove that the leader's cluster port
+        // accepts connections. The module `unheard` relies on this proof.
         connection.take_if(|open_connection: &mut Connection| {
             raft_status.leader != Some(open_connection.node) || raft_status.voters.contains(&raft_status.local_id)
         });
         let lease_grant = match raft_status.leader {
             None => None,
             Some(leader) if leader == raft_status.local_id => leases.grant(raft_status.local_id, &raft_status),
-            // Several attempts have to fit into a lease.
+            // Limit an attempt to a fifth of the lease, so that several attempts fit in before the lease ends.
             Some(leader) => {
                 match timeout(
                     (lease_length / 5).min(TIMEOUT),
@@ -183,7 +185,8 @@ async fn send_heartbeat(
     };
     let response = peers.send_over(&mut connection, post_json(super::HEARTBEAT, heartbeat)?).await?;
     let response = read(response, MAX_RESPONSE_SIZE).await?;
-    // Drop a refused connection: its certificate may have been replaced since it was opened.
+    // Do not reuse a connection on which the leader refuses this member: the member's certificate may have been
+    // replaced since the connection was opened.
     if response.status() != StatusCode::FORBIDDEN {
         *idle_connection = Some(connection);
     }
@@ -194,7 +197,8 @@ async fn send_heartbeat(
     parse_json(&response).map(Some)
 }
 
-/// Returns the leader's routes. The caller's identity comes from its certificate, never from the body.
+/// Returns the routes of the heartbeat path. `POST` receives a heartbeat, whose sender is identified by its
+/// certificate, never by the body. `GET` answers the leader's probe with the feature level of this release.
 pub fn routes(cluster: Arc<dyn Cluster>, heartbeats: Arc<Heartbeats>, leases: Arc<Leases>) -> Router {
     type RouteState = (Arc<dyn Cluster>, Arc<Heartbeats>, Arc<Leases>);
     async fn receive_heartbeat(

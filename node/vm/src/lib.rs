@@ -1,9 +1,9 @@
 //! Code shared by the two VM engines, QEMU and `basalt-vmm`.
 //!
 //! ```text
-//!   qemu  --.     the guest agent, and the share that it starts from     agent, share
-//!   micro --+-->  the engine's process and the VM's serial port          launch, process, console
-//!                 taps, and names of disks                               tap, disk
+//!   agent, share               the guest agent, and the shared host directory from which a VM starts it
+//!   launch, process, console   the engine's process and the VM's serial port
+//!   tap, disk                  tap interfaces, and the names of disks
 //! ```
 
 pub mod agent;
@@ -23,7 +23,7 @@ use basalt_runtime::{CommandRunner, Supervisor};
 /// Settings of an engine on its node.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Parent of the engine's directory, which holds the runtime directories.
+    /// The member's state directory. The engine keeps the runtime directory of each VM in a subdirectory of it.
     pub state_dir: PathBuf,
     /// The node's own cgroup, e.g. `basalt/node1`. Two nodes on one host must use different prefixes.
     pub cgroup_prefix: String,

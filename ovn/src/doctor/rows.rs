@@ -1,4 +1,7 @@
 //! Compares the northbound rows of one network with the desired ones.
+//!
+//! Each row that Basalt manages has a key, such as `net7/port/1/eth0`. The part before the first slash names the row's
+//! unit: the group of rows, such as those of one network, that is written in one transaction.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,7 @@ use crate::ovsdb::value::Datum;
 const REPAIR_REMEDY: &str =
     "the leader repairs this within seconds; if it persists, see `basalt warning list` and the leader's log";
 
-/// Compares the rows of one unit, the group of rows that is written in one transaction, such as `net7`.
+/// Reports the differences between the desired and the actual rows of one unit.
 pub fn check_rows(unit_name: &str, desired: &Rows, actual: &ActualRows<'_>) -> Vec<Finding> {
     let mut names_by_fault: BTreeMap<(Fault, Table), Vec<String>> = BTreeMap::new();
     let changes = diff(desired, actual).into_iter().flat_map(|transaction| transaction.changes);
@@ -72,11 +75,12 @@ mod tests {
     use crate::nb::rows::{KEY_TAG, OWNER_TAG};
     use crate::ovsdb::value::{Name, Row};
 
-    const OURS: Uuid = Uuid::from_u128(7);
+    /// The id with which this cluster tags its rows.
+    const CLUSTER_ID: Uuid = Uuid::from_u128(7);
 
-    /// A row as a database has it: with all columns, at their default if not given.
-    fn tagged(table: Table, key: &str, columns: &[(&'static str, Datum)]) -> Row {
-        let ids = Datum::map([(OWNER_TAG, OURS.to_string()), (KEY_TAG, key.to_owned())]);
+    /// Returns a row that is tagged as Basalt's. As in a database, the columns not in `columns` have their defaults.
+    fn tagged_row(table: Table, key: &str, columns: &[(&'static str, Datum)]) -> Row {
+        let ids = Datum::map([(OWNER_TAG, CLUSTER_ID.to_string()), (KEY_TAG, key.to_owned())]);
         let mut row: Row = table.columns().iter().map(|c| (Name::from(c.name), c.kind.default_datum())).collect();
         row.extend(columns.iter().map(|(name, datum)| (Name::from(*name), datum.clone())));
         row.insert(Name::from("external_ids"), ids);
@@ -84,7 +88,7 @@ mod tests {
     }
 
     fn desired() -> Rows {
-        let mut rows = Rows::new(OURS);
+        let mut rows = Rows::new(CLUSTER_ID);
         rows.add(Table::LogicalSwitch, "net7/ls-int").set_text("name", "sw").add_reference("ports", "net7/port/1/eth0");
         rows.add(Table::LogicalSwitchPort, "net7/port/1/eth0").set_text("name", "p1");
         rows.add(Table::LogicalSwitch, "net8/ls-int").set_text("name", "other");
@@ -97,12 +101,12 @@ mod tests {
         let port = Uuid::from_u128(2);
         let foreign_port = Uuid::from_u128(3);
         let switch =
-            |ports: Datum| tagged(Table::LogicalSwitch, "net7/ls-int", &[("name", "sw".into()), ("ports", ports)]);
-        let row = tagged(Table::LogicalSwitchPort, "net7/port/1/eth0", &[("name", "p1".into())]);
-        let find = |switch: &Row, port_there: bool| {
-            let mut actual = ActualRows::new(OURS);
+            |ports: Datum| tagged_row(Table::LogicalSwitch, "net7/ls-int", &[("name", "sw".into()), ("ports", ports)]);
+        let row = tagged_row(Table::LogicalSwitchPort, "net7/port/1/eth0", &[("name", "p1".into())]);
+        let find = |switch: &Row, has_port: bool| {
+            let mut actual = ActualRows::new(CLUSTER_ID);
             actual.add(Table::LogicalSwitch, Uuid::from_u128(1), switch);
-            if port_there {
+            if has_port {
                 actual.add(Table::LogicalSwitchPort, port, &row);
             }
             check_rows("net7", &desired, &actual)

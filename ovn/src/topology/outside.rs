@@ -2,7 +2,8 @@
 //! SNAT and default routes.
 //!
 //! In keys and names, `ls` is a logical switch, `lsp` one of its ports, `lr` a logical router, `lrp` one of its ports,
-//! and `ext` the side of the uplink. `Rows::add` returns the existing row if its key was added before.
+//! and `ext` the side of the uplink. A key is Basalt's own identifier of a row, by which other rows refer to it.
+//! `Rows::add` returns the existing row if its key was added before.
 
 use std::net::IpAddr;
 
@@ -78,8 +79,8 @@ fn add_source_nat(rows: &mut Rows, net: &Network, connection: &UplinkConnection)
     }
 }
 
-/// The uplink sends ARP requests for addresses that belong to guests. OVN only answers for addresses that it
-/// translates, so these are translated to themselves.
+/// Makes the router answer ARP requests from the uplink for the guests' `proxied_addresses` (proxy ARP). OVN answers
+/// only for addresses that have a NAT rule, so each address gets a rule that translates it to itself.
 fn add_proxy_translations(rows: &mut Rows, net: &Network) {
     for port in &net.ports {
         for ip in &port.proxied_addresses {

@@ -26,7 +26,8 @@ pub struct CpuModel {
 }
 
 impl CpuModel {
-    /// Returns the CPU with which the owner last started a VM, if it has recorded that.
+    /// Returns the CPU with which a VM was last started, if its owner has recorded the CPU in the key
+    /// `volatile.vm.cpu`.
     pub fn from_volatile_key(config: &BTreeMap<String, String>) -> Option<Self> {
         let (bits, rest) = VOLATILE_VM_CPU.text(config)?.split_once(' ')?;
         let (features, vendor) = rest.split_once(' ')?;

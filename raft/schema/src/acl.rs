@@ -60,7 +60,7 @@ api_names!(RuleState: Enabled = "enabled", Disabled = "disabled", Logged = "logg
 /// Defaults for traffic that no rule of an interface's lists matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Defaults {
-    /// `None` if unset: the network's own default applies, or [`Action::Reject`].
+    /// `None` if unset. The network's default then applies, or [`Action::Reject`] if the network has none either.
     pub ingress: Option<Action>,
     pub egress: Option<Action>,
     pub logs_ingress: Option<bool>,
@@ -79,9 +79,10 @@ pub const KEYS: [&str; 5] = [
 /// Reads [`KEYS`] from the configuration of a network or an interface. Returns the assigned lists and the defaults.
 pub fn parse_assignment(config: &BTreeMap<String, String>) -> Result<(Vec<AclName>, Defaults), InvalidKey> {
     let value_of = |key: &str| config.get(key).map(String::as_str).unwrap_or_default();
+    let [acls_key, ingress_action_key, egress_action_key, ingress_logged_key, egress_logged_key] = KEYS;
     let mut names = Vec::new();
-    for name in value_of(KEYS[0]).split(',').map(str::trim).filter(|name| !name.is_empty()) {
-        let name = AclName::new(name).map_err(|e| key_error(KEYS[0], e.to_string()))?;
+    for name in value_of(acls_key).split(',').map(str::trim).filter(|name| !name.is_empty()) {
+        let name = AclName::new(name).map_err(|e| key_error(acls_key, e.to_string()))?;
         if !names.contains(&name) {
             names.push(name);
         }
@@ -97,10 +98,10 @@ pub fn parse_assignment(config: &BTreeMap<String, String>) -> Result<(Vec<AclNam
         word => Err(key_error(key, format!("{word:?} is neither true nor false"))),
     };
     let defaults = Defaults {
-        ingress: parse_action(KEYS[1])?,
-        egress: parse_action(KEYS[2])?,
-        logs_ingress: parse_logged(KEYS[3])?,
-        logs_egress: parse_logged(KEYS[4])?,
+        ingress: parse_action(ingress_action_key)?,
+        egress: parse_action(egress_action_key)?,
+        logs_ingress: parse_logged(ingress_logged_key)?,
+        logs_egress: parse_logged(egress_logged_key)?,
     };
     Ok((names, defaults))
 }

@@ -103,7 +103,7 @@ impl FromStr for NumaNodes {
 
 /// Parses numbers and ranges as the kernel lists CPUs and nodes: `1`, `0-3,8-11`.
 pub fn parse_set(text: &str) -> Option<Vec<u32>> {
-    // The text is doubled because `parse_cpu` would read a single number as a count.
+    // `parse_cpu` parses `limits.cpu`, in which a single number is a count of CPUs. Repeating the text makes it a list.
     match parse_cpu(&format!("{text},{text}")) {
         Ok(Cpu::Set(set)) => Some(set),
         Ok(Cpu::Count(_)) | Err(_) => None,

@@ -1,8 +1,9 @@
 //! Keeps a member out of the Raft group while its program is below the feature level of the cluster. Such a member
 //! would apply commands differently from the others, and must not lead, vote or get the log.
 //!
-//! Release 0.1.0 does not check that itself. So each call names the level of its sender, and from level 11 on the
-//! content of a message is in a field that 0.1.0 does not read (the gated field).
+//! Release 0.1.0, which supports level 10, does not check the cluster's level, so the other members have to exclude it.
+//! Each Raft call states the level of its sender, and the receiver refuses a level that is too low. In addition, from
+//! level 11 on, the content of a message is in a field that 0.1.0 does not read (the gated field).
 
 use basalt_model::ClusterState;
 use basalt_model::level::{LEVEL_10, LEVEL_11};
@@ -35,7 +36,7 @@ pub(crate) fn used_field<'a>(plain: &'a [u8], gated: &'a [u8]) -> &'a [u8] {
 
 /// Refuses a sender that is below the level of the cluster.
 pub(crate) fn check(state: &ClusterState, sender_level: u32) -> Result<(), Status> {
-    // Releases up to level 10 name no level.
+    // Releases up to level 10 do not send their level, so `sender_level` is 0 for them.
     if sender_level.max(LEVEL_10) >= state.feature_level {
         return Ok(());
     }

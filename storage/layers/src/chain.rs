@@ -156,6 +156,7 @@ impl Chain {
         }
         let file = File::open(self.path(&self.top))?;
         let header = read_header(&file)?;
+        // Each entry of the table has 8 bytes.
         let length = (header_field::<4>(&header, L1_ENTRIES) * 8).min(MAX_L1_BYTES);
         let mut table = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.read_exact_at(&mut table, header_field::<8>(&header, L1_OFFSET))?;

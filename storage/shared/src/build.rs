@@ -1,8 +1,13 @@
 //! Creates volumes and replaces the content of existing volumes, either snapshot by snapshot or by cloning.
 //!
-//! The content is built in a draft: images that no volume refers to yet. It takes effect when the volume's manifest,
-//! the list of its images and snapshots, is committed. The manifests are kept in the volume's register in the shared
-//! storage.
+//! In this module, an image is an RBD image or a file in the shared storage, and a state is one version of a volume's
+//! content: a snapshot, or the current content. The content is built in a draft: images that no volume refers to yet.
+//! It takes effect when the volume's manifest, the list of its images and snapshots, is committed. The manifests are
+//! kept in the volume's register, a key-value store in the shared storage.
+//!
+//! A member claims a volume to become its holder, the only member that may write to it. A draft's export makes its
+//! image available on this host, as a device or a mounted file system. Its `scratch` owns the temporary directory and
+//! images, which are removed unless the draft is committed.
 
 use async_trait::async_trait;
 use basalt_model::volume::Custody;
@@ -54,7 +59,8 @@ impl SharedPool {
                 volume.supersede_holders(new_volume.epoch).await?;
             }
         }
-        Ok(Ok(SharedBuild::new(self, new_volume, false)))
+        let is_refresh = false;
+        Ok(Ok(SharedBuild::new(self, new_volume, is_refresh)))
     }
 }
 
@@ -64,7 +70,8 @@ impl LockedVolume<'_> {
     async fn check_unused(&self, new_volume: &NewVolume) -> Result<(), Error> {
         let keys = self.volume_register().list_keys().await?;
         let Some(existing_epoch) = register::latest_manifest_key(&keys).map(|key| key.epoch) else { return Ok(()) };
-        // Ask the cluster what this member may do with the data. `Discard` allows it to destroy data up to an epoch.
+        // Custody is the access to the data that the cluster state grants this member. Only `Discard` allows the member
+        // to replace the data, and only up to the given epoch.
         match self.pool.member.custodian.confirm_custody(self.id).await? {
             Custody::Discard(max_epoch) if existing_epoch <= max_epoch => Ok(()),
             Custody::Hold(_) | Custody::OpenForMigration(_) | Custody::Discard(_) | Custody::Delete | Custody::None => {
@@ -77,7 +84,7 @@ impl LockedVolume<'_> {
         Draft::new(self.pool, self.volume_register().name, self.local_record().epoch, content)
     }
 
-    /// Clones this volume's content at `point` into a draft.
+    /// Clones this volume's content at `point`, a snapshot or the current state, into a draft.
     pub(crate) async fn clone_into_draft(&self, draft: &mut Draft, point: Point) -> Result<(), Error> {
         let Point::Snapshot(id) = point else {
             let temporary_name = snapshot_name("clone", self.local_record().epoch);
@@ -118,6 +125,7 @@ impl SharedBuild {
             (Content::Block, None) => make_empty_directory(&*self.draft.scratch.pool.backend, &directory).await?,
             (Content::Files, _) => self.draft.create(new_volume.size.unwrap_or(disk::DEFAULT_SIZE)).await?,
             (Content::Iso, size) => {
+                // The ISO image is a file in a file system, which gets an eighth plus 64 MiB for its own overhead.
                 let file_system_bytes = size
                     .or(new_volume.size)
                     .map_or(DEFAULT_ISO_FILE_SYSTEM_BYTES, |size| size.saturating_add(size / 8 + (64 << 20)));
@@ -186,15 +194,14 @@ impl SharedBuild {
             let epoch = new_volume.epoch;
             let is_custom = new_volume.belongs_to == Owner::Custom;
             let content = new_volume.content;
-            // In a shared pool, `is_layered` and `is_opened_by_qemu` both mean that QEMU opens the image with its own
-            // client.
-            let is_remote = new_volume.is_layered;
+            // In a shared pool, `is_layered` means that QEMU opens the image with its own storage client.
+            let is_opened_by_qemu = new_volume.is_layered;
             Manifest {
                 version: Version::CURRENT,
                 epoch,
                 is_custom_volume: is_custom,
                 content,
-                is_opened_by_qemu: is_remote,
+                is_opened_by_qemu,
                 current_state,
                 snapshots: self.snapshots,
             }
@@ -219,6 +226,7 @@ impl Build for SharedBuild {
             self.draft.set_size(size).await?;
         }
         match self.draft.attach().await? {
+            // The caller expects files with the guest's own user and group ids, so undo the shift to host ids.
             Attached::Directory(root) => shift::unshift(&root.path).await.map(|()| Attached::Directory(root)),
             iso if self.new_volume.content == Content::Iso => {
                 disk::set_size(iso.volume_directory(), size)?;
@@ -266,10 +274,10 @@ impl Streams for SharedPool {
         let manifest = source.manifest()?;
         disk::check_content(manifest.content, new_volume.content, ORIGIN_IN_ERRORS)?;
         for (old_id, new_id) in &selection.snapshots {
-            let Snapshot { guid, started_at: begun_at, .. } = *manifest.snapshot(*old_id)?;
+            let Snapshot { guid, started_at, .. } = *manifest.snapshot(*old_id)?;
             source.clone_into_draft(&mut build.draft, Point::Snapshot(*old_id)).await?;
             let snapshot = build.draft.snapshot(*new_id, guid).await?;
-            build.snapshots.push(Snapshot { started_at: begun_at, ..snapshot });
+            build.snapshots.push(Snapshot { started_at, ..snapshot });
         }
         source.clone_into_draft(&mut build.draft, selection.content_point).await?;
         drop(source);
@@ -288,7 +296,8 @@ impl Streams for SharedPool {
         if existing_epoch != new_volume.epoch {
             return Err(Error::EpochMismatch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
         }
-        let mut build = SharedBuild::new(self, new_volume, true);
+        let is_refresh = true;
+        let mut build = SharedBuild::new(self, new_volume, is_refresh);
         volume.clone_into_draft(&mut build.draft, Point::Snapshot(base)).await?;
         Ok(BuildStart::New(Box::new(build)))
     }

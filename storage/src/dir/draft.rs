@@ -1,9 +1,9 @@
 //! Drafts of volumes in plain directories. A [draft](Draft) is a copy of a volume that is made while its guests run,
-//! and completed during a short pause. It then becomes a snapshot or a new volume. Drafts are in `tmp`, so a crash
-//! leaves no files behind.
+//! and completed during a short pause. It then becomes a snapshot or a new volume. Drafts are in the pool's `tmp`
+//! directory, which is cleaned up after a crash.
 //!
-//! A regular draft is one that is repeated periodically. When its snapshot is removed, the files are kept as a spare,
-//! which the next draft updates incrementally.
+//! Drafts of a volume can be periodic. When the snapshot of a periodic draft is removed, its files are kept as a spare,
+//! which the next draft updates incrementally. In this module, a pass is one run that copies the changes to a draft.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,9 +25,10 @@ use crate::{Attached, Draft, Error, NewVolume, Progress, ROOTFS, Recurrence, Sel
 const MAX_PASSES: usize = 3;
 /// After a pass as short as this, another one would not shorten the pause.
 const SHORT_PASS: Duration = Duration::from_millis(500);
-/// How long the files of a regular draft are kept for the next one.
+/// How long the files of a periodic draft are kept for the next one.
 const SPARE_LIFETIME: Duration = Duration::from_secs(3600);
-/// Files that a draft does not mirror. Cached checksums are valid only for the inodes that they were computed from.
+/// Files that a draft does not mirror: the stamp files of the volume and of its snapshots, and the cached checksums,
+/// which are valid only for the inodes that they were computed from.
 const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS_FILE];
 
 /// The files of a draft.
@@ -48,7 +49,7 @@ impl DraftFiles {
     }
 }
 
-/// State that is kept between regular drafts, so that the next draft copies only changes.
+/// State that is kept between periodic drafts, so that the next draft copies only changes.
 #[derive(Debug, Default)]
 pub(super) struct RegularDrafts(Mutex<DraftCache>);
 
@@ -83,7 +84,8 @@ struct DirDraft {
 }
 
 impl DirStore {
-    /// See [`Snapshots::begin_draft_copy`](crate::Snapshots::begin_draft_copy).
+    /// Copies a volume into a draft while its guests run. Returns `None` if the volume needs no draft. Implements
+    /// [`Snapshots::begin_draft_copy`](crate::Snapshots::begin_draft_copy).
     pub(super) async fn begin_draft(
         &self,
         id: VolumeId,
@@ -217,7 +219,7 @@ impl Inner {
         files.mirror.update(&pass).map_err(|error| self.io_error("copy volume", error))
     }
 
-    /// If the snapshot was made from a regular draft, moves its files aside for reuse by the next draft.
+    /// If the snapshot was made from a periodic draft, moves its files aside for reuse by the next draft.
     pub(super) fn keep_for_next_draft(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
         let Some(mirror) = self.periodic_draft_cache.0.lock().snapshots.remove(&(id, snapshot)) else { return };
         // On failure, the caller removes the snapshot as usual.

@@ -47,9 +47,9 @@ pub struct Entry {
 impl Entry {
     /// Creates an entry that is owned by root, with mode 0644.
     pub fn new(path: Vec<u8>, kind: Kind) -> Self {
-        let link = Vec::new();
+        let link_target = Vec::new();
         let xattrs = Vec::new();
-        Entry { path, kind, link_target: link, mode: 0o644, uid: 0, gid: 0, modified: (0, 0), device: 0, xattrs }
+        Entry { path, kind, link_target, mode: 0o644, uid: 0, gid: 0, modified: (0, 0), device: 0, xattrs }
     }
 }
 
@@ -160,7 +160,8 @@ impl<W: Write> Archive<W> {
         }
         match entry.modified {
             (seconds, 0) if u64::try_from(seconds).is_ok_and(|seconds| seconds <= MAX_SIZE) => {}
-            // In a negative pax time, the fraction counts away from zero.
+            // `nanos` is always added to `seconds`, but the sign of a pax time also applies to its fraction: -2 seconds
+            // plus 0.25 seconds is written as `-1.75`.
             (seconds @ ..0, nanos @ 1..) => add_record(
                 "mtime",
                 format!("-{}.{:09}", -(seconds + 1), 1_000_000_000_u32.saturating_sub(nanos)).into_bytes(),
@@ -220,6 +221,7 @@ fn escape_xattr_name(name: &[u8]) -> Vec<u8> {
 
 /// `<length> <key>=<value>\n`, where the length counts itself.
 fn pax_record(key: &[u8], value: &[u8]) -> Vec<u8> {
+    // The three extra bytes are the space, the `=` and the newline.
     let record_bytes = key.len() + value.len() + 3;
     let mut length = record_bytes + 1;
     while length != record_bytes + length.to_string().len() {
@@ -247,10 +249,13 @@ mod tests {
 
     #[tokio::test]
     async fn gnu_tar_restores_acls() {
-        let entry = |tag: u8, may: u8, id: u32| [[tag, 0, may, 0], id.to_le_bytes()].concat();
+        // The kernel's format of a POSIX ACL is the version, 2, followed by entries of tag, permissions and id. The
+        // tags below are: file owner, named user, owning group, named group, mask and others.
+        let entry = |tag: u8, permissions: u8, id: u32| [[tag, 0, permissions, 0], id.to_le_bytes()].concat();
         let none = u32::MAX;
         let entries = [(1, 7, none), (2, 6, 1234), (4, 5, none), (8, 1, 4321), (16, 7, none), (32, 0, none)];
-        let acl = [vec![2, 0, 0, 0], entries.map(|(tag, may, id)| entry(tag, may, id)).concat()].concat();
+        let acl =
+            [vec![2, 0, 0, 0], entries.map(|(tag, permissions, id)| entry(tag, permissions, id)).concat()].concat();
         let names = ["system.posix_acl_access", "system.posix_acl_default"];
         let xattrs = names.map(|name| (name.into(), acl.clone())).into();
         let mut archive = Archive::new(Vec::new());
@@ -262,7 +267,7 @@ mod tests {
         for name in names {
             assert_eq!(xattr::get(directory.path().join("shared"), name).unwrap().as_ref(), Some(&acl), "{name}");
         }
-        // Without `--xattrs`, its own archive has them only as text.
+        // Without `--xattrs`, GNU tar stores ACLs only in their text form, which our reader must convert.
         let tar = Invocation::new("tar").args(["--acls", "-c", "shared"]).directory(directory.path());
         let packed = HostRunner.run(tar).await.unwrap().stdout;
         let mut read = crate::image::tarball::TarReader::new(&packed[..]).next_member().unwrap().unwrap().xattrs;
@@ -270,11 +275,12 @@ mod tests {
         assert_eq!(read, names.map(|name| (name.into(), acl.clone())));
     }
 
-    /// LXD and Incus unpack archives with it.
+    /// LXD and Incus unpack archives with GNU tar.
     #[tokio::test]
     async fn gnu_tar_unpacks_every_hole() {
         const PIECE: usize = 1024;
-        // The last piece is not a whole one.
+        // In `pieces`, each character stands for `PIECE` bytes of a file: `x` for data, and a space for a hole. The
+        // last piece is 24 bytes shorter, so that the file does not end at a block boundary.
         let length = |pieces: &str| pieces.len() * PIECE - 24;
         let directory = tempfile::tempdir().unwrap();
         let files = [

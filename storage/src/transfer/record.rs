@@ -1,17 +1,19 @@
-//! The inner layer of a volume stream: records, which describe the entries of a directory tree. All numbers are
-//! little-endian.
+//! The records of a volume stream, which describe the entries of a directory tree. [`super::block`] carries their
+//! bytes. In the grammar below, a capital letter is the tag byte of a record. All numbers are little-endian.
 //!
 //! ```text
-//! stream  entries, E count Z                 the changes to the tree that the receiver has; see `delta`
+//! stream  entry* E count Z                   the entries of the tree, their number, and the end of the stream
 //! entry   D attributes ... U                 a directory, its entries, and its end
-//!         F attributes size (offset length data)* 0 0      a file; ranges without a run are holes
-//!         L attributes target | S attributes kind device | H name path-of-an-earlier-entry
-//!         K name                             an unchanged entry
+//!         F attributes size run* 0 0         a file; ranges without a run are holes
+//!         L attributes target                a symbolic link
+//!         S attributes kind device           a FIFO, socket or device node
+//!         H name path                        a hard link to an earlier entry
+//!         K name                             an entry that the receiver already has unchanged
 //!         P attributes size run* 0 0         a file of which only these parts have changed
-//!         B size run* 0 0                    the changed parts of the disk, which has no entry in the tree
+//!         B size run* 0 0                    the changed parts of a VM's disk, which has no entry in the tree
 //!         M bytes                            progress: this many more bytes were found unchanged
 //! attributes  name mode uid gid seconds nanos (xattr-name value)*
-//! run     offset length data                 marked offsets come without data: see `RunKind`
+//! run     offset length data                 a flag in the offset marks a run without data: see `RunKind`
 //! ```
 //!
 //! An entry contains only its own name: a path results from descending into directories. All input is bounded and
@@ -260,7 +262,7 @@ impl Meta {
         let uid = read_u32(input)?;
         let gid = read_u32(input)?;
         let modified = (i64::from_le_bytes(read_u64(input)?.to_le_bytes()), read_u32(input)?);
-        // The highest id means "unchanged" to chown.
+        // `u32::MAX` is not a valid user or group id, because chown(2) takes it to mean "leave unchanged".
         if mode > 0o7777 || uid == u32::MAX || gid == u32::MAX || modified.1 >= 1_000_000_000 {
             return Err(malformed_error("contains an invalid mode, owner or time"));
         }
@@ -324,7 +326,7 @@ pub(super) fn read_u64(input: &mut Reader) -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// A path in a tree, as it is sent.
+/// Returns the bytes that represent a path in the stream.
 pub(super) fn path_bytes(path: &std::path::Path) -> Vec<u8> {
     path.as_os_str().as_bytes().to_vec()
 }

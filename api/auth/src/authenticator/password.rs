@@ -1,4 +1,4 @@
-//! Password hashes: Argon2id with 19 MiB and two passes, stored with their parameters.
+//! Password hashes: Argon2id with 19 MiB of memory and two iterations, stored with their parameters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,10 @@ use crate::random::random;
 /// Limits on the length of a new password, in characters.
 const MIN_LENGTH: usize = 12;
 const MAX_LENGTH: usize = 1024;
+const SALT_BYTES: usize = 16;
 /// Maximum number of concurrent hash computations. It bounds the memory and CPUs that unauthenticated callers can use.
 const MAX_CONCURRENT_HASHES: usize = 2;
+/// How long a request may wait for its turn to compute a hash.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn check_new_password(field: &str, password: &str) -> Result<(), Error> {
@@ -38,7 +40,7 @@ impl Default for Hasher {
 impl Hasher {
     pub(crate) async fn hash(&self, password: &str) -> Result<Secret, Error> {
         let password = password.to_owned();
-        let salt = random::<16>()?;
+        let salt = random::<SALT_BYTES>()?;
         let hash =
             self.run_with_permit(move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt)).await?;
         Ok(Secret(hash.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))?.to_string()))

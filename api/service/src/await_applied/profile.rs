@@ -26,7 +26,7 @@ impl Call {
     /// uses the profile. Returns descriptions of the members and instances for which the change is still pending.
     ///
     /// # Errors
-    /// The change cannot be applied to a guest. It stays saved.
+    /// The change cannot be applied to a guest. The new profile stays saved nevertheless.
     pub(crate) async fn await_profile_change(
         &self,
         old_profile: &Profile,
@@ -38,12 +38,14 @@ impl Call {
             .filter(|instance| instance.is_running_or_frozen());
         let running_instances: BTreeMap<String, &Instance> =
             running_instances.map(|instance| (instance.id.to_string(), instance)).collect();
-        let owners: BTreeSet<NodeId> =
-            running_instances.values().filter_map(|instance| Some(instance.placement.owner()?.0)).collect();
+        let owners: BTreeSet<NodeId> = running_instances
+            .values()
+            .filter_map(|instance| instance.placement.owner().map(|(node, _)| node))
+            .collect();
         let is_owner = |member: &Member| owners.contains(&member.id);
         let (answers, mut pending_members) = self.wait_for_members(HostPart::Guests, version, is_owner).await;
-        // An instance's earlier errors are not failures of this change. If the request repeats a change, all errors are
-        // reported.
+        // Errors that an instance had before the request are not failures of this change. However, a request that
+        // leaves the profile as it was is taken as a retry of an earlier change, and then all errors count.
         let new_profile = view.profiles.get(&(old_profile.project.clone(), old_profile.name.clone()));
         let is_repeated = new_profile.is_some_and(|new_profile| {
             Profile { generation: old_profile.generation, ..new_profile.clone() } == *old_profile
@@ -56,13 +58,14 @@ impl Call {
         let mut failures = InstanceErrors::new();
         let errors: Vec<(String, String)> = answers.into_iter().flat_map(|(_, errors)| errors).collect();
         // The answers have only the errors' texts. The causes are in the owners' reports, which may not have been
-        // replicated to this member yet.
+        // replicated to this member yet, so read a state that a quorum has confirmed.
         let confirmed_view = if errors.is_empty() { None } else { self.confirmed_view().await.ok() };
         for (id, text) in errors {
             let Some(instance) = running_instances.get(&id) else { continue };
             let owner_report =
                 confirmed_view.as_ref().and_then(|view| view.instances.get(&instance.id)?.current_report());
             let why = owner_report.and_then(|report| report.reason.clone()).unwrap_or(Reason::Text(text));
+            // A deferred change takes effect at the guest's next start, so it counts as pending and not as failed.
             match new_problems(instance, &why).filter(|problems| !problems.is_deferred()) {
                 Some(problems) => failures.insert((&instance.project, &instance.name), problems.to_string()),
                 None => pending_errors.insert((&instance.project, &instance.name), why.to_string()),
@@ -74,7 +77,8 @@ impl Call {
             return Err(Error::Internal(format!("the profile is saved, but not applied on: {failures}")));
         }
         if !pending_errors.is_empty() {
-            pending_members.0.push(self.describe_instance_errors(&pending_errors));
+            let PendingMembers(descriptions) = &mut pending_members;
+            descriptions.push(self.describe_instance_errors(&pending_errors));
         }
         Ok(pending_members)
     }

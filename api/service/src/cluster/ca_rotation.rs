@@ -1,4 +1,5 @@
-//! Replaces the cluster's CA. The members do the work; the operation only waits for them.
+//! Replaces the cluster's certificate authority (CA). The request stores a new CA in the replicated state, and each
+//! member then renews its own certificate. The operation only waits until the new CA is in effect.
 
 use basalt_model::command::ClusterCommand;
 use basalt_model::level::LEVEL_11;

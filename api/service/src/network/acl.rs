@@ -1,4 +1,6 @@
-//! Access control lists. A project with its own networks has its own lists; others share those of the default project.
+//! Requests about network access control lists (ACLs). A project with its own networks has its own ACLs, and the other
+//! projects share the ACLs of the default project. `Call::network_project` returns the project whose ACLs a request
+//! uses.
 
 use std::collections::BTreeSet;
 
@@ -81,6 +83,7 @@ pub fn find(call: &Call, name: &str) -> Result<Acl, Error> {
     call.view.acls.get(&id).cloned().ok_or_else(not_found_error)
 }
 
+/// Returns the ACL's URL without the `project` parameter.
 pub fn path(id: &AclKey) -> String {
     format!("/1.0/network-acls/{}", id.name)
 }
@@ -166,7 +169,10 @@ pub(crate) fn networks_using_acls(state: &ClusterState, acls: &BTreeSet<AclKey>)
     if acls.is_empty() {
         return BTreeSet::new();
     }
-    let uses_any_acl = |network: &&Network| network.acls().0.iter().any(|acl| acls.contains(acl));
+    let uses_any_acl = |network: &&Network| {
+        let (network_acls, _default_actions) = network.acls();
+        network_acls.iter().any(|acl| acls.contains(acl))
+    };
     let direct_users = state.networks.values().filter(uses_any_acl).map(Network::id);
     let interface_networks = state.instances.values().flat_map(|instance| {
         let devices = state.parsed_devices(&instance.project, &instance.spec).into_iter();

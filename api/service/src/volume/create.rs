@@ -50,7 +50,7 @@ async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     let volume = new_volume(&call, &pool.name, &body.name, content, Origin::Empty, config)?;
     let mut volume = CustomVolume { description: body.description, ..volume };
     if !has_explicit_size && edit::has_unenforced_size(&call, &volume) {
-        // The pool cannot limit files here, so its default size applies only to block volumes.
+        // The size is the pool's default. Drop it, because this pool cannot limit the size of a file system volume.
         volume.config.remove(SIZE.name());
     }
     edit::check_size_enforced(&call, &volume)?;
@@ -58,6 +58,7 @@ async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
         let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
         return Err(Error::invalid("config.size", why));
     }
+    // Warn about a block volume in a ZFS pool if some members provide ZFS only through zfs-fuse.
     let fuse_warning =
         (content == Content::Block).then(|| root_disk::zfs_fuse_warning(&call.view, &pool.name, pool.kind)).flatten();
     let id = volume.id;
@@ -66,6 +67,7 @@ async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     let command = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
     call.propose(Command::Volume(command)).await?;
     let tasks = call.tasks.clone();
+    // Wait even if the client disconnects, so that a volume that cannot be created is still removed from the state.
     run_to_completion(&call, async move { wait::volume::created_or_abandon(&tasks, id, None).await }).await?;
     call.publish_event("storage-volume-created", url, Some(&project));
     outcome::with_warnings(outcome::done(), fuse_warning)

@@ -1,4 +1,5 @@
-//! Snapshots of volumes. Those of root volumes belong to the instances: here they are only listed.
+//! Requests about the snapshots of storage volumes. The snapshots of an instance's root volume can only be read here;
+//! they are changed through the instance. `wire` has the types of the API's requests and responses.
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
@@ -26,7 +27,7 @@ pub fn to_wire(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::
     }
 }
 
-/// Converts a snapshot of an instance.
+/// Converts a snapshot of an instance into the API's form of a snapshot of its root volume.
 pub fn root_to_wire(snapshot: &Snapshot) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
@@ -96,8 +97,9 @@ pub async fn patch(call: Call, params: VolumeParams, name: String, body: wire::S
 /// Renames a snapshot, or sends it to another server.
 pub async fn rename(call: Call, params: VolumeParams, name: String, body: wire::SnapshotChange) -> Outcome {
     if body.migration || body.target.is_some() {
-        // `true` leaves out the volume's other snapshots.
-        return migrate::send(call, &params, Some(&name), true, body.target).await;
+        // `body.target` is the receiving server, if this server has to connect to it (push mode).
+        let without_other_snapshots = true;
+        return migrate::send(call, &params, Some(&name), without_other_snapshots, body.target).await;
     }
     let volume = find::custom_volume(&call, &params)?;
     snapshot::rename(&call, Volume::custom(&call.view, &volume), &name, body.name).await

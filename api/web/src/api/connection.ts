@@ -13,6 +13,7 @@ export interface Connection {
 
 export const connection = createStore<Connection>({ state: "live", currentAt: undefined });
 
+// Kept outside the store, so that the store notifies its subscribers only when `state` changes.
 let currentAt: number | undefined;
 
 /**

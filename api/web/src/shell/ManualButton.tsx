@@ -16,6 +16,8 @@ export function ManualButton() {
   const page = useMatches().at(-1)?.staticData.page;
   const [tab] = useSearchParam("tab");
   const kind = useParam("kind");
+  // A route names its page of the manual in `manual`. `manualByTab` has more specific pages, by the kind of object in
+  // the path (as in `/networks/$kind/$name`) or by the open tab.
   const href = manualHref(page?.manualByTab?.[kind || tab] ?? page?.manual);
   return (
     <a className="button quiet icon" href={href} target="_blank" rel="noreferrer" aria-label="Manual" title="Manual">

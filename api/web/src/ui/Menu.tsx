@@ -1,3 +1,5 @@
+// Drop-down menus. Their texts may come from users, so `escapeInvisible` (for strings) and `escapeNode` (for React
+// nodes) replace control and bidirectional characters with visible escapes.
 import { Check, ChevronRight, type LucideIcon } from "lucide-react";
 import type { ReactNode } from "react";
 import {

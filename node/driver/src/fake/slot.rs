@@ -1,4 +1,4 @@
-//! State of one instance on a fake host.
+//! State of one instance on a fake host, which stands in for an engine in tests.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,12 +28,13 @@ pub(super) struct Guest {
     /// The memory limit in bytes.
     #[serde(rename = "memory")]
     pub(super) memory_limit_bytes: Option<u64>,
-    /// Sources of its disks, by device.
+    /// The host path of each of the guest's disks, by device name.
     #[serde(default)]
     pub(super) disks: BTreeMap<String, PathBuf>,
-    /// Source of a disk that the guest still writes to, regardless of its configuration.
+    /// The host path of a disk that the guest keeps writing to even after the disk is removed from its configuration.
     #[serde(default, rename = "unreleased")]
     pub(super) unreleased_disk: Option<PathBuf>,
+    /// Whether the guest ignores requests to shut down, so that only a forced stop ends it.
     pub(super) ignores_stop: bool,
     /// The engine's state directory on the volume, for a virtual machine.
     #[serde(default)]
@@ -98,7 +99,7 @@ impl Guest {
     }
 }
 
-/// A scripted failure.
+/// A failure that a test has scripted: a later call of `op` returns an error with `text`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Failure {
     pub(super) op: Op,
@@ -154,7 +155,7 @@ mod state_name {
     }
 }
 
-/// Operations that can be counted, delayed and made to fail.
+/// Engine calls that can be counted, delayed and made to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Op {

@@ -21,6 +21,8 @@ struct Range {
     count: u32,
 }
 
+/// Returns the ranges of `host_ids`, which are the entries of `raw.idmap`, and the parts of the container's own range
+/// that remain between them.
 fn split_around_host_ids(container_range: IdMap, mut host_ids: Vec<HostIds>) -> Vec<Range> {
     host_ids.sort_by_key(|ids| ids.first_guest_id);
     let mut ranges = Vec::new();

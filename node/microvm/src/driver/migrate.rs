@@ -6,6 +6,9 @@
 //!     the monitor sends dirty pages repeatedly      == memory =>   an empty monitor loads them      see `send`
 //!     paused: the last changes, pages and the state ===========>   paused, ready to run
 //! ```
+//!
+//! The source first sends a description of the VM, which lists its processor features and its hardware. A "step", such
+//! as [`RECEIVE_STEP`], is the phrase by which an error message names the action that failed.
 
 mod disk;
 mod send;
@@ -49,7 +52,7 @@ fn spawn_socket_relay(mut connection: Box<dyn ByteStream>) -> io::Result<(UnixSt
     let (monitor_end, relay_end) = UnixStream::pair()?;
     relay_end.set_nonblocking(true)?;
     let mut relay_end = tokio::net::UnixStream::from_std(relay_end)?;
-    // Errors are ignored here, because the monitor reports their effect.
+    // Errors are ignored here: a failed relay closes the monitor's socket, and the monitor then reports the failure.
     let relay = async move {
         drop(
             tokio::io::copy_bidirectional_with_sizes(
@@ -89,7 +92,7 @@ impl MicroDriver {
         })
     }
 
-    /// Flushes the VM's writable disks to the host's disk: the source soon deletes its copies.
+    /// Flushes the VM's writable disks to stable storage, because the source will soon delete its copies.
     async fn sync_disks(&self, id: InstanceId) -> Result<(), Error> {
         let disks = self.host.read_record(id)?.hardware.disks;
         let sync =
@@ -105,10 +108,9 @@ impl Migratable for MicroDriver {
     }
 
     async fn check_description(&self, description: &str) -> Result<(), Error> {
-        // `probe_vmm_once` returns the path of the monitor and the capabilities of the host.
-        let obstacle = parse_description(description)?
-            .processor
-            .describe_missing_features(&self.probe_vmm_once().await?.1.processor);
+        let source_vm = parse_description(description)?;
+        let (_monitor_path, host_capabilities) = self.probe_vmm_once().await?;
+        let obstacle = source_vm.processor.describe_missing_features(&host_capabilities.processor);
         obstacle
             .map_or(Ok(()), |reason| Err(Error::Host(format!("this member cannot take over the running VM: {reason}"))))
     }
@@ -135,22 +137,27 @@ impl Migratable for MicroDriver {
     async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
         let source_vm = parse_description(description)?;
+        // A guest that does not have this instance's identity is being copied, and gets its own MAC addresses.
         let is_copy = source_vm.identity_instance_id != Some(guest.id);
         let hardware = self.check_and_build_hardware(guest).await?.adapt_to_saved(&source_vm.hardware, is_copy);
         let hardware = hardware.map_err(|reason| Error::Unsupported(format!("{reason}: restart it first")))?;
-        self.create_vm(guest, StartPlan { hardware, memory_source: MemorySource::Migration, is_copy }, None).await?;
+        let plan = StartPlan { hardware, memory_source: MemorySource::Migration, is_copy };
+        let previous_start = None;
+        self.create_vm(guest, plan, previous_start).await?;
         // Flush now, as most of the disk was just copied. A later flush would add to the downtime.
         self.sync_disks(guest.id).await
     }
 
     async fn receive(&self, id: InstanceId, connections: MigrationStreams) -> Result<(), Error> {
-        let (connection, disks) = self.open_disks(id, connections, true)?;
+        let is_writable = true;
+        let (connection, disks) = self.open_disks(id, connections, is_writable)?;
         let (socket, memory_relay) = spawn_socket_relay(connection).map_err(step_error(id, RECEIVE_STEP))?;
         let monitor = self.host.monitor(id);
         let disk_transfers = futures_util::future::try_join_all(
             disks.into_iter().map(|(_, file, connection)| disk::receive(file, connection)),
         );
-        // The source sends the end of the memory only after the last change was acknowledged.
+        // The source ends the memory stream only after its last disk change was acknowledged, so the disks are complete
+        // when the monitor has received the memory.
         tokio::select! {
             result = monitor.request_with_file::<()>(RECEIVE_STEP, Request::Receive, Some(socket.as_fd())) => result?,
             Err(error) = disk_transfers => return Err(step_error(id, "receive the changes of its disk")(error)),
@@ -163,7 +170,8 @@ impl Migratable for MicroDriver {
     }
 
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error> {
-        // Skip interfaces on bridges: they have no filters here yet.
+        // A tap that is up queues packets until the guest reads them. Taps on bridges stay down, because their packet
+        // filters are not yet installed on this host.
         for card in self.host.read_record(id)?.hardware.network_cards.iter().filter(|card| card.tap.bridge.is_none()) {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
@@ -187,7 +195,8 @@ impl Migratable for MicroDriver {
         max_downtime: Option<Duration>,
     ) -> Result<Box<dyn Sending>, Error> {
         self.require_running(id).await?;
-        let (connection, disks) = self.open_disks(id, connections, false)?;
+        let is_writable = false;
+        let (connection, disks) = self.open_disks(id, connections, is_writable)?;
         let memory_relay = spawn_socket_relay(connection).map_err(step_error(id, "connect its memory"))?;
         Ok(Box::new(send::OutgoingMigration::new(self.host.monitor(id), memory_relay, disks, max_downtime)))
     }
@@ -199,7 +208,8 @@ impl Migratable for MicroDriver {
         self.host.monitor(id).execute("resume", Request::AbortMigration).await
     }
 
-    /// The monitor ends the migration when the guest resumes, and starts over at the next one.
+    /// Aborts the migration of a guest that must stay paused. The monitor needs no request: it ends the migration when
+    /// the guest resumes, and a later migration starts from the beginning.
     async fn abort_migration_paused(&self, id: InstanceId) -> Result<(), Error> {
         self.require_running(id).await.map(drop)
     }

@@ -15,7 +15,8 @@ pub(super) use memory::{has_grown, online_hotplugged_memory, query_memory_size};
 pub(super) use processors::count_processors;
 
 impl QemuDriver {
-    /// Applies the limits of CPU time to a running guest. Returns an error for each setting that fails.
+    /// Writes the CPU set, CPU time and disk priority limits of a running guest to the cgroup of its QEMU process.
+    /// Returns an error for each setting that fails. `LIVE_UPDATE_STEP` names this action in the error messages.
     pub(super) fn apply_cpu_time_limits(&self, guest: &GuestSpec) -> Vec<Error> {
         let cgroup = self.cgroup(guest.id);
         let numa_nodes = self.host.read_vm_record(guest.id).map(|record| record.numa_nodes).unwrap_or_default();
@@ -33,8 +34,8 @@ impl QemuDriver {
     }
 }
 
-/// Returns the limits of the QEMU process, as opposed to those of the VM. Without a configured CPU set, the process is
-/// confined to the CPUs of `numa_nodes`, if there are any.
+/// Returns the limits that a cgroup enforces on the QEMU process, as opposed to the size of the virtual hardware.
+/// Without a configured CPU set, the process is restricted to the CPUs of `numa_nodes`, if there are any.
 pub(super) fn qemu_process_limits(guest: &GuestSpec, numa_nodes: &[u32]) -> Result<Limits, Error> {
     let Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, .. } = guest.limits.clone();
     let cpu_set = match cpu_set {

@@ -57,6 +57,7 @@ impl<'de> Reader<'de> {
         self.rest.split_off(..length).ok_or_else(|| DecodeError::custom("the data is truncated"))
     }
 
+    /// Reads a big-endian number of `width` bytes.
     fn read_unsigned(&mut self, width: usize) -> Result<u64> {
         let mut value = 0;
         for byte in self.take(width)? {
@@ -74,6 +75,7 @@ impl<'de> Reader<'de> {
         usize::try_from(self.read_unsigned(width)?).map_err(DecodeError::custom)
     }
 
+    /// Reads a length of `width` bytes, and then as many bytes as that length says.
     fn read_sized_bytes(&mut self, width: usize) -> Result<&'de [u8]> {
         let length = self.read_length(width)?;
         self.take(length)

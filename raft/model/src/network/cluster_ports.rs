@@ -55,6 +55,7 @@ impl fmt::Display for ClusterPort {
 
 /// Returns all ports that the cluster uses with its present configuration.
 pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
+    // The comma-separated addresses ("remotes") of OVN's northbound database; empty if the cluster does not use OVN.
     let northbound = state.config.get(NORTHBOUND_KEY).map(String::as_str).unwrap_or_default();
     // `span::PORT` carries the VXLAN tunnels of the bridges that span the cluster.
     let mut tunnel_ports = BTreeSet::from([span::PORT]);
@@ -73,13 +74,8 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
         northbound.split(',').filter_map(|remote| split_host_port(remote.trim().split_once(':')?.1))
     {
         for port in OVN_DATABASE_PORTS.into_iter().chain([configured_port]) {
-            let user = "the databases of OVN".to_owned();
-            ports.push(ClusterPort {
-                host: host.to_owned(),
-                transport: Transport::Tcp,
-                port,
-                service_description: user,
-            });
+            let service_description = "the databases of OVN".to_owned();
+            ports.push(ClusterPort { host: host.to_owned(), transport: Transport::Tcp, port, service_description });
         }
     }
     ports
@@ -88,8 +84,8 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
 fn ports_of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> {
     let mut ports = Vec::new();
     let mut add_port = |host: &str, transport, port, purpose: &str| {
-        let user = format!("{purpose} of member {}", member.name);
-        ports.push(ClusterPort { host: host.to_owned(), transport, port, service_description: user });
+        let service_description = format!("{purpose} of member {}", member.name);
+        ports.push(ClusterPort { host: host.to_owned(), transport, port, service_description });
     };
     let mut hosts = BTreeSet::new();
     let announcement = &member.announced;

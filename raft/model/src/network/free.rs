@@ -11,9 +11,9 @@ use crate::keys::bridge;
 
 /// Free addresses of a subnet, starting after the last one assigned and wrapping around.
 ///
-/// A released address is not reused while others are available: its neighbours may still send to the MAC address that
-/// had it (the Linux ARP cache asks again only after `base_reachable_time`, 15 to 45 s), and OVN answers ARP itself, so
-/// the neighbours do not learn the new MAC address.
+/// This order delays the reuse of a released address, because other guests may still have the old MAC address in their
+/// ARP caches (Linux checks an entry again only after `base_reachable_time`, 15 to 45 s). They would not learn the new
+/// MAC address earlier, because OVN answers ARP requests itself instead of broadcasting them.
 pub(crate) struct FreeAddresses<'a> {
     network: &'a Network,
     subnet: Ipv4Net,

@@ -2,7 +2,7 @@
 
 // Addresses that are statically configured for interfaces.
 pub(crate) mod fixed;
-// Addresses of interfaces without a network, to which their members route.
+// Addresses of interfaces with `nictype=routed` or `ipvlan`, which have no managed network: the host routes to them.
 mod routed;
 // Subnets that a member routes to an interface on a managed bridge.
 mod routes;
@@ -24,7 +24,7 @@ use crate::{ClusterState, NetworkName, ProjectName};
 /// Keys that only interfaces on logical networks accept.
 const EXTERNAL_KEYS: &[&str] = &[nic::IPV4_ROUTES_EXTERNAL.name(), nic::IPV6_ROUTES_EXTERNAL.name()];
 
-/// All keys with routes. Below [`LEVEL_10`], interfaces on bridges accept none.
+/// All keys that route subnets to an interface. Below feature level 10, interfaces on bridges accept none of them.
 const ROUTE_KEYS: &[&str] = &[
     nic::IPV4_ROUTES.name(),
     nic::IPV4_ROUTES_EXTERNAL.name(),
@@ -66,7 +66,7 @@ pub(crate) fn check_on_network(
     if let Some(missing_acl) =
         settings.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
     {
-        return key_error(ACL_KEYS[0], format!("there is no network ACL {missing_acl}"));
+        return key_error(nic::SECURITY_ACLS.name(), format!("there is no network ACL {missing_acl}"));
     }
     check_routes(state, network, settings)
 }
@@ -170,7 +170,7 @@ fn check_bridged(
 /// change.
 fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
     let Nic { filter, managed_settings: settings, .. } = device;
-    let acl_error = |why: String| Err(InvalidKey { key: ACL_KEYS[0].into(), why });
+    let acl_error = |why: String| Err(InvalidKey { key: nic::SECURITY_ACLS.name().into(), why });
     if !settings.has_acls() {
         return Ok(());
     }
@@ -195,8 +195,9 @@ fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> R
     Ok(())
 }
 
-/// Checks subnets behind an instance: they must not overlap the subnet of any network, and external routes must be
-/// within the subnets that are routed to the uplink.
+/// Checks the subnets that are routed to an interface: they must not overlap the subnet of any network. External
+/// routes, which are also announced on the uplink, must be within the subnets that are routed to the uplink, and must
+/// not contain the listen address of a forward or load balancer.
 fn check_routes(state: &ClusterState, network: &Network, settings: &ManagedSettings) -> Result<(), InvalidKey> {
     let route_key = |net: &IpNet, is_external: bool| {
         let key = match (net.addr().is_ipv4(), is_external) {
@@ -221,9 +222,12 @@ fn check_routes(state: &ClusterState, network: &Network, settings: &ManagedSetti
     }
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
     let uplink_routes = uplink.map(Network::routes).unwrap_or_default();
+    // With proxy ARP and NDP, the router answers on the uplink for each address separately, which limits a route's
+    // size.
     let uses_proxy = uplink.is_some_and(listen::uses_l2_proxy);
     for route in &settings.external_routes {
-        let route_error = |why: String| Err(InvalidKey { key: route_key(route, true), why });
+        let is_external = true;
+        let route_error = |why: String| Err(InvalidKey { key: route_key(route, is_external), why });
         if !uplink_routes.iter().any(|net| net.contains(route)) {
             let name = &network.name;
             return route_error(format!(

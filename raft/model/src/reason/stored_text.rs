@@ -1,31 +1,34 @@
-//! Finds the causes in a reason that is stored only as text. These phrases are part of the stored format.
+//! Finds the causes in a reason that is stored only as text, by matching known phrases. The phrases in this file are
+//! therefore part of the stored format.
 //!
-//! Such reasons come from clusters below level 11, and from failed volumes. While a cluster at level 10 is supported,
-//! the texts of problems must contain these phrases.
+//! Such reasons come from clusters below feature level 11, and from failed volumes. As long as Basalt supports clusters
+//! at level 10, the text of a problem must contain the phrase of its cause.
 
 use super::{Cause, Problem};
 use crate::MemberName;
 
+/// Separates the problems in a text.
 pub(super) const SEPARATOR: &str = "; ";
+/// A text may end with a hint, which names a member between `HINT_START` and `HINT_END`.
 pub(super) const HINT_START: &str = " (the log of member ";
 pub(super) const HINT_END: &str = " has the details)";
 
 /// The text of [`Cause::Unresponsive`].
 pub const UNRESPONSIVE: &str =
     "QEMU does not respond, so the VM may be stalled: check the member's storage, or stop it with --force";
-/// The text of [`Cause::NeverArrived`].
+/// The text of [`Cause::NeverArrived`]: the content of a new volume was to come from outside the cluster.
 pub const NEVER_ARRIVED: &str = "the expected content never arrived";
-/// The text of [`Cause::TargetRestarted`].
+/// The text of [`Cause::TargetRestarted`]: the agent on the target of a migration was restarted.
 pub const TARGET_RESTARTED: &str = "this member was restarted, and would have to copy everything again";
 
 /// Returns the problems, and the member whose log has the details.
 pub(super) fn parse(text: &str) -> (Vec<Problem>, Option<MemberName>) {
-    let (text, logged_on) = match split_hint(text) {
+    let (text, member_with_log) = match split_hint(text) {
         Some((text, member)) => (text, Some(member)),
         None => (text, None),
     };
     let problems = text.split(SEPARATOR).map(|part| Problem::new(classify(part), part)).collect();
-    (problems, logged_on)
+    (problems, member_with_log)
 }
 
 fn split_hint(text: &str) -> Option<(&str, MemberName)> {

@@ -1,4 +1,8 @@
-//! Keys of logical networks (type ovn).
+//! Configuration keys of logical networks (type ovn).
+//!
+//! Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
+//! change takes effect without a restart, and `since` is the feature level that introduced the key. An `OptionalKey`
+//! has no value while it is unset, so its default is only a description. A `Family` is all keys that match a pattern.
 
 use std::net::Ipv4Addr;
 

@@ -1,7 +1,8 @@
 //! Keys of devices of type `nic`.
 //!
 //! Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
-//! change affects a running guest at once, and `since` is the feature level that introduced the key.
+//! change affects a running guest at once, and `since` is the feature level that introduced the key. An `OptionalKey`
+//! has no value while it is unset, so its default is only a description. A `Family` is all keys that match a pattern.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

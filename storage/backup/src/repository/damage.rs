@@ -15,8 +15,9 @@ fn marks_directory(series: VolumeId) -> String {
     format!("damaged/{series}")
 }
 
-/// Returns the series and the GUID of the backup that cannot be restored without this object. Returns `None` for
-/// objects that no restore needs, such as the checksums that later backups are compared with.
+/// Returns the series and the GUID of the backup that cannot be restored without `object`, the path of a file in the
+/// repository. A restore needs the backup's manifest, and the parts that hold its changes to the volume's content.
+/// Returns `None` for other objects, such as the checksums that later backups are compared with.
 pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
     match object.split('/').collect::<Vec<_>>()[..] {
         [DATA_DIRECTORY, series, guid, part] if part.starts_with(CHANGES_PREFIX) => {

@@ -35,8 +35,9 @@ pub fn belongs_to(series: VolumeId, root: VolumeId) -> bool {
 }
 
 impl Repository {
-    /// Like [`Repository::save`], after completing the backups of the `volumes`. The result is the root volume's draft
-    /// (its backup without a manifest); completing the draft commits the whole group.
+    /// Stores complete backups of the storage `volumes`, and then the data of the `root` volume. Returns the root
+    /// volume's draft (its backup without a manifest), or `None` if that backup is already complete. Completing the
+    /// draft commits the whole group.
     pub async fn save_group(
         &self,
         root: &Source,
@@ -51,8 +52,8 @@ impl Repository {
         self.save(root, progress).await
     }
 
-    /// Like [`Repository::complete`], if the backups of the `volumes` still exist. The size in the result includes
-    /// them.
+    /// Commits a group by writing the manifest of the root volume's `draft`. Fails and removes the draft if the backup
+    /// of one of the storage `volumes` is missing. The size in the result is that of the whole group.
     pub async fn complete_group(&self, draft: Draft, volumes: &[Source]) -> Result<BackupEntry, Error> {
         let mut volume_bytes = 0;
         for volume in volumes {
@@ -96,8 +97,8 @@ impl Repository {
         Ok((last_good, backups.iter().filter(|backup| damaged_guids.contains(&backup.guid)).count()))
     }
 
-    /// Like [`Repository::list_damaged`], and adds the backups in which a storage volume is damaged. `stored_series`
-    /// lists all series in the repository.
+    /// Returns those of the root volume's `backups` that are damaged, and the groups in which the backup of a storage
+    /// volume is damaged. `stored_series` lists all series in the repository.
     pub(super) async fn list_damaged_groups(
         &self,
         root: VolumeId,

@@ -1,4 +1,7 @@
-//! Reports the result of `basalt cluster evacuate` and `restore` for each instance.
+//! Reports the result of `basalt cluster evacuate` and `basalt cluster restore` for each instance.
+//!
+//! The server reports each result as a `Plan`, the type that also previews a move. Its field `guest` says what happened
+//! to the guest, and `obstacles` says what prevented the instance from moving or its guest from staying up.
 
 use anyhow::{Context as _, Result};
 use basalt_types::migration::{Guest, Plan};
@@ -8,7 +11,8 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::table::Table;
 
-/// Waits for the operation, and lists its results even if it has failed for some instances.
+/// Waits for the operation, and lists its results even if it has failed for some instances. `activity` describes the
+/// operation while it runs.
 pub(super) async fn wait_and_report(
     context: &Context,
     operation: &Operation,

@@ -1,4 +1,5 @@
-//! Writes a pulled file on this host. An existing file is replaced only once the new one is complete.
+//! Writes a file that `basalt file pull` downloads to its local path, the `target`. An existing file is replaced only
+//! once the new one is complete.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -13,7 +14,7 @@ use tokio::io::AsyncWrite;
 /// Size of the smallest run of zeros that is written as a hole.
 const HOLE_SIZE: usize = 4096;
 
-/// A temporary file beside its target, in which zeros become holes. Dropping it removes it.
+/// A temporary file beside its target, in which zeros become holes. The file is removed on drop.
 pub(super) struct LocalFile {
     file: NamedTempFile,
     length: u64,
@@ -22,7 +23,8 @@ pub(super) struct LocalFile {
 impl LocalFile {
     pub(super) fn create_beside(target: &Path) -> io::Result<Self> {
         let file = NamedTempFile::with_prefix_in(".basalt-", target.parent().unwrap_or(target))
-            // An existing file may be writable although its directory is not.
+            // An existing target may be writable although its directory is not, so fall back to the system's directory
+            // for temporary files.
             .or_else(|error| if target.is_file() { NamedTempFile::new() } else { Err(error) })?;
         Ok(Self { file, length: 0 })
     }
@@ -32,6 +34,7 @@ impl LocalFile {
         let (head, rest) = bytes.split_at(bytes_to_boundary.min(bytes.len()));
         let write_range =
             |start: usize, end: usize| self.file.as_file().write_all_at(&bytes[start..end], self.length + start as u64);
+        // `start..end` is the run of non-zero blocks that has not been written yet.
         let mut start = 0;
         let mut end = 0;
         for block in std::iter::once(head).chain(rest.chunks(HOLE_SIZE)) {
@@ -53,7 +56,7 @@ impl LocalFile {
         // Without the set-user-ID and set-group-ID bits: the guest is not trusted.
         file.set_permissions(fs::Permissions::from_mode(mode & 0o777))?;
         if let Some(old_metadata) = old_metadata {
-            // Only root may keep another user as the owner.
+            // Keep the replaced file's user and group. A failure is ignored, because only root may give a file away.
             let _ = fchown(file, Some(old_metadata.uid()), Some(old_metadata.gid()));
             file.sync_all()?;
         }

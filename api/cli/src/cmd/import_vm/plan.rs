@@ -1,4 +1,6 @@
 //! Maps an imported VM to an instance and volumes, without any I/O.
+//!
+//! An "index" is the file `backup/index.yaml` of a backup file, which describes the instance or volume to create.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use basalt_types::backup_file::{Config, Index};
@@ -9,12 +11,14 @@ use serde::Serialize;
 use super::vm::{Bus, DELETE_PROTECTION_KEY, Disk, Firmware, Nic, Vm};
 use crate::reference::{self, INSTANCE_KEYS, ObjectKinds};
 
+/// The sections of the server's list of configuration keys that describe disk, NIC and TPM devices.
 const DISK_KEYS: ObjectKinds = &["device-disk"];
 const NIC_KEYS: ObjectKinds = &["device-nic"];
 const TPM_KEYS: ObjectKinds = &["device-tpm"];
 const READONLY_KEY: &str = "readonly";
 const UNSUPPORTED_WARNING: &str = "omitted: not supported by this server";
 const BUS_KEY: &str = "io.bus";
+/// Enables the firmware's Compatibility Support Module, which boots guests that need a BIOS.
 const CSM_KEY: &str = "security.csm";
 const SECURE_BOOT_KEY: &str = "security.secureboot";
 /// The key that names the guest's operating system. Members choose clock and CPU settings by it.
@@ -144,7 +148,7 @@ impl Plan {
         self.config.contains_key(DELETE_PROTECTION_KEY)
     }
 
-    /// The index of a backup file with the instance.
+    /// Returns the index of a backup file that creates this instance.
     pub(super) fn backup_index(&self) -> Index {
         let kind = "virtual-machine".to_owned();
         let instance = instance::Instance {
@@ -157,13 +161,14 @@ impl Plan {
             profiles: self.profiles.clone(),
             ..instance::Instance::default()
         };
+        // The backup format calls this field `container` for virtual machines too.
         let config = Config { container: Some(instance), ..Config::default() };
         Index { name: self.name.clone(), kind, config, ..Index::default() }
     }
 }
 
 impl DiskVolume {
-    /// The index of a backup file with the volume.
+    /// Returns the index of a backup file that creates this volume.
     pub(super) fn backup_index(&self) -> Index {
         let kind = "custom".to_owned();
         let volume = volume::Volume {
@@ -293,7 +298,8 @@ fn has_bus(key_tables: &Configuration, device_kinds: ObjectKinds, bus: &str) -> 
 }
 
 /// Returns the NIC devices with their original MAC addresses, each on the network that the user chose, or else on the
-/// network of the profiles. A disconnected interface may have been isolated on purpose, so it only reserves its name.
+/// network of the profiles. A disconnected interface may have been isolated on purpose, so it becomes a device of type
+/// `none`, which only reserves its name.
 fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Devices> {
     let is_unknown = |source: &str| !source.is_empty() && vm.nics.iter().all(|nic| nic.network != source);
     if let Some(unknown_network) = networks.keys().find(|source| is_unknown(source.as_str())) {
@@ -302,7 +308,7 @@ fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Dev
     }
     let profile_nic = profile_devices.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
     let first_name = profile_nic.map_or("eth0", |(name, _)| name.as_str());
-    // A bare disk describes no interfaces, so `--network` adds one.
+    // A disk image that is imported without a VM definition has no interfaces, so `--network` adds one.
     let default_nic = [Nic::default()];
     let needs_default_nic = vm.nics.is_empty() && !networks.is_empty();
     let nics = if needs_default_nic { default_nic.as_slice() } else { vm.nics.as_slice() };

@@ -23,6 +23,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most kinds of objects share, such as `show`, `edit` and `delete`.
     #[command(flatten)]
     Object(object::Command<object::Name>),
     /// Rename an unused address set

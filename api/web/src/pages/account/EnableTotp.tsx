@@ -12,6 +12,7 @@ export function EnableTotp({ onClose }: { onClose: () => void }) {
   const [input, setInput] = useState({ password: "", code: "" });
   const [result, setResult] = useState<Schema<"TotpResult">>();
   const [{ busy, error }, setState] = useState<{ busy?: boolean; error?: unknown }>({});
+  // The response to the password has the new key in `totp`. The response to the code has the recovery codes instead.
   const totp = result?.totp;
   const isComplete = result && !totp;
   const submit = async () => {
@@ -45,6 +46,7 @@ export function EnableTotp({ onClose }: { onClose: () => void }) {
       onClose={onClose}
       onSubmit={submit}
       buttons={buttons}
+      // The dialog's footer shows the equivalent `basalt` command line, which `shell` formats.
       foot={<Command text={shell(["auth", "user", "enable-totp"])} />}
     >
       {totp && <TotpKey totp={totp} />}

@@ -2,6 +2,8 @@
 import { Network } from "lucide-react";
 import type { Area } from "../../shell";
 
+// `need` is the right that a user must have to see a page. `manual` is the page of the manual that the help button
+// opens, unless `manualByTab` has an entry for the open tab or for the `$kind` in the path.
 const routeDefaults = {
   need: "view",
   manual: "networks.md",
@@ -23,6 +25,7 @@ export default {
   routes: [
     { path: "/networks", load: () => import("./NetworksPage"), ...routeDefaults },
     { path: "/networks/$name", load: () => import("./NetworkPage"), ...routeDefaults },
+    // A "part" of the network configuration is an ACL, address set, zone, record, forward, load balancer or peering.
     { path: "/networks/$kind/$name", load: () => import("./PartPage"), ...routeDefaults },
   ],
   palette: () => import("./palette"),

@@ -7,10 +7,13 @@ import { bytes, Empty, Status, Table, Time } from "../../ui";
 /** The backups in the backup target `store`: all of them, or only those of `instance`. */
 export function StoredBackups({ store, instance }: { store: string; instance?: { name: string; project: string } }) {
   const query = useList("/1.0/backup-targets/{name}/backups", { name: store });
+  // The type `custom` marks the backup of a storage volume, which may have the same name as an instance.
   const data = query.data?.filter(
     ({ name, project, type }) =>
       !instance || (type !== "custom" && name === instance.name && project === instance.project),
   );
+  // `fill` makes the table take the remaining height of the page, and `sort` puts the newest backup first. `grow` is a
+  // column's share of the spare width. If the table is too narrow, `optional` columns are hidden, highest number first.
   return (
     <Table
       fill={!instance}

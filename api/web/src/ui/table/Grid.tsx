@@ -1,4 +1,5 @@
 // Renders the rows of a `Table`, with virtual scrolling, keyboard navigation and selection.
+// Texts may come from users, so `escapeInvisible` and `escapeNode` replace their control characters with escapes.
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { ArrowDown, ArrowUp } from "lucide-react";
 import {
@@ -23,7 +24,10 @@ const ROW_HEIGHT_PX = 32;
 const CONTROL_WIDTH_PX = 36;
 /** Up to this many rows are all rendered, so that the browser's own search finds them. */
 const MAX_UNVIRTUALIZED_ROWS = 60;
+/** Longer text may be cut off by its cell, so it is also shown as a tooltip. */
+const MAX_LENGTH_WITHOUT_TOOLTIP = 12;
 
+/** `to` returns the path of a row's page. Without it, `onOpen` handles a click or Enter on a row. */
 interface GridProps<T> extends Pick<TableProps<T>, "label" | "rowKey" | "to" | "onOpen" | "menu"> {
   rows: readonly T[];
   columns: Column<T>[];
@@ -107,6 +111,8 @@ export function Grid<T>(props: GridProps<T>) {
     () => layOut(props.columns, availableWidth),
     [props.columns, availableWidth],
   );
+  // While the mouse is over the table, rows keep their positions, and deleted rows stay visible as `removedRows`.
+  // `handlers` track the mouse.
   const { rows, removedRows, handlers } = useSteadyRows(props.rows, rowKey, `${props.order} ${props.filterText}`);
   const virtualRows = useVirtualRows(
     scroller,
@@ -134,6 +140,7 @@ export function Grid<T>(props: GridProps<T>) {
       key={rowKey(row)}
       ref={virtualRows.measure}
       data-index={index}
+      // ARIA counts rows from 1, and row 1 is the header.
       aria-rowindex={index + 2}
       aria-selected={selection?.keys.has(rowKey(row))}
       className={classes(openRow && "opens", removedRows.has(row) && "gone")}
@@ -250,7 +257,10 @@ function Cell<T>({ column, row, to }: { column: Column<T>; row: T; to: string | 
   const value = column.value?.(row);
   const rawContent = column.cell ? column.cell(row) : value;
   const content = rawContent || rawContent === 0 ? escapeNode(rawContent) : <None />;
-  const title = typeof value === "string" && value.length > 12 && !column.wrap ? escapeInvisible(value) : undefined;
+  const title =
+    typeof value === "string" && value.length > MAX_LENGTH_WITHOUT_TOOLTIP && !column.wrap
+      ? escapeInvisible(value)
+      : undefined;
   return (
     <td className={classes(column.align, column.mono && "mono", column.wrap && "wrap")} title={title}>
       {to ? (

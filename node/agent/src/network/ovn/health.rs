@@ -1,4 +1,6 @@
 //! Detects a dead Open vSwitch. Its database still answers without ovs-vswitchd, and shows every port as attached.
+//!
+//! [`Overlay`] manages this host's part of the logical networks, including its Open vSwitch.
 
 use std::time::Duration;
 
@@ -11,7 +13,8 @@ use super::Overlay;
 
 /// Time between probes, each of which is a write to the switch's database.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
-/// Longer than a restart of the switch.
+/// Time limit of a probe. It exceeds the time that the switch needs to restart, so a restart is not reported as a
+/// fault.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Overlay {

@@ -1,11 +1,12 @@
 //! Computes the records of a DNS zone from the cluster state, and from the addresses observed on guests on bridges.
-//! DHCP assigns those addresses, so the state does not contain them.
+//! DHCP assigns those addresses, so the state does not contain them. A network "names" a zone if one of its
+//! `dns.zone.*` keys lists the zone.
 //!
 //! ```text
 //!  INSTANCE.ZONE        addresses of instances of the zone's project, on networks that name the zone
-//!  NETWORK.gw.ZONE      a network's own addresses, of the default project or the zone's
-//!  9.2.0.10.in-addr...  the name of the host with an address, in a zone of its project that its network names
-//!  RECORD.ZONE          what users added
+//!  NETWORK.gw.ZONE      the gateway addresses of such a network, if it is in the default project or the zone's project
+//!  9.2.0.10.in-addr...  a PTR record from an address to its name of one of the two forms above
+//!  RECORD.ZONE          the records that users have added
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,7 @@ pub fn content(state: &ClusterState, zone: &Zone, observed_addresses: &ObservedA
         entries.map(move |(ttl, data)| resource_record(&name, ttl, with_absolute_names(data, apex))).collect::<Vec<_>>()
     });
     let mut all_records: Vec<ResourceRecord> = ns_records.chain(user_records).collect();
-    // A CNAME is the only record of its name (RFC 1034, 3.6.2). One that a user added replaces generated records.
+    // A CNAME is the only record of its name (RFC 1034, 3.6.2), so generated records of that name are left out.
     let cname_names: BTreeSet<String> =
         all_records.iter().filter(|rr| matches!(rr.data, Data::Cname(_))).map(|rr| rr.name.clone()).collect();
     let zone_hosts = hosts(state, zone, observed_addresses);

@@ -10,7 +10,7 @@ use super::CUSTOM;
 use crate::output::{self, Output};
 use crate::table::{Column, Table, select_columns};
 
-/// The location of volumes when there is a single member.
+/// The value that the server reports as a volume's location when the cluster has a single member.
 const NO_LOCATION: &str = "none";
 
 #[derive(Debug, Args)]
@@ -76,7 +76,7 @@ async fn read_used_bytes(client: &Client, pool: &str, volume: &Volume) -> Result
         return Ok(None);
     }
     let path = Path::volumes_of_kind(pool, &volume.kind).segment(&volume.name).segment("state");
-    // Several members may have a volume of this name.
+    // Several members may have a custom volume of this name, so the parameter `target` selects the volume's owner.
     let has_owner = volume.kind == CUSTOM && volume.location != NO_LOCATION;
     let owner = if has_owner { Some(volume.location.as_str()) } else { None };
     let state: State =

@@ -5,7 +5,10 @@ import { InstanceStatus } from "../common";
 import { WithInstance } from "../WithInstance";
 import { Guest } from "./Guest";
 
-/** A terminal, text console or screen in a window of its own. */
+/**
+ * A page for a separate browser window. It shows a terminal, the text console or the graphical screen of the instance
+ * that the URL names. `WithInstance` looks up the instance, and `Guest` connects to it and renders the chosen view.
+ */
 export default function WindowPage() {
   const viewParam = useParam("view");
   const view = viewParam === "screen" || viewParam === "console" ? viewParam : "terminal";

@@ -15,7 +15,8 @@ const ICONS: Record<string, typeof File> = { directory: Folder, symlink: Link2 }
 
 /**
  * Returns functions that build the API request (`source`) and the console link (`page`) for a file. They refer to the
- * snapshot that the URL names, or else to the instance.
+ * snapshot that the URL names, or else to the instance. With `details`, the request lists a directory with the metadata
+ * of each entry. Without it, the request reads the file and follows symbolic links.
  */
 function useFileLocations({ name, project }: InstanceRow) {
   const [snapshot] = useSearchParam("snapshot");
@@ -66,8 +67,10 @@ function EntryName({ entry }: { entry: Entry }) {
 
 function Directory({ instance, path }: { instance: InstanceRow; path: string }) {
   const { source, page, snapshot } = useFileLocations(instance);
-  const entries = useRequest(source<Entry[]>(path, true), { every: false });
+  // `every: false` turns off the periodic reload.
+  const entries = useRequest(source<Entry[]>(path, /* details */ true), { every: false });
   const onDone = () => entries.refetch();
+  // The target of an action is the object on which it acts.
   const directoryTarget = { name: path, instance: instance.name, project: instance.project, path };
   const pathOf = (entry: Entry) => joinPath(path, entry.name);
   const pageOf = (entry: Entry) => {
@@ -90,9 +93,12 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
         rowKey={(row) => row.name}
         sort="name"
         to={pageOf}
+        // `fill` makes the table take the remaining height of the page. If the table is too narrow, `optional` columns
+        // are hidden, the highest number first.
         columns={[
           {
             title: "Name",
+            // The leading space sorts directories first.
             value: (row) => `${row.type === "directory" ? " " : ""}${row.name}`,
             cell: (row) => <EntryName entry={row} />,
             grow: 1,
@@ -148,6 +154,7 @@ function LinkTarget({ instance, path }: { instance: InstanceRow; path: string })
     refetchInterval: false,
     refetchOnWindowFocus: false,
     gcTime: 0,
+    // Exempts the query from the reload of all queries that follows a change.
     meta: { once: true },
   });
   return (
