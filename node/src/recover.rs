@@ -1,16 +1,17 @@
 //! Recovers instances and volumes from the storage pools after the cluster has lost its state. Each volume holds a
-//! record, `record.json`, with its configuration for this purpose. The diagram names the modules.
+//! record, `record.json`, with its configuration for this purpose. In the diagram, `keep`, `serve`, `search`, `plan`
+//! and `execute` are the submodules.
 //!
 //! ```text
 //!  cluster --changes--> keep --record.json--> directory of each volume       on every member, all the time
 //!
 //!  operator --unix socket--> serve --> search on each member: volumes that the cluster does not know, with records
 //!                              |          |
-//!                              |         plan: on a copy of the state, to report what is missing
-//!                              '--> execute: commands, then the agents find their volumes complete
+//!                              |         plan: tries the commands on a copy of the state, reports missing objects
+//!                              '--> execute: proposes the commands; the agents then use the existing volumes
 //! ```
 //!
-//! **Invariants.** A member never removes a volume that its cluster has not deleted or placed elsewhere. A search
+//! **Invariants.** A member removes a volume only if its cluster has deleted it or placed it elsewhere. A search
 //! changes nothing, except that it takes ownership of a pool whose previous state directory has been lost. Volumes keep
 //! their ids, epochs and data. Records are untrusted input, and are checked like requests. Of several copies of a
 //! volume, the copy with the highest epoch is recovered.

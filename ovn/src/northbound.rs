@@ -50,18 +50,19 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The rows of the cluster with the id `owner`, indexed by key.
-    pub fn actual_rows(&self, owner: Uuid) -> ActualRows<'_> {
-        let mut actual = ActualRows::new(owner);
+    /// Returns an index of the rows that exist in the database and belong to the given Basalt cluster.
+    pub fn actual_rows(&self, cluster_id: Uuid) -> ActualRows<'_> {
+        let mut actual = ActualRows::new(cluster_id);
         for table in Table::ALL {
             self.tables.for_each_row(*table, &mut |uuid, row| actual.add(*table, uuid, row));
         }
         actual
     }
 
-    /// The leader marker of the cluster with the id `owner`: the row that records the Raft term of the writing leader.
-    pub fn leader_marker(&self, owner: Uuid) -> Option<&Row> {
-        let name = marker::name(owner);
+    /// Returns the leader marker of a Basalt cluster: the row that records the Raft term of the leader that writes to
+    /// the database. The marker is stored as an address set.
+    pub fn leader_marker(&self, cluster_id: Uuid) -> Option<&Row> {
+        let name = marker::name(cluster_id);
         let mut marker_row = None;
         self.tables.for_each_row(Table::AddressSet, &mut |_, row| {
             if row.get("name").and_then(Datum::as_str) == Some(name.as_str()) {
@@ -79,7 +80,7 @@ pub trait Northbound: Send + Sync + fmt::Debug {
     /// The current rows, or why they are not available.
     fn snapshot(&self) -> Result<Snapshot, Error>;
 
-    /// Executes a transaction that was planned from `snapshot`. Cancelling leaves the outcome unknown.
+    /// Executes a transaction that was planned from `snapshot`. If the future is dropped, the outcome is unknown.
     async fn transact(&self, snapshot: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error>;
 
     /// Waits until the snapshot has another version than `version`; `None` waits for any snapshot. Cancel-safe.

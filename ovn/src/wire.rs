@@ -1,11 +1,11 @@
 //! Framing of the OVSDB protocol: a stream of JSON texts without separators (RFC 7047, section 4).
 //!
 //! ```text
-//! bytes --read_into--> buffer --scan once, resumable--> whole objects --parse--> Message
+//! bytes --read--> buffer --scan once, resumable--> whole objects --parse--> Message
 //! ```
 //! The scan only tracks brackets, strings and escapes, and resumes where it stopped, so that a text that arrives in
-//! many reads is scanned once. Whether it is valid JSON is up to the parser. A text that does not start with an object,
-//! or exceeds the limit, ends the stream, because its end cannot be found.
+//! many reads is scanned once. Only the parser checks that the text is valid JSON. A text that is not an object, or
+//! exceeds the size limit, makes the rest of the stream unusable, because the end of that text cannot be found.
 
 use std::borrow::Cow;
 
@@ -17,7 +17,8 @@ use serde_json::value::RawValue;
 const READ_SIZE: usize = 64 << 10;
 /// The buffer is extended when less space than this is left.
 const MIN_FREE: usize = 4 << 10;
-/// A message up to this size is copied out of the buffer, which is then reused; a larger one takes the buffer with it.
+/// A message up to this size is copied out of the buffer, so that the buffer's memory can be reused. A larger message
+/// is split off without a copy, and keeps that memory.
 const MAX_COPIED_MESSAGE: usize = 16 << 10;
 /// An empty buffer larger than this is freed.
 const MAX_IDLE_BUFFER: usize = 1 << 20;
@@ -25,10 +26,10 @@ const MAX_IDLE_BUFFER: usize = 1 << 20;
 /// Why a stream cannot be decoded any further.
 #[derive(thiserror::Error, Debug, Clone, PartialEq, Eq)]
 pub enum WireError {
-    /// Something other than an object begins here.
+    /// A message begins with this byte instead of `{`.
     #[error("not a JSON object: it begins with byte 0x{0:02x}")]
     Garbage(u8),
-    /// A message exceeds the limit.
+    /// A message exceeds the size limit, which is given in bytes.
     #[error("a message of more than {0} bytes")]
     TooLarge(usize),
     /// The text is not JSON, or not a JSON-RPC message.
@@ -106,7 +107,8 @@ impl Decoder {
         }
     }
 
-    /// Continues to the end of the object, or of the buffer.
+    /// Advances `scan_position` to the end of the current object, or to the end of the buffer if the object is
+    /// incomplete.
     fn scan(&mut self) {
         // The state is kept in local variables for speed, because this loop runs for each byte received.
         let mut depth = self.depth;

@@ -18,11 +18,11 @@ use crate::membership;
 /// leadership around.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the connections between followers are checked.
+/// How often a follower makes sure that it has connections to the other followers.
 const PRECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Longest interval between two rounds after a member has announced its shutdown. Several rounds may be needed, because
-/// a new leader must first hear from the learners.
+/// Longest interval between two rounds after a member has announced its shutdown. Replacing that member as a voter may
+/// take several rounds, because a new leader must first hear from the learners.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the leader's tasks. It exists on every member, and is idle while the member does not lead.
@@ -30,6 +30,7 @@ const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct LeaderTasks {
     /// The handle through which the leader proposes its own commands.
     pub(crate) cluster: Arc<dyn Cluster>,
+    /// This member's Raft node, with its log and its connections.
     pub(crate) core: Arc<Core>,
     /// Longest interval between two rounds.
     pub(crate) interval: Duration,
@@ -38,6 +39,7 @@ pub(crate) struct LeaderTasks {
 impl LeaderTasks {
     pub(crate) async fn run(self) -> Result<(), BoxError> {
         let mut leadership = self.core.status_channels.leadership.subscribe();
+        // The settings version changes with every command that is not about a single instance.
         let mut settings = self.core.status_channels.state.settings_version.subscribe();
         let mut shutdown_notices = self.core.shutdown_notices.subscribe();
         let mut last_transfer = None;

@@ -45,22 +45,22 @@ pub(crate) fn split_at_zeros(
     })
 }
 
-/// Writes data, and starts the writeback of a range that the write completes. The disk then works while the rest
-/// arrives, and the final sync has little to wait for.
+/// Writes data. If the write reaches the end of a `WRITEBACK_RANGE`, starts the writeback of that range. The disk then
+/// works while the caller receives further data, and the caller's final sync has little to wait for.
 pub(crate) fn write_data(file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
     file.write_all_at(data, offset)?;
     let range_index = offset / WRITEBACK_RANGE;
     if (offset + data.len() as u64) / WRITEBACK_RANGE > range_index {
-        // Errors can be ignored: the final sync reports failed writes.
+        // `DontNeed` makes the kernel start the writeback. Errors can be ignored: the final sync reports failed writes.
         let _ = fs::fadvise(file, range_index * WRITEBACK_RANGE, NonZeroU64::new(WRITEBACK_RANGE), Advice::DontNeed);
     }
     Ok(())
 }
 
-/// Makes a part of a file or device a hole, or zeros where that is not possible. The size stays the same.
+/// Punches a hole in a file or device, or writes zeros if holes are not supported. The size stays the same.
 pub(crate) fn punch_hole(file: &File, mut offset: u64, length: u64) -> io::Result<()> {
     let end = offset.saturating_add(length).min(fs::seek(file, SeekFrom::End(0))?);
-    // Punching waits for the disk on some file systems, even where there is a hole already.
+    // Skip a range that has no data: on some file systems, punching waits for the disk even if the hole exists already.
     let next_data = fs::seek(file, SeekFrom::Data(offset));
     if offset >= end || next_data == Err(Errno::NXIO) || next_data.is_ok_and(|data_offset| data_offset >= end) {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Reads pages of records: each member scans its own files, and the member that received the request merges the
-//! results.
+//! Reads the audit log one page of records at a time. Each member scans its own files, from the newest record to the
+//! oldest, and the member that received the request merges the results.
 
 mod merge;
 mod query;
@@ -21,7 +21,7 @@ use crate::Log;
 
 /// Time after which a member returns the records found so far. Other members wait twice as long for its response.
 const SCAN_BUDGET: Duration = Duration::from_millis(1500);
-/// Time after which the disk counts as not responding.
+/// Time after which a scan fails, on the assumption that the disk does not respond.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A position in a member's log.
@@ -38,7 +38,7 @@ struct LogPosition {
 /// One member's share of a page, as members exchange it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct MemberPage {
-    /// Newest first, each with the position from which a scan would find it again.
+    /// The records, newest first. Each has the position at which a scan must start to return that record first.
     records: Vec<(LogPosition, Record)>,
     /// The position at which the scan stopped; `None` if it reached the beginning of the log.
     #[serde(rename = "rest")]
@@ -55,8 +55,8 @@ impl Log {
             let permit = self.scan_permits.clone().acquire_owned().await;
             let scan = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                // Write the queued records first. The writing task reports failures, and older records may still be
-                // readable.
+                // Write the queued records to the files first. An error is ignored here, because the task that normally
+                // writes the log reports such errors, and the older records may still be readable.
                 let _ = log.write();
                 scan::scan(&log.directory, &query, before_sequence, deadline)
             });

@@ -1,5 +1,5 @@
 //! Raises and resolves the cluster warnings about this member's audit log. A separate task does this, so that the
-//! writer never waits for a quorum.
+//! task that writes the log never waits for a quorum. A `Cause` is the key that identifies a warning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use basalt_port::clock;
 use basalt_service::TaskContext;
 use tokio::sync::watch;
 
-/// Number of days that a full log should cover.
+/// A warning is raised if the log has reached its size limit and its oldest record is younger than this many days.
 const RETENTION_DAYS: u64 = 30;
 
-/// Result of the last write.
+/// The condition of the audit log after the last attempt to write it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogHealth {
     pub(crate) failure: Option<String>,
@@ -28,9 +28,9 @@ pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<Log
         let local_member = tasks.cluster.raft_status().local_id;
         let now = clock::now();
         let Some(member) = view.members.get(&local_member) else { continue };
-        let entity = format!("/1.0/cluster/members/{}", member.name);
+        let member_url = format!("/1.0/cluster/members/{}", member.name);
         let with_cause = |(kind, message)| {
-            (Cause { kind, project: None, entity: entity.clone(), node: Some(local_member) }, message)
+            (Cause { kind, project: None, entity: member_url.clone(), node: Some(local_member) }, message)
         };
         let current_warnings: BTreeMap<Cause, String> =
             warnings_for(&health.borrow(), now).into_iter().map(with_cause).collect();

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //!  upload, backup, other server --> IncomingVolume -----------------.
-//!                                                                    +--> deliver: the agent makes the volume of it
+//!                                                                    +--> deliver: the agent fills the volume
 //!  handler --> Command (Origin::External, this member is the owner) --'
 //! ```
-//! Received data is invisible until it is delivered, and is discarded with its [`IncomingVolume`]. A handler can
-//! therefore inspect the data first, and then propose a record that describes it.
+//! The command creates the volume's record, and `Origin::External` in it says that the content comes from outside.
+//! Received data is invisible until it is delivered, and is discarded when its [`IncomingVolume`] is dropped. An API
+//! handler can therefore inspect the data first, and then propose a record that describes it.
 
 use async_trait::async_trait;
 use basalt_model::volume::CustomVolume;
@@ -19,7 +20,7 @@ use crate::error::PortError;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct VolumeUsage {
     pub used_bytes: u64,
-    /// Size of a disk or an ISO image; `None` for files.
+    /// Size of a disk or an ISO image; `None` for a file system volume.
     pub size: Option<u64>,
 }
 
@@ -40,7 +41,7 @@ pub trait VolumeUpload: Send {
     async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError>;
 }
 
-/// Storage volumes of this member. The API calls it only on the volume's owner.
+/// Storage volumes of this member. Unless a method says otherwise, the API calls it only on the volume's owner.
 #[async_trait]
 pub trait Volumes: Send + Sync {
     /// Measures a volume, which may be the root volume of an instance. This may take seconds. `None` if the volume does
@@ -49,10 +50,11 @@ pub trait Volumes: Send + Sync {
     /// Estimates the bytes that moving a volume to the given member and pool would send. The volume may be on any
     /// member; `None` if its owner does not answer.
     async fn bytes_to_move(&self, id: VolumeId, target: basalt_model::NodeId, pool: &PoolName) -> Option<u64>;
-    /// Returns the minimum size in bytes of an instance's root disk. The instance may be on any member; `None` if its
-    /// owner does not answer.
+    /// Returns the smallest size, in bytes, to which an instance's root disk can be resized. The instance may be on any
+    /// member; `None` if its owner does not answer.
     async fn minimum_size(&self, id: VolumeId) -> Option<u64>;
-    /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived here.
+    /// Returns how many Btrfs subvolumes within a volume had to be stored as plain directories when the volume was
+    /// transferred to this member.
     fn flattened_subvolumes(&self, id: VolumeId) -> u64;
     /// Returns why a detached volume of this member is still in use, if a running VM is known to have it open.
     async fn in_use_reason(&self, id: VolumeId) -> Option<String>;

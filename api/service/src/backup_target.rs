@@ -2,11 +2,13 @@
 //! a target holds the data of all projects. A series consists of the backups of one volume in one target.
 //!
 //! ```text
-//!  create --check: the directory or bucket opens with this member's key--> record --> the leader requests backups
-//!  list, verify --> the target itself, which holds the list of its backups
+//!  create: check that the directory or bucket opens with this member's encryption key --> store the target
+//!          in the replicated state --> the leader requests the scheduled backups
+//!  list or verify backups: read the backup target itself, which holds the list of its backups
 //! ```
 
 mod series;
+// Requests about the backups that are stored in a backup target.
 pub mod stored;
 pub mod verify;
 pub mod verify_schedule;
@@ -52,6 +54,7 @@ fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
         driver: backup_target.kind.as_str().into(),
         config: backup_target.config.clone(),
         location: owner.map_or_else(|| "none".into(), |owner| owner.name.to_string()),
+        // The rating of the target's health that users see.
         verdict: protection::backup::assess_target(view, &call.tasks.cluster.raft_status(), backup_target),
         used_by: view.backup_target_user_urls(&backup_target.name),
         runs: target_series.filter_map(|((volume, _), series)| run_to_wire(view, *volume, series)).collect(),
@@ -97,7 +100,7 @@ fn check_config(call: &Call, config: Map, old_config: &Map) -> Result<Map, Error
 
 /// Creates a backup target. For a directory, the member that handles the request becomes its owner.
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
-    // The `target=` parameter names a member, not a backup target.
+    // Forward the request if its `target=` parameter names another member. That parameter is not a backup target.
     call.forward_to_target()?;
     let kind = match body.driver.as_str() {
         "dir" => BackupTargetKind::Dir,
@@ -115,7 +118,8 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     };
     let expect = match call.view.backup_targets.get(&backup_target.name) {
         None => Expect::Absent,
-        // A target whose member is lost is replaced in place, because it cannot be deleted while instances refer to it.
+        // A target whose owner was removed from the cluster is overwritten. The administrator could not delete it
+        // first, because instances may still refer to it.
         Some(old_target) if old_target.kind == kind && old_target.has_lost_owner(&call.view) => {
             Expect::Present(Some(old_target.generation))
         }

@@ -35,8 +35,8 @@ pub struct LifecycleEvent {
     pub context: serde_json::Map<String, serde_json::Value>,
 }
 
-/// An audit record of what a request has done to an object other than the object in its URL. Only the audit log
-/// receives it.
+/// An audit record of what a request has done to an object other than the object in its URL, such as the source of a
+/// copy. Only the audit log receives it.
 #[derive(Debug)]
 pub struct AuditTrace {
     pub caller: Identity,
@@ -44,6 +44,7 @@ pub struct AuditTrace {
     /// URL of the object.
     pub object_url: String,
     pub project: String,
+    /// Distinguishes the project from an earlier or later project of the same name, which may have another tenant.
     pub project_created_at: String,
 }
 
@@ -55,7 +56,7 @@ pub struct SerializedEvent {
     pub project: String,
     /// URL of the object that a lifecycle event is about; empty for other events.
     pub source_url: String,
-    /// Whether it is a lifecycle event that names its requestor.
+    /// Whether it is a lifecycle event that names its requestor, the client whose request caused the event.
     pub has_requestor: bool,
     pub json: Arc<str>,
 }
@@ -144,7 +145,7 @@ impl EventHub {
         Some(Arc::new(SerializedEvent::new(event, &text)))
     }
 
-    /// Returns the name of this member, or `none` if it is the only one.
+    /// Returns the name of this member, or `none` if the cluster has only one member.
     pub fn local_location_name(&self) -> String {
         let view = self.cluster.view();
         let local_member = view.members.get(&self.cluster.raft_status().local_id);

@@ -62,19 +62,19 @@ impl Status {
         (Status::Cancelled, 401, "Cancelled"),
     ];
 
-    fn row(self) -> (u16, &'static str) {
+    fn code_and_text(self) -> (u16, &'static str) {
         let row = Self::TABLE.iter().find(|(status, ..)| *status == self);
         row.map_or((112, "Error"), |(_, code, text)| (*code, *text))
     }
 
     /// The numeric code in the API.
     pub fn code(self) -> u16 {
-        self.row().0
+        self.code_and_text().0
     }
 
     /// The text in the API.
     pub fn as_str(self) -> &'static str {
-        self.row().1
+        self.code_and_text().1
     }
 
     /// The status with this code.
@@ -82,7 +82,7 @@ impl Status {
         Self::TABLE.iter().find(|(_, c, _)| *c == code).map(|(status, ..)| *status)
     }
 
-    /// Whether an operation with this status has finished.
+    /// Whether an operation with this status has finished. The codes from 200 up are results.
     pub fn is_final(self) -> bool {
         self.code() >= 200
     }
@@ -113,12 +113,12 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Whether it has finished.
+    /// Whether the operation has finished.
     pub fn is_final(&self) -> bool {
         self.status_code >= 200
     }
 
-    /// Whether it has finished without an error.
+    /// Whether the operation has finished without an error.
     pub fn succeeded(&self) -> bool {
         self.status_code == Status::Success.code()
     }

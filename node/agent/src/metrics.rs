@@ -6,11 +6,15 @@ use prometheus::{Histogram, IntCounter, IntCounterVec, Opts, Registry};
 /// Counters of the agent.
 #[derive(Debug, Clone)]
 pub struct AgentMetrics {
+    /// Passes that check the whole host, rather than one instance or volume.
     pub full_passes: IntCounter,
     pub pass_seconds: Histogram,
+    /// Executed steps. A step is one action on the host for an instance or volume.
     pub steps: IntCounter,
     pub step_failures: IntCounter,
+    /// Passes that could not do their work yet, and are retried later.
     pub deferred_passes: IntCounter,
+    /// Instances that were removed from this host because they are not placed on this member.
     pub removed_orphans: IntCounter,
     pub denied_packets: IntCounterVec,
     pub migration: basalt_migration::metrics::Metrics,
@@ -20,7 +24,7 @@ impl AgentMetrics {
     /// Creates and registers the metrics.
     ///
     /// # Errors
-    /// A name is already registered: two agents share one registry.
+    /// The name of a metric is already registered, which happens if two agents share one registry.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let counter = |name, help| counter(registry, name, help);
         let failures = counter("basalt_agent_step_failures_total", "Steps that failed and were reported.")?;

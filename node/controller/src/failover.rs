@@ -2,8 +2,9 @@
 //! [`basalt_migration::lease::rules`].
 //!
 //! ```text
-//!  Begin: this leader decides now, and its members get leases
-//!  each pass: whose lease has ended? --> close it --> TakeOver for each guest with a copy --> members may have leases again
+//!  new leader: propose BeginRound --> start granting leases to the members
+//!  each pass:  find the members whose lease has ended --> block the renewal of their leases
+//!              --> propose TakeOver for each of their instances that has a copy --> allow the renewal again
 //! ```
 //! An instance is guarded if its owner kills it when the owner's lease ends. An unguarded instance may still be running
 //! on a lost owner, so no member takes it over until an operator fences the owner: see `stranded`. A standby copy that
@@ -12,10 +13,12 @@
 //! **Failure.** Every decision carries a round: the leader's Raft term and a counter. If it is unknown whether a
 //! decision was applied, the lost members get no lease until the next round has begun, because from then on the
 //! decisions of the previous round are refused.
+//!
+//! In this file, `Cause` is the key that identifies a warning by its kind and its object.
 
 mod attempts;
 mod old_copies;
-// Warnings about instances that stay down on a lost member. `Stranded` holds their messages by cause.
+// Warnings about stranded instances, which stay down on a lost member. `Stranded` maps each `Cause` to its message.
 mod stranded;
 mod takeovers;
 
@@ -60,7 +63,7 @@ pub struct Failover {
     pub is_round_committed: bool,
     /// Recent failover attempts, which delay retries.
     pub attempts: Attempts,
-    /// The instances that have been taken over, until they run on their new owners.
+    /// Tracks each instance that has been taken over until it runs on its new owner.
     pub takeovers: Takeovers,
 }
 
@@ -114,7 +117,8 @@ fn needs_failover(view: &StateView, instance: &Instance) -> bool {
 }
 
 impl Failover {
-    /// Begins a failover round if due; leases are granted only afterwards. Returns whether decisions can be made.
+    /// Begins a new round, unless the current round is committed and has recorded the right lease length. A leader
+    /// grants leases only after it has begun a round. Returns whether decisions can be made.
     pub async fn begin_round_if_due(&mut self) -> bool {
         let term = self.round.term;
         // The longest lease length, if it has changed and so must be recorded in the state by a new round.
@@ -150,7 +154,7 @@ impl Failover {
     /// new lease until `allow_leases`.
     fn suspend_lost_members(&self, view: &StateView) -> BTreeSet<NodeId> {
         let now = Instant::now();
-        // Check the leases first, so that no instance is read while all members have a lease.
+        // Check the leases first, to avoid a scan of the instances in the usual case that every member has a lease.
         let expired_members =
             view.members.keys().copied().filter(|node| self.leases.grants().has_lease_ended(*node, now));
         let owners = expired_members
@@ -168,6 +172,7 @@ impl Failover {
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
         self.attempts.update_fenced_members(view.failover.fenced_members.keys().copied().collect());
         if self.attempts.is_backing_off(&ids, Instant::now()) {
+            // No decision was made, so the leases need not wait for any version of the state.
             return self.allow_leases(lost_members, Version::default());
         }
         let mut copies = self.find_copies(view, &instances).await;
@@ -286,8 +291,7 @@ impl Failover {
         (decisions, stranded_warnings)
     }
 
-    /// Makes the failover warnings equal to `stranded_warnings`: those about the instances that no member can take
-    /// over.
+    /// Raises and resolves failover warnings, so that the cluster has exactly those in `stranded_warnings`.
     async fn update_warnings(&self, view: &StateView, mut stranded_warnings: Stranded) {
         stranded_warnings.iter_mut().for_each(|(cause, message)| keep_existing_message(view, cause, message));
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
@@ -328,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_that_was_cut_off_begins_another_round_and_counts_with_its_old_leases() {
+    async fn a_leader_that_was_cut_off_begins_another_round_and_keeps_the_longest_lease_length() {
         let cluster = LocalCluster::initialised_with(testing::init());
         let leases = Arc::<Leases>::default();
         let metrics = FailoverMetrics::register(&prometheus::Registry::new()).unwrap();

@@ -36,8 +36,8 @@ fn is_parameter_enabled(path: &str) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.trim() == "Y")
 }
 
-/// Returns the LXC version, the features of the host, and the problems with their remedies. Runs one program, for its
-/// version.
+/// Returns the LXC version, the features of the host, and the problems with their remedies. The only command that it
+/// runs is `lxc-start --version`.
 pub(crate) async fn probe(host: &HostFacts, programs: &Programs, runner: &dyn CommandRunner) -> Probe {
     let mut problems = Vec::new();
     let missing_programs: Vec<_> = programs.all().into_iter().filter(|path| !fs::is_file(path)).collect();
@@ -132,6 +132,7 @@ fn has_user_namespaces() -> bool {
     limit.trim().parse::<u64>().is_ok_and(|limit| limit > 0)
 }
 
+/// Whether the kernel is Linux 5.12 or later, which has idmapped mounts.
 fn has_idmapped_mounts() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(['.', '-']).map_while(|part| part.trim().parse::<u32>().ok());

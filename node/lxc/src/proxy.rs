@@ -1,13 +1,13 @@
 //! Proxy devices, which forward connections from addresses of the host into a guest, or the other way round.
 //!
 //! ```text
-//!   agent: opens the listening sockets, so that errors show at once
+//!   agent: opens the listening sockets itself, so that it can report errors immediately
 //!     '--sockets--> one process per proxy: accepts on one side, connects on the other, and ends with the guest
-//!   STATE/lxc/<id>/proxies/<pid>   lets a restarted agent find the process; see `record`
+//!   <state directory>/lxc/<id>/proxies/<pid>   the `Record` by which a restarted agent finds the process
 //! ```
-//! The process outlives the agent. After a reboot from inside, the guest has a new init, and the agent starts a new
-//! process at its next inspection. It also does so if the guest has lost the socket file: a booting guest often mounts
-//! something over the directory.
+//! The process outlives the agent. A guest that reboots itself gets a new init process, and the agent starts a new
+//! proxy process when it next inspects the guest. The agent also starts a new process if the file of a Unix socket has
+//! disappeared from the guest, which is common because a booting guest mounts file systems over existing directories.
 
 mod listen;
 // Forwards connections and datagrams from the sockets of a proxy.
@@ -40,7 +40,7 @@ const READY_LINE: &str = "ready";
 /// How long a process may take to start and, once killed, to end.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A proxy, as the guest's config records it.
+/// A proxy device, in the form in which it is stored with the container's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proxy {
     pub(crate) device: String,
@@ -59,15 +59,15 @@ impl Proxy {
         Ok(serde_json::from_str(&self.settings_json)?)
     }
 
-    /// Whether the proxy listens in the guest. Only an attempt shows whether it can listen there.
+    /// Whether the proxy listens in the guest. Whether its address is free there cannot be checked in advance.
     pub(crate) fn listens_in_guest(&self) -> bool {
         self.parse_settings().is_ok_and(|settings| settings.listening_side == Side::Instance)
     }
 
-    /// Path of the socket's file, if it has one, and the side that has the file.
+    /// If the proxy listens on a Unix socket with a file, returns the side (host or guest) and the path of that file.
     fn socket_file(&self) -> Option<(Side, String)> {
-        // Another release may have written settings that this one cannot read. The next proxy on that path removes the
-        // file.
+        // Another release may have written settings that this release cannot parse. The socket's file is then left
+        // behind, until the next proxy that listens on the same path removes it.
         let settings = self.parse_settings().ok()?;
         match settings.listen {
             Endpoint::Unix(path) if path.starts_with('/') => Some((settings.listening_side, path)),
@@ -96,6 +96,7 @@ impl Proxy {
     /// Whether a process serves the proxy for the guest with this init. `directory` is the guest's runtime directory.
     pub(crate) fn is_served(&self, directory: &Path, init: Process) -> bool {
         let socket_inode = self.socket_inode_in_guest(init);
+        // A proxy that listens on a socket file in the guest works only as long as that file exists.
         let has_file = socket_inode.is_some() || !matches!(self.socket_file(), Some((Side::Instance, _)));
         let serves_this_proxy = |record: &Record| {
             record.proxy == *self
@@ -132,7 +133,8 @@ pub(crate) struct Listener {
     pub(crate) proxy: Proxy,
     pub(crate) side: Side,
     sockets: Vec<OwnedFd>,
-    /// The socket's file on the host, removed with this value. `None` if it has none, or once a process serves it.
+    /// The file of the Unix socket on the host, which is removed when the `Listener` is dropped. `None` if there is no
+    /// such file, or once a process serves the proxy.
     host_socket_path: Option<String>,
 }
 
@@ -149,12 +151,13 @@ impl Listener {
         }
         let log = block_in_place(|| File::options().create(true).append(true).open(directory.join("proxy.log")))?;
         let (status_reader, status_writer) = io::pipe()?;
-        // The running executable, even if an upgrade has replaced its file.
+        // This path leads to the agent's running executable, even if an upgrade has replaced the file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, SUBCOMMAND, &directory.to_string_lossy(), &self.proxy.device])
             .args([serde_json::to_string(&init)?, self.proxy.settings_json.clone()])
             .directory("/");
+        // The process receives the listening sockets over its standard input.
         let (sender, input) = UnixStream::pair()?;
         hand_over::send(sender, &self.sockets)?;
         let stdio = [input.into(), status_writer.into(), log.into()];
@@ -183,7 +186,7 @@ impl Drop for Listener {
     }
 }
 
-/// Reads the settings of a device, without its type.
+/// Parses the configuration of a proxy device. `pairs` need not include `type`.
 #[cfg(test)]
 pub(crate) fn settings_of(pairs: &[(&str, &str)]) -> device::Proxy {
     let properties = basalt_model::testing::map(&[&[("type", "proxy")][..], pairs].concat());
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_taken_is_named() {
+    fn the_error_names_the_port_that_is_in_use() {
         let [free, taken] = [0, 0].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
         let [one, other] = [&free, &taken].map(|socket| socket.local_addr().unwrap().port());
         let listen = format!("tcp:127.0.0.1:{one},{other}");
@@ -277,7 +280,7 @@ mod tests {
         std::fs::write(directory.path().join(record::RECORDS_DIRECTORY).join("1"), "{").unwrap();
         assert!(web.is_served(directory.path(), init));
         assert!(!web.is_served(directory.path(), next_init) && !other.is_served(directory.path(), init));
-        // Of the same device, with other settings.
+        // `other` has the same device name as `web`, so it stops the process of `web` despite its different settings.
         other.stop(directory.path()).await.unwrap();
         assert!(!process.is_alive() && !web.is_served(directory.path(), init));
         stop_all(directory.path()).await.unwrap();

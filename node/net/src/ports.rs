@@ -1,11 +1,13 @@
 //! Rate limits, source address filters and isolation of guest interfaces on bridges.
 //!
-//! All interfaces share one table of the bridge family. Rules match the name of the interface on the host, so they hold
-//! from a guest's first packet on, even if it reboots while no agent runs.
+//! All interfaces share one nftables table of the bridge family. Rules match the name of the interface on the host, so
+//! they apply to a guest's very first packet, even if the guest reboots while no agent runs. In the diagram, NAME is
+//! the name of the interface.
 //!
 //! ```text
-//! guest -> prerouting:  from_NAME: sources, priority, rate     to_NAME: rate  :postrouting -> guest
-//!          forward:     no traffic between isolated interfaces
+//! prerouting  --> chain from_NAME: source address filter, priority and rate limit of packets from the guest
+//! forward:        drops traffic between isolated interfaces
+//! postrouting --> chain to_NAME:   rate limit of packets to the guest
 //! ```
 
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -27,7 +29,7 @@ const TABLE_NAME: &str = "basalt_ports";
 pub struct PortRules {
     /// The interface on the host.
     pub name: IfName,
-    /// The directions are the guest's: ingress is what the guest receives.
+    /// The rate limits. The directions are the guest's: ingress is what the guest receives.
     pub rates: Rates,
     /// Allowed source addresses; `None` for any.
     pub source_filter: Option<SourceFilter>,
@@ -42,11 +44,11 @@ pub struct PortRules {
 pub struct SourceFilter {
     /// `None` if the interface has no MAC address yet; the guest may then not send anything.
     pub mac: Option<HwAddr>,
-    /// `None` for any.
+    /// The allowed IPv4 addresses; `None` allows any address.
     pub ipv4: Option<Vec<Ipv4Addr>>,
-    /// In addition to link-local ones; `None` for any.
+    /// The IPv6 addresses that are allowed in addition to link-local addresses; `None` allows any address.
     pub ipv6: Option<Vec<Ipv6Addr>>,
-    /// Subnets that are routed to the guest, which it may use too.
+    /// Subnets that are routed to the guest, whose addresses it may also use as source addresses.
     pub routes: Vec<IpNet>,
     /// Whether the guest may answer DHCP requests, by which it could make itself the router of other guests.
     pub serves_dhcp: bool,
@@ -113,7 +115,7 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
         let names = isolated_names.join(", ");
         vec![format!("iifname {{ {names} }} oifname {{ {names} }} drop")]
     };
-    // Before br_netfilter, which passes bridged traffic through the host's own rules.
+    // The priority -300 runs this chain before br_netfilter, which passes bridged traffic through the host's own rules.
     chains.extend(base_chain(
         "prerouting",
         "filter hook prerouting priority -300",
@@ -136,7 +138,8 @@ fn rules_from_guest(port: &PortRules) -> Vec<String> {
 }
 
 fn rules_to_guest(port: &PortRules) -> Vec<String> {
-    // A VLAN tag would take a packet past the access lists, and guests accept the tag 0 without being set up for it.
+    // Drop VLAN-tagged packets, because they would bypass the ACLs, and a guest accepts packets with VLAN ID 0 even if
+    // it has no VLAN configured.
     let is_filtered = port.source_filter.as_ref().is_some_and(|source| source.mac.is_some() && source.ipv4.is_some());
     let drop_vlan_tags = is_filtered.then(|| "ether type { 8021q, 8021ad } drop".to_owned());
     // From a router advertisement, the guest would configure an IPv6 address that it may not use.
@@ -147,22 +150,28 @@ fn rules_to_guest(port: &PortRules) -> Vec<String> {
 
 fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
     let Some(mac) = source.mac else { return vec!["drop".to_owned()] };
-    let digits = mac.to_string().replace(':', "");
+    let mac_digits = mac.to_string().replace(':', "");
     let mut rules = vec![
         format!("ether saddr != {mac} drop"),
         format!("arp saddr ether != {mac} drop"),
-        // The target link-layer address option (RFC 4861, 4.4).
-        format!("icmpv6 type nd-neighbor-advert @nh,528,48 != 0x{digits} drop"),
+        // The 48 bits at bit 528 of the IPv6 packet are the MAC address in the advertisement's target link-layer
+        // address option (RFC 4861, 4.4).
+        format!("icmpv6 type nd-neighbor-advert @nh,528,48 != 0x{mac_digits} drop"),
     ];
     if source.ipv4.is_some() || source.ipv6.is_some() {
         // A VLAN tag would hide the addresses from the rules below.
         rules.push("ether type { 8021q, 8021ad } drop".to_owned());
+        // 68 and 546 are the ports of DHCP and DHCPv6 clients.
         rules.extend((!source.serves_dhcp).then(|| "udp dport { 68, 546 } drop".to_owned()));
     }
     if let Some(allowed_addresses) = &source.ipv4 {
         let address_list = comma_separated(allowed_addresses.iter().chain([&Ipv4Addr::UNSPECIFIED]));
+        let is_ipv4 = true;
         for field in ["arp saddr ip", "ip saddr"] {
-            rules.push(format!("{field} != {{ {address_list} }} {}drop", source.outside_routes_condition(field, true)));
+            rules.push(format!(
+                "{field} != {{ {address_list} }} {}drop",
+                source.outside_routes_condition(field, is_ipv4)
+            ));
         }
         if allowed_addresses.is_empty() {
             rules.push("ip saddr 0.0.0.0 drop".to_owned());
@@ -174,27 +183,30 @@ fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
     }
     if let Some(allowed_addresses) = &source.ipv6 {
         rules.push("icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned());
-        // An extension header would move the fields that are matched by their offsets.
+        // Require that the Next Header field is ICMPv6 (58), because an extension header would move the fields that are
+        // matched by their offsets.
         rules.push("icmpv6 type nd-neighbor-advert @nh,48,8 != 58 drop".to_owned());
         rules.extend(foreign_link_local_rules(mac));
         let address_list = comma_separated(allowed_addresses);
+        let is_ipv4 = false;
         let comma = if allowed_addresses.is_empty() { "" } else { ", " };
         rules.push(format!(
             "ip6 saddr != {{ ::, fe80::/10{comma}{address_list} }} {}drop",
-            source.outside_routes_condition("ip6 saddr", false)
+            source.outside_routes_condition("ip6 saddr", is_ipv4)
         ));
         rules.push(format!("icmpv6 type nd-neighbor-advert jump nd_{name}"));
     }
     rules
 }
 
-/// Drops packets from link-local addresses that are derived from other hardware addresses (EUI-64), and advertisements
-/// for them. The gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
+/// Returns the rules that drop packets from, and neighbour advertisements for, a link-local address that is derived
+/// from another interface's MAC address (EUI-64). They keep the guest from posing as the gateway, which has such an
+/// address. Other link-local addresses are allowed, because many guests choose a random address.
 fn foreign_link_local_rules(mac: HwAddr) -> [String; 2] {
     const LINK_LOCAL_SUBNET: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
     let own_address = eui64(LINK_LOCAL_SUBNET, Mac(mac.0)).map_or(0, u128::from);
     // `@nh,OFFSET,LENGTH` matches bits of the packet, counted from the start of the IPv6 header. The source address is
-    // at bit 64, and the target address of an advertisement at bit 384.
+    // at bit 64, and the target address of an advertisement at bit 384. An EUI-64 address has 0xfffe at its bit 88.
     [("ether type ip6", 64), ("icmpv6 type nd-neighbor-advert", 384)].map(|(packet_match, bit_offset)| {
         format!("{packet_match} @nh,{bit_offset},16 0xfe80 @nh,{},16 0xfffe @nh,{bit_offset},128 != 0x{own_address:032x} drop", bit_offset + 88)
     })
@@ -205,6 +217,7 @@ fn foreign_link_local_rules(mac: HwAddr) -> [String; 2] {
 fn advertisement_rules(port: &PortRules) -> Option<Vec<String>> {
     let source = port.source_filter.as_ref().filter(|source| source.mac.is_some())?;
     let allowed_addresses = source.ipv6.as_ref()?;
+    // The first rule allows link-local addresses (fe80::/10).
     let mut rules = vec!["@nh,384,16 and 0xffc0 == 0xfe80 return".to_owned()];
     rules.extend(allowed_addresses.iter().map(|ip| format!("@nh,384,128 0x{:032x} return", u128::from(*ip))));
     for route in &source.routes {

@@ -1,5 +1,6 @@
-//! The state directory of one bridge: marks the bridge as managed by Basalt, and keeps the configuration that was last
-//! loaded for it.
+//! The directories in which the host's network state is kept. Each bridge has a directory, which marks the bridge as
+//! managed by Basalt and keeps the configuration that was last loaded for it. State that belongs to no single bridge is
+//! in directories whose names begin with a dot. The name of a bridge cannot begin with a dot.
 //!
 //! Files are replaced by renaming, so a reader sees either the old or the new text. Directory and files are readable by
 //! all, because dnsmasq reads its hosts file without being root.
@@ -24,12 +25,12 @@ impl StateDirectory {
         Self { dir: root.join(bridge.as_str()) }
     }
 
-    /// The directory for the rules of guest interfaces; no bridge can have its name.
+    /// The directory for the nftables rules of guest interfaces, which are the ports of bridges.
     pub(crate) fn for_ports(root: &Path) -> Self {
         Self { dir: root.join(".ports") }
     }
 
-    /// The directory for the rules of proxies.
+    /// The directory for the NAT rules of proxy devices.
     pub(crate) fn for_proxies(root: &Path) -> Self {
         Self { dir: root.join(".proxies") }
     }
@@ -40,12 +41,12 @@ impl StateDirectory {
         Self { dir: root.join(".acls").join(bridge.as_str()) }
     }
 
-    /// The directory for the relay between members.
+    /// The directory for the relay: the VXLAN link that carries the traffic of network forwards between members.
     pub(crate) fn for_relay(root: &Path) -> Self {
         Self { dir: root.join(".relay") }
     }
 
-    /// The directory for the ports in hairpin mode.
+    /// The directory for the bridge ports in hairpin mode.
     pub(crate) fn for_hairpins(root: &Path) -> Self {
         Self { dir: root.join(".hairpins") }
     }
@@ -55,7 +56,7 @@ impl StateDirectory {
         Self { dir: root.join(".tenants") }
     }
 
-    /// The directory for the files with which dnsmasq checks `raw.dnsmasq` lines that are not saved yet.
+    /// The directory for the files with which dnsmasq validates a new value of `raw.dnsmasq` before the value is saved.
     pub(crate) fn for_dnsmasq_checks(root: &Path) -> Self {
         Self { dir: root.join(".checks") }
     }
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_reads_forgets() {
+    fn files_are_written_read_and_removed() {
         let root = tempfile::tempdir().unwrap();
         let state = StateDirectory::new(root.path(), &IfName::new("br0").unwrap());
         assert!(list_bridges(root.path()).unwrap().is_empty());

@@ -1,4 +1,4 @@
-//! Sends an image to another server, which has issued a secret for it.
+//! Uploads an image to another server. The upload is authorized by a secret that the server has issued for it.
 
 use std::time::Duration;
 
@@ -30,11 +30,11 @@ pub(super) async fn send(
     access: &ServerAccess,
     image: &Image,
     files: &ImageFiles,
-    target: &PushTarget,
-    notify: ProgressCallback<'_>,
+    destination: &PushTarget,
+    report_progress: ProgressCallback<'_>,
 ) -> Result<(), Error> {
-    let base_url = Url::parse(&target.server)?;
-    let url = base_url.join_below(&format!("1.0/images{}", query(&[("project", &target.project)])))?;
+    let base_url = Url::parse(&destination.server)?;
+    let url = base_url.join_below(&format!("1.0/images{}", query(&[("project", &destination.project)])))?;
     let mut request = build_request(image, files).await?;
     let header_value = |text: &str| HeaderValue::from_str(text).map_err(|e| Error::refused(&url, e));
     for prefix in ["x-lxd-", "x-incus-"] {
@@ -44,7 +44,7 @@ pub(super) async fn send(
             Ok(())
         };
         set_header("fingerprint", image.fingerprint.as_str())?;
-        set_header("secret", &target.secret)?;
+        set_header("secret", &destination.secret)?;
         set_header("filename", &image.filename)?;
         set_header("type", image.kind.as_str())?;
         if let Some(profiles) = &image.profiles {
@@ -53,11 +53,11 @@ pub(super) async fn send(
             set_header("profiles", &names.join("&"))?;
         }
     }
-    notify(format!("Sending the image to {base_url}"));
+    report_progress(format!("Sending the image to {base_url}"));
     let (status, response) = fetcher.send_without_redirects(access, &url, request).await?;
     let operation = read_operation(status, response).await?;
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());
-    let secret = percent_encode(secret.unwrap_or(&target.secret));
+    let secret = percent_encode(secret.unwrap_or(&destination.secret));
     let wait_url =
         base_url.join_below(&format!("1.0/operations/{}/wait?secret={secret}", percent_encode(&operation.id)))?;
     let wait_request = async {
@@ -81,7 +81,8 @@ async fn read_operation(status: StatusCode, response: OpenResponse) -> Result<Op
     }
 }
 
-/// Builds the request, whose body streams from the files.
+/// Builds the upload request, whose body streams from the image's files: a single file for a unified image, and a
+/// multipart form for a split image. The URI `/` is a placeholder.
 async fn build_request(image: &Image, files: &ImageFiles) -> Result<Request<Body>, Error> {
     let (metadata_stream, metadata_size) = open(&files.metadata).await?;
     let Some(rootfs) = &files.rootfs else {

@@ -1,4 +1,5 @@
-//! Serves directory backup targets to the members that send their backups there. The objects are encrypted.
+//! Gives other members access to a backup target that is a directory on one member. This file has both the server
+//! (`routes`) and the client (`PeerDirectory`). An object is one file in the backup target; its content is encrypted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use http::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
 
 use super::client::{PeerClient, describe_failure};
+// `BACKUP_TARGET` is the path template of the route, and `path_of` fills in its parameters.
 use super::{BACKUP_TARGET, path_of};
 
 /// Time limit for one request.
@@ -37,7 +39,7 @@ struct ObjectQuery {
     is_directory: bool,
 }
 
-/// Serves the directories that are on this member.
+/// Returns the route that serves the backup targets whose directories are on this member.
 pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
     async fn serve(
         State(cluster): State<Arc<dyn Cluster>>,
@@ -99,6 +101,8 @@ pub(crate) struct PeerDirectory {
 }
 
 impl PeerDirectory {
+    /// Sends one request about the object `name`, or about the directory `name` if `is_directory` is set. Returns the
+    /// body of the response.
     async fn call(&self, method: Method, name: &str, is_directory: bool, body: Bytes) -> Result<Bytes, Error> {
         // Names need no escaping: they consist of letters, digits, dots, hyphens and slashes.
         let path = path_of(BACKUP_TARGET, &[&self.backup_target]) + &format!("?name={name}&folder={is_directory}");

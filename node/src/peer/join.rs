@@ -1,7 +1,7 @@
 //! The handshake by which a new host, the joiner, is admitted to the cluster.
 //!
 //! ```text
-//!  joiner                                   any member, public port, pinned by the token's fingerprint
+//!  joiner                                   any member, on its API port; the token pins its certificate
 //!  1 key + CSR, written to disk
 //!  2 POST {secret, name, csr, ..} --------> 3 sign with the CA, propose Join { token, member with the next id }
 //!  5 identity written to disk  <----------- 4 { node id, cluster id, certificate, CA certificate }
@@ -33,6 +33,8 @@ use sha2::{Digest, Sha256};
 
 /// Maximum size of a request in bytes. The route needs no authentication, so anybody can send a request.
 const MAX_REQUEST_SIZE: usize = 16 * 1024;
+/// Number of times that a member proposes a join before it gives up.
+const MAX_JOIN_PROPOSALS: usize = 8;
 /// Time limit for a request to arrive.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,6 +46,7 @@ pub struct JoinRequest {
     pub name: MemberName,
     /// The certificate signing request, in PEM.
     pub csr: String,
+    /// The joiner's description of its host, such as its addresses.
     pub announcement: Announcement,
 }
 
@@ -63,7 +66,7 @@ pub struct Admission {
     pub clock: Clock,
 }
 
-/// Returns the route of the public port. Refusals are plain text.
+/// Returns the join route, which is served on the API port. The body of a refusal is plain text.
 pub fn routes(admission: Admission) -> Router {
     async fn join(State(admission): State<Admission>, request: Request) -> Response {
         let join_request =
@@ -97,7 +100,7 @@ fn unavailable(why: impl ToString) -> Refusal {
     (StatusCode::SERVICE_UNAVAILABLE, why.to_string())
 }
 
-/// Splits a token's secret into id and secret, and hashes the secret as the state stores it.
+/// Parses `<token id>:<secret>`. Returns the id, and the hash of the secret in the form that the state stores.
 pub fn hash_secret(secret: &str) -> Option<(TokenId, Fingerprint)> {
     let (id, secret) = secret.split_once(':')?;
     let hex: String = Sha256::digest(secret).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -108,10 +111,10 @@ impl Admission {
     async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Refusal> {
         let (token, secret_hash) =
             hash_secret(&request.secret).ok_or_else(|| forbidden("the join token is malformed"))?;
-        // Every join changes the id counter, so concurrent joins conflict; a few retries resolve this.
-        for _ in 0..8 {
+        // Every join takes the next node id, so concurrent joins conflict; a few retries resolve this.
+        for _ in 0..MAX_JOIN_PROPOSALS {
             let view = self.cluster.linearizable().await.map_err(unavailable)?;
-            // `join_secret_hash` is the hash of the token that a member has joined with, so this is a repeated request.
+            // If a member has already joined with this token, only that member's repeated request succeeds.
             if let Some(member) = view.members.values().find(|m| m.join_secret_hash.as_ref() == Some(&secret_hash)) {
                 return if member.name == request.name && is_same_key(&member.certificate_pem, &request.csr) {
                     Ok(join_reply(&view, member))
@@ -152,9 +155,10 @@ impl Admission {
             join_secret_hash: Some(secret_hash.clone()),
             // The member is admitted, but has not responded yet.
             awaits_first_contact: true,
+            // The member is not evacuated, so instances may be placed on it.
             duty: Duty::Active,
-            // No evacuation is in progress or planned.
             evacuation_order: None,
+            // No evacuation plan assigns this member's instances to other members.
             planned_members: Default::default(),
             health: Health::Online,
             failure_domain: "default".into(),
@@ -198,7 +202,8 @@ struct Attempt {
     csr: String,
 }
 
-/// Asks the members named in the ticket, one after another, and returns the identity received.
+/// Sends the join request to the members that `ticket`, the decoded join token, lists, until one admits this host.
+/// Returns this host's new identity.
 pub async fn request_admission(
     identity_dir: &Path,
     ticket: &JoinTicket,

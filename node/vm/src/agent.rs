@@ -1,15 +1,16 @@
 //! The client of the guest agent in a VM. The guest agent is that of Incus or LXD, from the host's package, and is
-//! reached over vsock(7).
+//! reached over vsock(7). In this file, "agent" always means the guest agent. The VM starts it from the share, a
+//! directory that the host prepares and the VM mounts as `config`. The right column of the diagram names the modules.
 //!
 //! ```text
-//!   before the start   Keys, Share: the `config` share, from which the guest starts its agent           keys, share
-//!   Agent --vsock--> TLS, both sides pinned --> HTTP, one connection for each call                      client
-//!           state                     processes, memory, addresses                              state, report
-//!           exec --> host pipes or socket <--copied--> websockets <--> process in the guest             exec, pump
-//!           script                    Basalt's shell scripts: set the clock, freeze file systems        script, quiesce
-//!           files --> an SFTP stream
-//!   guest --> its agent --vsock--> TLS, the same certificates --> the host's guest API                  calls
-//!   probe_port --vsock--> checks whether the guest agent listens                                        port
+//!   before the VM starts: the TLS keys and the share are written                                 keys, share
+//!   host --> agent: HTTP over TLS with pinned certificates, one connection for each call         client
+//!       state:  reads processes, memory and addresses                                            state, report
+//!       exec:   copies between the host's pipes or socket and the websockets of a process        exec, pump
+//!       script: runs Basalt's shell scripts, which set the clock and freeze file systems         script, quiesce
+//!       files:  opens an SFTP stream
+//!   agent --> host: forwards requests to `/dev/lxd/sock`, over TLS with the same certificates    calls
+//!   probe_port: checks whether the agent listens on its vsock port                               port
 //! ```
 //!
 //! **Invariants.** Guests are not trusted: the size of an answer is bounded, and every call except the wait for a
@@ -27,7 +28,7 @@ mod keys;
 mod port;
 mod pump;
 mod quiesce;
-// Prepares an uploaded file to replace another one.
+// Prepares an uploaded file to replace an existing file in the guest.
 mod replacement;
 mod report;
 mod script;
@@ -64,7 +65,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Does not connect yet. Fails if the keys are unusable, which those of [`Keys::load_or_make`] never are.
+    /// Creates a client without connecting. Fails if the TLS keys are invalid; keys from [`Keys::load_or_make`] are
+    /// always valid.
     pub fn new(id: InstanceId, transport: Transport, keys: &Keys) -> Result<Self, Error> {
         Ok(Self { id, client: Client::new(transport, keys)? })
     }
@@ -86,9 +88,9 @@ impl Agent {
         self.client.get("/1.0/metrics", CALL_TIMEOUT).await
     }
 
-    /// Runs a program in the guest. Dropping the process kills it.
+    /// Runs a program in the guest. Dropping the returned `GuestProcess` kills the program.
     ///
-    /// Fails if the agent is absent or refuses. A missing program is not an error: it exits with 127.
+    /// Fails if the agent is absent or refuses. A missing program is not an error: the exit code is then 127.
     pub async fn exec(&self, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
         exec::start(self.id, &self.client, request).await
     }

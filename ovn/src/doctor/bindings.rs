@@ -1,5 +1,6 @@
 //! Checks a network against the OVN southbound database: whether ovn-northd and the chassis are up to date, and where
-//! its gateway and its ports are bound.
+//! its gateway and its ports are bound. `ExpectedNetwork` describes the network according to the replicated state, and
+//! identifies hosts by their chassis names. A `Finding` is a problem with its remedy, for `basalt doctor`.
 
 use super::{Component, ExpectedNetwork, Finding, abbreviated_list};
 use crate::southbound::{Bindings, gateway_port};
@@ -9,9 +10,9 @@ const LAGGING_REMEDY: &str = "is it running, and can it reach the databases? See
 /// The `nb_cfg` value that the caller has just requested, which ovn-northd and all chassis are expected to reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// The number of that configuration (`nb_cfg`).
+    /// The sequence number of the northbound configuration.
     pub requested_nb_cfg: i64,
-    /// How long the caller waited for it, in seconds.
+    /// How long the caller waited for OVN to reach that number, in seconds.
     pub waited_secs: u64,
 }
 
@@ -117,7 +118,7 @@ fn port_findings(expected: &ExpectedNetwork, southbound: &Bindings, is_translate
     for port in expected.ports.iter().filter(|port| port.is_running) {
         let owner = port.chassis.first().map(|name| expected.member_name(name)).unwrap_or_default();
         let finding = match southbound.ports.get(&port.name) {
-            // Reported once already by `lag_findings`.
+            // ovn-northd is behind, which `lag_findings` reports once for all ports.
             None if !is_translated => continue,
             None => Finding::error(
                 Component::Port,

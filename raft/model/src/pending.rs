@@ -1,7 +1,8 @@
-//! Pools and networks that are created in two steps: one request for each member with its own keys, then one for the
-//! cluster. These requests may reach different members.
+//! Pending pools and networks. A client can create a pool or network in two steps. It first sends one request for each
+//! member, with the configuration keys that are specific to that member. A final request then creates the object in the
+//! whole cluster. The requests may reach different members, so the keys are collected in the replicated state.
 //!
-//! A record stays while its object is being created, so that a creation that fails can be repeated.
+//! The collected keys are kept while the object is being created, so that a creation that fails can be repeated.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub enum Object {
 }
 
 impl Object {
-    /// Whether the object itself exists.
+    /// Whether the pool or network has been created.
     pub fn exists(&self, state: &ClusterState) -> bool {
         match self {
             Object::Pool(name) => state.pools.contains_key(name),
@@ -34,16 +35,16 @@ impl Object {
 pub struct PendingSettings {
     /// Driver of the pool, or type of the network.
     pub driver: String,
-    /// Keys by member, including members that have been removed since.
+    /// The configuration keys of each member. A member that is removed from the cluster keeps its entry.
     pub members: BTreeMap<NodeId, BTreeMap<String, String>>,
 }
 
 /// Commands that change pending pools and networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PendingCommand {
-    /// Sets the keys of one member.
+    /// Sets the configuration keys of one member.
     Set { object: Object, driver: String, node: NodeId, config: BTreeMap<String, String> },
-    /// Removes the record, if there is one.
+    /// Removes the settings that were collected for the object, if there are any.
     Remove(Object),
 }
 
@@ -80,6 +81,7 @@ impl Change for PendingCommand {
         LEVEL_10
     }
 
+    /// Pending objects are not counted among the objects of any project.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }

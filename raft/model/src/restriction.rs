@@ -1,9 +1,10 @@
 //! Restrictions on projects: `restricted` and `restricted.*`.
 //!
-//! **Purpose.** A project with `restricted=true` is for users who must not reach beyond it. Everything that would allow
-//! this is blocked, unless its own key permits it. Apply checks instances and profiles after every change that could
-//! introduce something forbidden, so there is no way around the restrictions. The API checks who may choose a member or
-//! a group, because that depends on the caller; the scheduler respects [`allowed_groups`].
+//! **Purpose.** A project with `restricted=true` is for users who must not reach the hosts or other projects. Each
+//! feature that would give them such access is blocked, unless the `restricted.*` key for that feature permits it.
+//! Apply checks instances and profiles after every change that could introduce something forbidden, so there is no way
+//! around the restrictions. The API checks who may choose the member or cluster group for an instance, because that
+//! depends on the caller; the scheduler respects [`allowed_groups`].
 
 pub mod confinement;
 mod devices;
@@ -18,6 +19,7 @@ mod ids;
 // The rate limits and address filters that a project imposes on its instances' devices.
 mod imposed;
 mod networks;
+// Advice for a refused user: who can allow the request, and with which key.
 mod remedy;
 
 use std::collections::BTreeSet;
@@ -54,8 +56,8 @@ const LOWLEVEL_KEYS: &[&str] = &[
     instance::SECURITY_IDMAP_SIZE.name(),
 ];
 
-/// Whether a key of `config` gives low-level access. Members of an earlier release do not know the VM keys, and all
-/// members must refuse the same ones.
+/// Whether a key of `config` gives low-level access. The VM keys count only from feature level 9, because members of an
+/// earlier release do not know them, and apply must refuse the same keys on all members.
 fn is_lowlevel_key(state: &ClusterState, config: &Config, key: &str) -> bool {
     let isolation_key = instance::SECURITY_IDMAP_ISOLATED;
     LOWLEVEL_KEYS.contains(&key)
@@ -164,7 +166,7 @@ fn allows_uplink(project: &Project, uplink: &str) -> bool {
 /// project are exempt: they belong to the cluster's operators. An error names the restriction, and the object that
 /// violates it.
 pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
-    // Interfaces must not escape the project's traffic limit, even if the project is not restricted.
+    // Refuse interfaces that would bypass the project's traffic limit, even if the project is not restricted.
     imposed::check_metered(state, project)?;
     if !is_restricted(project) {
         return Ok(());
@@ -245,10 +247,11 @@ fn check_config_and_devices(
         }
     }
     for (name, device_config) in devices {
-        if let Err(key) = devices::check(project, device_config) {
-            return refuse(&key, format!("device {name:?}"));
+        if let Err(restriction_key) = devices::check(project, device_config) {
+            return refuse(&restriction_key, format!("device {name:?}"));
         }
     }
+    // `REPLICATION_TARGETS` is the number of standby copies.
     if instance::REPLICATION_TARGETS.of(config) > 0 && blocks(project, &project::RESTRICTED_REPLICATION) {
         return refuse(project::RESTRICTED_REPLICATION.name(), instance::REPLICATION_TARGETS.name().into());
     }
@@ -347,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_guests() {
+    fn instance_keys_are_blocked_unless_allowed() {
         let state = ClusterState { feature_level: LEVEL_9, ..ClusterState::default() };
         let verdict = |keys: &[(&str, &str)], config: &[(&str, &str)]| {
             check_config_and_devices(&state, &project(keys), "it", &map(config), &Devices::new()).is_ok()
@@ -372,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn users_of_the_host_are_those_listed() {
+    fn only_listed_host_ids_may_be_mapped() {
         let refused = |keys: &[(&str, &str)], ids: &str| {
             let config = map(&[("raw.idmap", ids)]);
             let checked =
@@ -394,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn unrestricted_projects_have_no_lists() {
+    fn unrestricted_projects_ignore_restriction_keys() {
         assert!(allows_network(&project(&[("restricted.networks.access", "br1")]), "br0"));
         assert_eq!(allowed_groups(&project(&[("restricted.cluster.groups", "g")])), None);
         assert!(!blocks(&project(&[]), &project::RESTRICTED_BACKUPS));

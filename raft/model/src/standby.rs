@@ -1,7 +1,7 @@
 //! Standby copies: which members keep a copy of an instance, and which of its storage volumes they copy.
 //!
 //! ```text
-//!  leader --SetStandbys--> state.standbys --> each of these members periodically fetches the changes
+//!  leader --SetStandbys--> standby_members --> each of these members periodically fetches the changes
 //! ```
 //! The age of the copies changes constantly, and is not part of the state.
 
@@ -33,7 +33,7 @@ impl ClusterState {
     }
 
     /// Returns the part of an instance's group of which a member keeps copies. The member updates these copies
-    /// together.
+    /// together. If the group's storage volumes cannot get standby copies, the result is only the instance itself.
     pub fn standby_group_on<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
         let group = self.instance_group_among(instance, |other| self.is_assigned_standby(node, other.id));
         if self.standby_copy_blocker(&group).is_some() {
@@ -50,6 +50,7 @@ impl ClusterState {
 
     /// Whether a member is assigned a copy of a root volume or a storage volume.
     pub fn is_assigned_volume_standby(&self, node: NodeId, id: VolumeId) -> bool {
+        // `volumes` has only storage volumes. A root volume has the same id as its instance.
         let Some(volume) = self.volumes.get(&id) else { return self.is_assigned_standby(node, InstanceId(id.0)) };
         let mut instances = self.instances_using(volume).filter(|instance| self.is_assigned_standby(node, instance.id));
         instances.any(|instance| {
@@ -65,6 +66,7 @@ impl ClusterState {
     /// Whether a member must keep this volume in this pool, as a standby copy. While the original's owner is offline,
     /// every copy must be kept: it may be the last one, even if another member has since been assigned to make a copy.
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
+        // The id of a standby copy is derived from the id of the original volume and the member that holds the copy.
         let original_id = volume.original(node);
         let is_owner_offline = self.volume_owner(original_id).is_some_and(|owner| !self.is_online(owner));
         let is_assigned =
@@ -72,7 +74,8 @@ impl ClusterState {
         volume.is_standby() && (is_owner_offline || is_assigned())
     }
 
-    /// Returns why the storage volumes of a group get no standby copies, so that it cannot fail over.
+    /// Returns the reason, if any, why the storage volumes of a group cannot get standby copies. Such a group cannot
+    /// fail over.
     pub fn standby_copy_blocker(&self, group: &InstanceGroup<'_>) -> Option<String> {
         if self.has_shared_and_local_volumes(group) {
             return Some("only some of its volumes are in shared pools: move the others there, too".to_owned());
@@ -80,7 +83,8 @@ impl ClusterState {
         if !group.needs_atomic_copy() {
             return None;
         }
-        // Without atomic snapshots, VMs would have to be paused for a full copy at each update.
+        // All volumes of the group must be copied as of the same moment. In a pool without atomic snapshots, a VM would
+        // have to be paused during a full copy of its disk at each update.
         let vms = group.instances.iter().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
         let disks = group.volumes.iter().filter(|volume| volume.content == Content::Block).map(|volume| volume.id);
         let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.non_atomic_pool_of(id))?;

@@ -5,8 +5,10 @@
 //!   the same for vendor data and the network         +--> Data --> image templates, guest API, disk `cidata`
 //!   cloud-init.ssh-keys.* --> users with their keys -'
 //! ```
-//! The user's text is never modified. Additions go into a separate part, which cloud-init merges with it.
+//! The configured text is never modified. To add users, Basalt builds a multi-part archive with the configured text as
+//! one part and the users as another, and cloud-init merges the parts.
 
+// Parses the `users` that a `#cloud-config` text already lists.
 mod listed;
 
 use std::collections::BTreeMap;
@@ -26,7 +28,7 @@ type Config = BTreeMap<String, String>;
 const MERGE_APPEND: &str = "dict(recurse_array)+list(append)";
 /// The `merge_how` value that replaces an earlier value, for values that cloud-init cannot append to.
 const MERGE_REPLACE: &str = "dict(replace)";
-/// A user's public keys, and the accounts to import keys from.
+/// The fields of a `users` entry that hold the user's public keys, and the accounts to import keys from.
 const SSH_FIELDS: [&str; 2] = ["ssh_authorized_keys", "ssh_import_id"];
 
 /// Headers of formats that can be one part of a multi-part archive.
@@ -34,7 +36,7 @@ const PART_HEADERS: [&str; 4] = ["#cloud-config", "#!", "#cloud-boothook", "## t
 /// Headers of formats that cannot be such a part, because they have parts themselves or modify other parts.
 const NON_PART_HEADERS: [&str; 2] = ["#cloud-config-archive", "#cloud-config-jsonp"];
 
-/// The user data, vendor data and network configuration for cloud-init. `None` leaves each to the image.
+/// The user data, vendor data and network configuration for cloud-init. For `None`, the image's default applies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Data {
     pub user_data: Option<String>,
@@ -57,8 +59,8 @@ impl Data {
         data
     }
 
-    /// Adds users to the user data, or to the vendor data if only the vendor data lists users: cloud-init uses only one
-    /// list.
+    /// Adds users to the user data. They go to the vendor data instead if the user data cannot be a part of an archive,
+    /// or if only the vendor data lists users, because cloud-init uses only one of the two lists.
     fn add_users(&mut self, users: Vec<Value>) {
         if users.is_empty() {
             return;
@@ -122,7 +124,7 @@ pub fn metadata(config: &Config, id: &str, name: &str) -> String {
     format!("instance-id: {id}\nlocal-hostname: {name}\n{user_metadata}")
 }
 
-/// Returns the name that a key had in earlier releases of LXD: `user.user-data`.
+/// Returns the name that a key had in earlier releases of LXD, such as `user.user-data` for `cloud-init.user-data`.
 fn legacy_key_name(key: &OptionalKey<String>) -> String {
     USER.key_for(key.name().rsplit('.').next().unwrap_or_default())
 }
@@ -133,6 +135,7 @@ fn users_with_ssh_keys(config: &Config) -> Vec<Value> {
     for (_, text) in CLOUD_INIT_SSH_KEYS.of(config) {
         let Ok((user, key)) = parse_ssh_key(text) else { continue };
         let [keys, accounts] = users.entry(user).or_default();
+        // A public key contains a space. A value without one names an account, such as `gh:NAME`.
         if key.contains(' ') { keys.push(key) } else { accounts.push(key) }
     }
     let to_entry = |(name, [keys, accounts]): (&str, [Vec<&str>; 2])| {
@@ -160,6 +163,7 @@ fn with_users(text: &str, mut users: Vec<Value>) -> String {
     match UserList::of(text) {
         Some(UserList { entries, is_list }) => {
             users.iter_mut().for_each(|user| merge_user_keys(user, &entries));
+            // cloud-init can only append to a YAML list, so any other form of `users` is replaced with a complete list.
             if !is_list {
                 users = [entries, users].concat();
                 merge_how = MERGE_REPLACE;
@@ -219,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_present_names_win() {
+    fn current_key_names_override_legacy_names() {
         let config = map(&[
             ("user.user-data", "old"),
             ("cloud-init.user-data", "new"),
@@ -241,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_for_ssh_are_users_of_cloud_init() {
+    fn ssh_keys_become_cloud_init_users() {
         let account = ("cloud-init.ssh-keys.b", "root:gh:me");
         let user = Data::of(&map(&[KEY, account])).user_data.unwrap();
         let root = json!({"name": "root", "ssh_authorized_keys": ["ssh-ed25519 AAAA me"], "ssh_import_id": ["gh:me"]});
@@ -249,13 +253,13 @@ mod tests {
     }
 
     #[test]
-    fn data_of_users_stays_as_it_is() {
+    fn configured_user_data_is_not_modified() {
         for text in ["#cloud-config\nwrite_files: [{path: /a, permissions: 0644}]\n", "#!/bin/sh\necho \"a\\b\"\n"] {
             let parts = parts(&Data::of(&map(&[KEY, ("user.user-data", text)])).user_data.unwrap());
             assert_eq!((parts.len(), parts[0].as_str()), (2, text));
             assert_eq!(config_of(&parts[1])["users"][0], "default");
         }
-        // It has parts itself.
+        // MIME multi-part data cannot be a part of an archive, so the keys go to the vendor data.
         let whole = "Content-Type: multipart/mixed\nMIME-Version: 1.0\n";
         let data = Data::of(&map(&[KEY, ("cloud-init.user-data", whole)]));
         assert_eq!(data.user_data.as_deref(), Some(whole));
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_join_the_list_that_cloud_init_takes() {
+    fn ssh_keys_are_added_to_the_user_list_that_cloud_init_uses() {
         let list = "#cloud-config\nusers:\n- name: root\n  ssh_authorized_keys: [\"ssh-rsa B\"]\n";
         for (key, in_user) in [("cloud-init.user-data", true), ("cloud-init.vendor-data", false)] {
             let Data { user_data: user, vendor_data: vendor, .. } = Data::of(&map(&[KEY, (key, list)]));
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_reads_only_what_is_for_it() {
+    fn a_guest_reads_only_user_and_cloud_init_keys() {
         let config = map(&[
             ("user.a", "1"),
             ("user.empty", ""),
@@ -340,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn users_add_to_the_metadata() {
+    fn configured_metadata_is_appended() {
         let config = map(&[("user.meta-data", "region: here\n")]);
         assert_eq!(metadata(&config, "7", "c1"), "instance-id: 7\nlocal-hostname: c1\nregion: here\n");
     }

@@ -1,4 +1,5 @@
-//! Opens a Btrfs pool: creates its file system if there is none, mounts it, and checks its owner.
+//! Opens a Btrfs pool: creates its file system if there is none, mounts it, and checks that the pool belongs to this
+//! member.
 
 pub(super) mod grow;
 
@@ -25,7 +26,8 @@ pub(crate) use grow::grow;
 const DEFAULT_MOUNT_OPTIONS: &str = "user_subvol_rm_allowed";
 /// The first kernel that can mount btrfs with an id map.
 const MIN_KERNEL: (u32, u32) = (5, 15);
-/// Command deadline. `mkfs.btrfs` discards the whole device first, and an unmount flushes all dirty data.
+/// Time limit for a host command. It is long, because `mkfs.btrfs` discards the whole device first, and an unmount
+/// flushes all dirty data.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Opens the pool; creates it if it does not exist.
@@ -48,11 +50,12 @@ pub(crate) async fn open(
     if let Err(error) = setup.use_direct_io().await {
         tracing::info!(%error, "the loop device of {} uses buffered I/O", setup.error_context);
     }
+    // Native streams transfer volumes in the format of `btrfs send`.
     let native = BtrfsStreams::new(store.clone(), &setup.base().path, setup.runner, setup.error_context);
     Ok(Store { native_streams: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
 }
 
-/// Applies the configured mount options to an open pool. [`Error::Invalid`] if the kernel refuses them.
+/// Applies the configured mount options to an open pool. Fails with [`Error::Invalid`] if the kernel refuses them.
 pub(crate) async fn update_mount_options(
     host: &StorageHost,
     name: &PoolName,
@@ -71,7 +74,7 @@ pub(crate) async fn update_mount_options(
     }
 }
 
-/// Transfers an existing pool to this state directory, unless its current owner still uses it.
+/// Makes an existing pool belong to this member, unless the member to which the pool belongs still uses it.
 pub(crate) async fn take_over(
     host: &StorageHost,
     name: &PoolName,
@@ -89,7 +92,8 @@ pub(crate) async fn take_over(
     }
 }
 
-/// Removes the pool unless it holds volumes. A directory or device of the operator is kept, without the pool's files.
+/// Removes the pool unless it holds volumes. If the operator supplied a directory or device, only the pool's files are
+/// removed from it.
 pub(crate) async fn remove(
     host: &StorageHost,
     name: &PoolName,
@@ -108,7 +112,7 @@ pub(crate) async fn remove(
     setup.remove_files().map_err(|error| setup.io_error("remove files", error))
 }
 
-/// The version of the tools, or why this host cannot have such pools.
+/// Returns the version of btrfs-progs, or the reason why this host cannot have Btrfs pools.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
     if !fs::exists("/dev/btrfs-control") {
         return Err("the kernel does not support btrfs".to_owned());
@@ -174,7 +178,7 @@ impl PoolSetup {
         }
     }
 
-    /// The file or device with the file system, unless the operator has mounted that.
+    /// Returns the loop file or device that holds the file system; `None` if the source is a directory.
     fn disk(&self) -> Option<&Path> {
         match &self.source {
             Source::File { path, .. } | Source::Device(path) => Some(path),
@@ -261,8 +265,8 @@ impl PoolSetup {
         self.run("mount", command.arg(disk.display().to_string()).arg(directory)).await
     }
 
-    /// Enables direct I/O on the loop device where that is safe. Otherwise the host caches the pool's data twice, and
-    /// writes reach the disk only at the next sync.
+    /// Enables direct I/O on the loop device, if that is safe on the file system that holds the loop file. Without
+    /// direct I/O, the host caches the pool's data twice, and writes reach the disk only at the next sync.
     async fn use_direct_io(&self) -> Result<(), Error> {
         match &self.source {
             Source::File { path, .. } if filesystem::suits_direct_io(path).unwrap_or(false) => {
@@ -272,7 +276,7 @@ impl PoolSetup {
         }
     }
 
-    /// Applies an option of `losetup` to the devices of a file.
+    /// Applies an option of `losetup` to the loop devices that are backed by `file`.
     async fn change_loop_devices(&self, step: &str, file: &Path, option: &str) -> Result<(), Error> {
         let find_command = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
         let result = self.runner.run(find_command.arg(file.display().to_string())).await;
@@ -291,7 +295,7 @@ impl PoolSetup {
         }
     }
 
-    /// Unmounts the file system if the failed call has mounted it, and passes `error` through.
+    /// Unmounts the file system, unless it `was_mounted` already before the failed action began. Returns `error`.
     async fn unmount_after_error(&self, was_mounted: bool, error: Error) -> Error {
         if !was_mounted && let Err(error) = self.unmount().await {
             tracing::warn!(%error, "an unused file system remains mounted");
@@ -315,7 +319,8 @@ impl PoolSetup {
     }
 }
 
-/// Returns the temporary path of a loop file that is being formatted. The suffix avoids the operator's own files.
+/// Returns the temporary path of a loop file that is being formatted. The suffix is unusual, so that it does not
+/// collide with a file of the operator.
 fn temporary_path(path: &Path) -> PathBuf {
     PathBuf::from(format!("{}.basalt-new", path.display()))
 }

@@ -1,9 +1,9 @@
 //! Unpacks the root file system of an image from a squashfs file, with `unsquashfs`.
 //!
 //! The files are counted before anything is written. Their sizes are not checked, because holes take no space: instead,
-//! free space is monitored, and `unsquashfs` is killed when it reaches the reserve. `unsquashfs` itself refuses names
-//! with slashes and duplicate entries, and works in a private directory. It creates device nodes, which are removed
-//! afterwards.
+//! free space is monitored, and `unsquashfs` is killed when the free space falls to the reserve. `unsquashfs` itself
+//! refuses names with slashes and duplicate entries, and works in a private directory. It creates device nodes, which
+//! are removed afterwards.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -45,6 +45,7 @@ pub(super) fn check(path: &Path) -> Result<(), Error> {
 }
 
 fn superblock_problem(superblock: &[u8; 96], length: u64) -> Option<&'static str> {
+    // The superblock has the major version at offset 28, and the length of the file system in bytes at offset 40.
     let read_u64 = |offset: usize| u64::from_le_bytes(std::array::from_fn(|i| superblock[offset + i]));
     if u16::from_le_bytes([superblock[28], superblock[29]]) != 4 {
         return Some("is not version 4");
@@ -52,7 +53,8 @@ fn superblock_problem(superblock: &[u8; 96], length: u64) -> Option<&'static str
     if read_u64(40) > length { Some("is cut off") } else { None }
 }
 
-/// Checks the listing, unpacks into `rootfs`, removes device nodes.
+/// Checks the number of files against the limit in `rules`, unpacks them into the subdirectory `rootfs` of the job's
+/// target directory, and removes the device nodes.
 pub(super) async fn extract(runner: &dyn CommandRunner, job: UnpackJob<'_>, mut rules: Rules) -> Result<(), Error> {
     // The squashfs is a separate file in a split image, and the only file of a unified image.
     let source = job.files.rootfs.as_deref().unwrap_or(&job.files.metadata);
@@ -127,8 +129,8 @@ fn unpack_command(source: &Path, target: &Path, xattr_support: XattrSupport) -> 
         .time_limit(EXTRACT_DEADLINE)
 }
 
-/// Counts the files against the limit on archive entries, each with a size of 0. A name with line breaks counts several
-/// times.
+/// Counts the lines of the listing against the limit on archive entries. Each counts with a size of 0 bytes, because
+/// sizes are not checked. A file whose name has line breaks counts several times.
 fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
     listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count_entry(0))
 }
@@ -144,7 +146,7 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
         Ok::<_, io::Error>(())
     };
     tree.walk(&mut collect_device).map_err(io_error)?;
-    // Do not count nodes in /dev: every guest gets its own there.
+    // The nodes in /dev are not worth a log message, because every guest gets its own device nodes there.
     let count = devices.iter().filter(|path| !path.starts_with("dev")).count();
     if count > 0 {
         tracing::info!(count, "skipped device nodes in an image");
@@ -152,7 +154,8 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
     devices.iter().try_for_each(|path| tree.remove(path)).map_err(io_error)
 }
 
-/// If the program ran and failed, the image is bad, unless the disk is full.
+/// Converts an error of `unsquashfs`. If the program ran and failed, the image is reported as invalid, unless the disk
+/// is full.
 fn classify_failure(error_context: &str, step: &str, error: ExecError) -> Error {
     let has_run = error.exit_code().is_some();
     let stderr = error.stderr().trim().to_owned();

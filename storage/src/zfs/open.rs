@@ -1,5 +1,8 @@
 //! Opens and removes ZFS pools. Opening finds, imports or creates the zpool, checks that it belongs to this member, and
-//! creates the datasets that group volumes and images.
+//! creates the datasets that group volumes and images. This file calls those datasets directories. One of them,
+//! `views`, holds temporary datasets, such as the clones through which snapshots are read.
+//!
+//! The owner of a pool is recorded in stamps, which are ZFS user properties of the pool's root dataset.
 
 pub(super) mod grow;
 // Takes over a pool whose state directory was lost.
@@ -22,8 +25,9 @@ use crate::{Error, StorageHost, state_id};
 pub(crate) use grow::grow;
 pub(crate) use take::take_over;
 
-/// Properties that all volumes inherit from the pool's container datasets, whatever their parent has. ZFS applies the
-/// `volmode` of a new zvol only after it has exposed the partitions, so that property must be inherited.
+/// Properties that are set on the directory datasets, so that all volumes inherit them regardless of the settings of
+/// the root dataset. `volmode` cannot be set on each zvol instead: ZFS would expose the partitions of a new zvol before
+/// it applies the property.
 const INHERITED_PROPERTIES: [argv::Property<'_>; 3] = [("volmode", "dev"), ("acltype", "posixacl"), ("xattr", "sa")];
 
 /// The member, state directory and pool name that a pool is stamped with, as ZFS user properties.
@@ -38,7 +42,7 @@ struct Owner {
 enum Ownership {
     /// The stamps match this member, state directory and pool.
     Ours,
-    /// The pool belongs to this member, but is stamped with a former path or name of the state directory.
+    /// The pool belongs to this member, but is stamped with a former member name or a former state directory path.
     Moved,
     /// The pool belongs to another member, state directory or pool.
     Theirs,
@@ -60,7 +64,7 @@ struct PoolSetup {
     location_record: LocationRecord,
 }
 
-/// See [`super::open`].
+/// Opens the pool; creates it if it does not exist.
 pub(super) async fn open(
     host: &StorageHost,
     name: &PoolName,
@@ -77,14 +81,14 @@ pub(super) async fn open(
         tracing::warn!(pool = %name, %error, "cannot remember the disk of a pool");
     }
     setup.create_directories().await?;
-    let mounts = host.pool_dir(name);
+    let mount_directory = host.pool_dir(name);
     // Without idmapped mounts, a guest's root path is resolved with the guest's ids, so these directories must be
     // searchable by all users.
-    let pools_directory = mounts.parent().unwrap_or(&mounts).to_owned();
-    let subdirectory = |directory: &str| mounts.join(directory);
+    let pools_directory = mount_directory.parent().unwrap_or(&mount_directory).to_owned();
+    let subdirectory = |directory: &str| mount_directory.join(directory);
     let subdirectory_modes =
         [(subdirectory("instances"), 0o711), (subdirectory("images"), 0o700), (subdirectory("views"), 0o700)];
-    let modes = [(pools_directory, 0o711), (mounts.clone(), 0o711)].into_iter().chain(subdirectory_modes);
+    let modes = [(pools_directory, 0o711), (mount_directory.clone(), 0o711)].into_iter().chain(subdirectory_modes);
     for (directory, mode) in modes {
         make_directory(&directory, mode).map_err(|error| setup.io_error("make directories", error))?;
     }
@@ -116,6 +120,7 @@ pub(crate) async fn remove(
 }
 
 impl PoolSetup {
+    /// Reads the pool's configuration, and makes sure that ZFS is running.
     async fn start(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let storage = read_storage(host, name, config)?;
         // ZFS runs either in the kernel or as zfs-fuse.
@@ -168,9 +173,9 @@ impl PoolSetup {
     /// Imports a zpool from the vdev that is linked in the import directory, under a new name if one is given. Returns
     /// whether the zpool was found.
     ///
-    /// Zpools are not exported at shutdown, and a reinstalled host has a new ID. ZFS cannot distinguish that from a
-    /// second host that uses the disk, where an import would destroy the zpool. So only the operator may force the
-    /// import, except for a file in this member's state directory.
+    /// Zpools are not exported at shutdown, and a reinstalled host has a new host ID. ZFS cannot distinguish such a
+    /// host from a second host that shares the disk, where a forced import would destroy the zpool. So only the
+    /// operator may force the import, unless the vdev is a file in this member's state directory.
     async fn import(&self, zpool: &str, new_name: Option<&str>) -> Result<bool, Error> {
         let import_command = |force| argv::import_pool(self.zfs.flavour, zpool, &self.storage.import_directory, force);
         let Err(error) = self.zfs.try_run(import_command(self.storage.is_in_state_dir()).args(new_name)).await else {
@@ -190,8 +195,8 @@ impl PoolSetup {
         }
     }
 
-    /// The current path of the vdev, because disks can change their names at boot. A pool that has not been created yet
-    /// always uses the configured path.
+    /// Returns the path under which the vdev is found now. Disks can change their names at boot, so an existing pool
+    /// uses the udev link that was recorded for its disk, if there is one. Otherwise the configured path is used.
     fn current_vdev_path(&self, vdev: &Path) -> Result<PathBuf, Error> {
         let was_created = self
             .location_record
@@ -275,16 +280,16 @@ impl PoolSetup {
             return Ok(Ownership::Ours);
         }
         let name = member.and_then(|name| MemberName::new(name).ok());
-        // If the stamped state directory still exists as another directory with that name, this one is only a copy of
-        // it.
+        // If the stamped state directory still exists and has the stamped member name, it was not moved. The current
+        // state directory is then only a copy, and does not own the pool.
         let is_copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
         let is_copy =
             is_copy.transpose().map_err(|error| self.io_error("look for the pool's previous directory", error))?;
         Ok(if is_copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
     }
 
-    /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state directory was
-    /// moved.
+    /// Refuses a pool of another owner. Writes the stamps if the pool is an empty dataset that the operator supplied,
+    /// or if the state directory was moved.
     async fn take_ownership(&self) -> Result<(), Error> {
         let properties = self.read_stamps().await?;
         match self.ownership(&properties)? {
@@ -364,7 +369,7 @@ impl PoolSetup {
                 self.zfs.run("destroy zpool", argv::destroy_pool(&self.storage.zpool)).await
             }
             Source::ExistingDataset(_) => {
-                // Destroy the temporary clones in `views` first, as they keep the other datasets in use. `views` itself
+                // Destroy the temporary clones in `views` first, as they keep the other datasets busy. `views` itself
                 // is needed until the end, because a stalled zfs-fuse is woken by creating a dataset in it.
                 let views = format!("{root}/views");
                 for (view, _) in parse::children(&datasets, &views) {

@@ -24,6 +24,7 @@ pub(crate) struct Rebuild {
 
 pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
     let client = context.client()?;
+    // With `--empty`, the only positional argument is the name of the instance, although clap stores it in `image`.
     let (name, image) = match (args.empty, args.name) {
         (true, _) => (args.image, None),
         (false, Some(name)) => (name, Some(args.image)),
@@ -40,6 +41,7 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
     }
     let request = RebuildRequest { source };
     let mut start_result = client.rebuild_instance(&name, &request).await;
+    // `running::REBUILD` is the message with which the API refuses to rebuild a running instance.
     let must_kill = args.force && state::is_refused_as_running(&start_result, running::REBUILD);
     if must_kill {
         state::kill_for_restart(context, &client, &instance).await?;
@@ -50,7 +52,7 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
         Err(error) => Err(error.into()),
     };
     match must_kill {
-        // Restart even after a failure, which leaves the instance with its old disk.
+        // Restart the instance even if the rebuild failed, because it then still has its old disk.
         true => state::combine_results(vec![rebuild_result, state::restart_killed(context, &client, &name).await]),
         false => rebuild_result,
     }

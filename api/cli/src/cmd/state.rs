@@ -106,17 +106,22 @@ pub(crate) async fn stop(context: &Context, args: Stop) -> Result<()> {
 }
 
 pub(crate) async fn restart(context: &Context, args: Restart) -> Result<()> {
-    change_each(context, args, Action::Restart, false, "Restarting").await
+    let stateful = false;
+    change_each(context, args, Action::Restart, stateful, "Restarting").await
 }
 
 pub(crate) async fn pause(context: &Context, names: InstanceNames) -> Result<()> {
-    change_each(context, Restart { names, force: false, timeout: None }, Action::Freeze, false, "Pausing").await
+    let stateful = false;
+    change_each(context, Restart { names, force: false, timeout: None }, Action::Freeze, stateful, "Pausing").await
 }
 
 pub(crate) async fn resume(context: &Context, names: InstanceNames) -> Result<()> {
-    change_each(context, Restart { names, force: false, timeout: None }, Action::Unfreeze, false, "Resuming").await
+    let stateful = false;
+    change_each(context, Restart { names, force: false, timeout: None }, Action::Unfreeze, stateful, "Resuming").await
 }
 
+/// Applies `action` to the selected instances in parallel. `Restart` serves as the options of every action. `activity`
+/// is the verb in the progress message.
 async fn change_each(context: &Context, args: Restart, action: Action, stateful: bool, activity: &str) -> Result<()> {
     let client = context.client()?;
     let timeout = args.timeout.map_or(NO_TIMEOUT, i64::from);
@@ -146,14 +151,16 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
     if needs_stop(status) && !force {
         bail!("{name} is running: stop it first, or use --force");
     }
-    // An instance on an unreachable member has the status `ERROR`, and is force-deleted. All others are stopped first,
-    // below.
-    let mut delete_result = client.delete_instance(name, force && status == ERROR).await;
+    // An instance on an unreachable member has the status `ERROR`. It cannot be stopped, so with `force`, the API is
+    // asked to delete it when the member returns. Any other running instance is killed below, and then deleted.
+    let may_defer = force && status == ERROR;
+    let mut delete_result = client.delete_instance(name, may_defer).await;
     if force && is_refused_as_running(&delete_result, instance::running::DELETE) {
         kill(context, client, name)
             .await
             .with_context(|| format!("{name} is not deleted: it cannot be stopped now"))?;
-        delete_result = client.delete_instance(name, false).await;
+        let may_defer = false;
+        delete_result = client.delete_instance(name, may_defer).await;
     }
     // With `force`, a missing instance is no error: an ephemeral instance is deleted when it stops.
     match delete_result {
@@ -178,7 +185,8 @@ async fn resolve_names(client: &Client, selection: InstanceNames, action: Action
     if !selection.all {
         return Ok(selection.names);
     }
-    let mut instances = client.instances(None, false).await?;
+    let (filter, all_projects) = (None, false);
+    let mut instances = client.instances(filter, all_projects).await?;
     instances.retain(|full| applies_to(action, full.instance.status_code));
     Ok(instances.into_iter().map(|full| full.instance.name).collect())
 }
@@ -219,7 +227,7 @@ pub(super) async fn kill_for_restart(context: &Context, client: &Client, instanc
     if !instance.ephemeral {
         return kill(context, client, name).await;
     }
-    // An ephemeral instance would be deleted when it stops, so clear the flag for the duration.
+    // An ephemeral instance would be deleted when it stops, so clear its `ephemeral` flag during the kill.
     let set_ephemeral = |value: &str| {
         let request = Map::from([("ephemeral".to_owned(), value.to_owned())]);
         property::set(client, Path::of_collection("instances").segment(name), request)
@@ -229,7 +237,7 @@ pub(super) async fn kill_for_restart(context: &Context, client: &Client, instanc
     combine_results(vec![kill_result, set_ephemeral("true").await])
 }
 
-/// Starts an instance that was killed for another command.
+/// Starts an instance again after [`kill_for_restart`] has stopped it for a command such as `rebuild --force`.
 pub(super) async fn restart_killed(context: &Context, client: &Client, name: &str) -> Result<()> {
     change_state(context, client, name, state_request(Action::Start), "Starting").await
 }

@@ -44,7 +44,7 @@ fn entry_at<'a>(tree: &'a mut BTreeMap<PathBuf, Entry>, path: &Path) -> Result<&
 
 fn apply_attributes(entry: &mut Entry, changes: SetAttributes) {
     if let Some(size) = changes.size {
-        // Test files stay small, whatever size a test of hostile input requests.
+        // Limit the size to 1 MiB, because tests of hostile input request huge sizes.
         entry.content.resize(usize::try_from(size).unwrap_or(usize::MAX).min(1 << 20), 0);
         entry.attributes.size = entry.content.len() as u64;
     }
@@ -109,6 +109,7 @@ impl OpenFile for MemoryFile {
         let mut tree = self.entries.lock();
         let entry = entry_at(&mut tree, &self.path)?;
         let start = if self.appends { entry.content.len() } else { usize::try_from(offset).unwrap_or(usize::MAX) };
+        // Files are limited to 64 MiB. The `None` in `NoSpace` says that no storage pool is named.
         let end = start.checked_add(bytes.len()).filter(|end| *end < 64 << 20).ok_or(FileError::NoSpace(None))?;
         entry.content.resize(entry.content.len().max(end), 0);
         entry.content[start..end].copy_from_slice(&bytes);

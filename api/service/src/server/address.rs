@@ -16,10 +16,11 @@ use crate::call::Call;
 use crate::cluster_address::cluster_address;
 use crate::error::Error;
 
-/// Key of the address.
+/// The configuration key of the member's API address.
 pub(crate) const HTTPS_ADDRESS_KEY: &str = "core.https_address";
 
-/// Key that the LXD and Incus clients set to the same address when they create a cluster. It is not shown.
+/// A key that the LXD and Incus clients set to the same value as `core.https_address` when they create a cluster. The
+/// API accepts this key, but does not return it.
 const CLUSTER_ADDRESS_KEY: &str = "cluster.https_address";
 
 const DEFAULT_PORT: u16 = 8443;
@@ -33,8 +34,8 @@ pub fn local_api_address(call: &Call) -> String {
     local_member.map(|m| m.announced.api_address.clone()).unwrap_or_default()
 }
 
-/// Removes the address keys from `requested_config`, and returns the address if it is a new one. A wildcard address
-/// keeps the present address.
+/// Removes the address keys from `requested_config`, and returns the requested address if it differs from the current
+/// address. A wildcard address, such as `[::]:8443`, requests no change.
 ///
 /// # Errors
 /// The address is invalid, belongs to another member, or would not reach this member.
@@ -90,12 +91,13 @@ fn check_reachable(listen_address: SocketAddr, requested_address: SocketAddr) ->
     }
 }
 
-/// Checks that this member can listen on the new addresses in `member_changes`. `current_config` has the current addresses.
+/// Checks that this member can listen on the metrics and web addresses in `member_changes`, which holds the requested
+/// changes to the member's configuration.
 pub(crate) fn check_listeners(member_changes: &Map, current_config: &Map) -> Result<(), Error> {
     for (key, default_port) in [(CORE_METRICS_ADDRESS.name(), METRICS_PORT), (CORE_WEB_ADDRESS.name(), WEB_PORT)] {
         let address_in = |config: &Map| parse_listen(config.get(key)?, default_port).ok();
         let Some(requested_address) = address_in(member_changes) else { continue };
-        // The current listener will release its port, so only the address is tested.
+        // If the port stays the same, the current listener still occupies it. Port 0 then tests only the IP address.
         let keeps_port = address_in(current_config)
             .is_some_and(|current_address| current_address.port() == requested_address.port());
         TcpListener::bind((requested_address.ip(), if keeps_port { 0 } else { requested_address.port() })).map_err(

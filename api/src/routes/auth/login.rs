@@ -1,5 +1,5 @@
 //! Routes for logins, one-time login links, and tickets (signatures that let a browser download one URL). The "proof"
-//! is a login's second secret, which the client sends in a header.
+//! is a login's second secret, besides its cookie. The client sends the proof in a header, which also names the login.
 
 use basalt_auth::link;
 use basalt_auth::login::start::{self, AttemptDetails, Cookie};
@@ -15,8 +15,9 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. Those that change something are marked `works_without_quorum`, because some changes affect only this
-/// member's memory. For other changes, the handlers ask the quorum themselves.
+/// Returns the routes. The routes that change something are marked `works_without_quorum`, because some of their
+/// changes affect only this member's memory. For a change of the replicated state, the handler itself requires a
+/// quorum.
 pub(crate) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/1.0/auth/logins";
     const OBJECT_PATH: &str = "/1.0/auth/logins/{id}";
@@ -83,7 +84,7 @@ async fn create(call: HttpCall) -> Reply {
     let mut attempt = AttemptDetails::default();
     let reply = match Box::pin(start::start(&call, &call.api.authenticator, &body, &mut attempt)).await {
         Ok((result, Some(cookie))) => browser::with_cookie(reply::sync(result), &cookie),
-        // The login needs another step, so there is no result to record yet.
+        // The login needs another step, such as a TOTP code, so there is no result to record in the audit log yet.
         Ok((result, None)) => return reply::sync(result),
         Err(error) => Err(error),
     };
@@ -103,7 +104,10 @@ fn parse_login_id(call: &HttpCall, text: &str) -> Result<LoginId, Error> {
 
 async fn get(call: HttpCall, id_text: String) -> Reply {
     let id = parse_login_id(&call, &id_text)?.0.to_string();
-    let logins = login::list(&call, &call.api.authenticator, true, browser::unverified_login_id(&call.headers));
+    // Also search the logins of the identities that the caller manages.
+    let includes_managed = true;
+    let logins =
+        login::list(&call, &call.api.authenticator, includes_managed, browser::unverified_login_id(&call.headers));
     let entry = logins.into_iter().find(|(_, login)| login.id == id);
     reply::sync(entry.ok_or_else(|| Error::NotFound("Login".into()))?.1)
 }
@@ -112,6 +116,7 @@ async fn delete(mut call: HttpCall, id_text: String) -> Reply {
     let login = parse_login_id(&call, &id_text)?;
     let api = call.api.clone();
     login::end(&mut call, &api.authenticator, login).await?;
+    // An expired cookie makes the browser delete the login's cookie.
     browser::with_cookie(reply::empty(), &Cookie { login, secret: String::new(), max_age: 0 })
 }
 

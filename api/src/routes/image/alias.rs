@@ -6,9 +6,10 @@ use basalt_types::network::Rename;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. `Access::ProjectWithOwn` admits a restricted client only if its project has its own images instead of
-/// sharing those of the default project. With `Access::Public`, the handler hides private images from untrusted
-/// callers.
+/// Returns the routes. `Access::ProjectWithOwn` admits a client whose rights are limited to some projects only if the
+/// project has its own images instead of sharing those of the default project. With `Access::Public`, the handler hides
+/// private images from untrusted callers. `serialized_on_leader` makes the leader handle the edits of aliases one at a
+/// time.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/images/aliases", Access::Public, Need::Nothing, list, "Aliases of images.")

@@ -16,9 +16,11 @@ import "./shell.css";
 /** The local storage key for whether the side bar is collapsed. */
 const COLLAPSED_KEY = "basalt.folded";
 
+/** An area is one part of the console, such as storage. It adds pages, navigation entries and palette entries. */
 export function Frame({ areas, children }: { areas: Area[]; children: ReactNode }) {
   const permissions = useAccess();
   const nav = areas.flatMap((area) => area.nav ?? []).filter((entry) => meetsRequirements(entry, permissions));
+  // The overlays are the command palette, the list of keyboard shortcuts, and the side bar as a drawer on phones.
   const [openOverlay, setOpenOverlay] = useState<"palette" | "keys" | "drawer">();
   const close = () => setOpenOverlay(undefined);
   useShortcut("mod+k", () => setOpenOverlay(openOverlay === "palette" ? undefined : "palette"));
@@ -80,6 +82,7 @@ function SideBar({
 }) {
   const [isCollapsed, setIsCollapsed] = useState(localStorage.getItem(COLLAPSED_KEY) === "true");
   const path = useLocation({ select: ({ pathname }) => `${pathname.replace(new RegExp(`^${BASE_PATH}/`), "/")}/` });
+  // The current entry is the one whose path is the longest prefix of the page's path.
   const currentEntry = nav.filter(({ to }) => path.startsWith(`${to}/`)).sort((a, b) => b.to.length - a.to.length)[0];
   const toggleCollapsed = () => {
     localStorage.setItem(COLLAPSED_KEY, String(!isCollapsed));
@@ -121,17 +124,17 @@ function SideBar({
 }
 
 function ConnectionBanner() {
-  const { state, currentAt } = useConnection();
-  const reason = useReadOnly();
+  const { state, currentAt: lastUpToDateAt } = useConnection();
+  const readOnlyReason = useReadOnly();
   const now = useNow();
-  if (!reason) return null;
-  const ageText = currentAt ? `is ${duration(Math.max(1, (now - currentAt) / 1000))} old` : "may be old";
+  if (!readOnlyReason) return null;
+  const ageText = lastUpToDateAt ? `is ${duration(Math.max(1, (now - lastUpToDateAt) / 1000))} old` : "may be old";
   const endCondition = state === "lost" ? "the console has reconnected" : "a majority of the members is in contact";
   return (
     <div className="banner">
       <Notice
         tone="warning"
-        title={reason}
+        title={readOnlyReason}
       >{`The data on this page ${ageText}. Changes are disabled until ${endCondition}.`}</Notice>
     </div>
   );

@@ -1,4 +1,4 @@
-//! Device files of containers.
+//! Device files of containers (devices of type `unix-char` and `unix-block`).
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -9,7 +9,8 @@ use basalt_runtime::fs;
 use basalt_step::StepError;
 use rustix::fs::{major, minor};
 
-/// Builds the device file. `None` if this member has no such device and the device is optional.
+/// Converts a configured device file to the description that the container engine needs, with the major and minor
+/// number resolved. Returns `None` if this member has no such device and the device is optional.
 pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<DeviceFile>, StepError> {
     let number = match file.major_minor {
         Some(number) => number,
@@ -19,7 +20,7 @@ pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<Devi
                 tracing::info!(device = name, source = file.source, "skipping a device that is not there");
                 return Ok(None);
             }
-            // Not a permanent refusal: the device may appear later.
+            // Report an error of the host rather than a permanent refusal, because the device may appear later.
             Err(error) => return Err(StepError::Host(format!("device {name}: source: {}: {error}", file.source))),
         },
     };

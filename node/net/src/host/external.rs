@@ -1,14 +1,16 @@
-//! Interfaces of the host that are ports of a bridge.
+//! Attaches interfaces of the host to a bridge, as its external ports, and detaches them again.
 //!
-//! The interfaces are recorded before they are attached, so that they can be released once they are removed from the
-//! specification. A VLAN interface that Basalt created is deleted on release, so a VLAN interface that existed before
-//! is refused instead of recorded.
+//! The interfaces are recorded in a file before they are attached, so that they can be released (detached) once they
+//! are removed from the bridge's specification. The specification can also ask Basalt to create a VLAN interface, which
+//! is deleted on release. Such a request is refused if an unrecorded interface of that name exists, because the release
+//! would delete an interface that Basalt did not create.
 
 use super::{find_link, netlink_error};
 use crate::netlink::{self, LinkChange};
 use crate::state::StateDirectory;
 use crate::{BridgeSpec, Error, ExternalPort, IfName, Link, Scope};
 
+/// The file in the bridge's state directory that records the external ports, one entry per line.
 const ATTACHED_FILE: &str = "external";
 
 /// Attaches as many interfaces as possible, and returns the first error.
@@ -19,8 +21,8 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     let mut ports = Vec::new();
     let mut result = Ok(());
     for (port, entry) in spec.external_ports.iter().zip(&entries) {
-        let is_known = port.vlan_parent_and_id.is_none() || recorded_entries.lines().any(|line| line == entry);
-        if is_known || find_link(&port.name).await?.is_none() {
+        let may_exist = port.vlan_parent_and_id.is_none() || recorded_entries.lines().any(|line| line == entry);
+        if may_exist || find_link(&port.name).await?.is_none() {
             ports.push((port, entry.as_str()))
         } else {
             result = result.and(Err(port_error(spec, port, "exists already: specify only its name")))
@@ -37,7 +39,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     result
 }
 
-/// Releases the recorded interfaces that are not in `kept_entries`. The bridge may be gone.
+/// Releases the recorded interfaces that are not in `kept_entries`. `bridge` is `None` if the bridge is gone.
 pub(super) async fn release(
     state: &StateDirectory,
     bridge: Option<&Link>,
@@ -52,6 +54,7 @@ pub(super) async fn release(
         let result = match was_created && link.is_kind("vlan") {
             true => netlink::delete(link.index).await,
             false if bridge.is_some_and(|bridge| link.master_index == Some(bridge.index)) => {
+                // The master index 0 detaches the interface from its bridge.
                 netlink::change(link.index, LinkChange { master_index: Some(0), ..LinkChange::default() }).await
             }
             false => Ok(()),
@@ -87,7 +90,7 @@ async fn attach(bridge: &Link, spec: &BridgeSpec, port: &ExternalPort) -> Result
     if !is_attached && link.master_index.is_some() {
         return Err(to_error("is a port of another interface"));
     }
-    // Link-local addresses are ignored.
+    // An interface with an address is in use by the host. Link-local addresses do not count.
     if !is_attached && link.addresses.iter().any(|address| address.scope != Scope::Link) {
         return Err(to_error("has an address: remove it from the host's configuration first"));
     }

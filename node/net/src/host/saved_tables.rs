@@ -17,7 +17,8 @@ impl Host {
         let _bridge_changes = self.bridge_lock.lock().await;
         let _acl_changes = self.acl_lock.lock().await;
         let _port_changes = self.port_lock.lock().await;
-        // In the order of their paths, so the filters in `.acls`, `.ports` and `.tenants` are back before any bridge's NAT.
+        // The scripts are sorted by path. The directories of the packet filters (`.acls`, `.ports` and `.tenants`) sort
+        // before those of the bridges, so the filters are restored before the NAT rules of any bridge.
         let scripts = state::read_all(&self.state_dir, table::SCRIPT_FILE).await?;
         if scripts.is_empty() {
             return Ok(());
@@ -28,9 +29,10 @@ impl Host {
         for script in scripts {
             let Some(table_name) = missing_table(&script, &listing) else { continue };
             info!(table = table_name, "the firewall table was missing; reloading it as it was");
-            // Add the interfaces that were confined after the script was saved.
+            // If this is the script of the confinement, add the interfaces that were confined after it was saved.
             let script = self.with_late_interfaces(script).await?;
-            // Creating and deleting the marker table identifies the transaction as Basalt's own.
+            // Each of Basalt's transactions creates and deletes the marker table, so that the task that watches the
+            // firewall can tell them from changes by other programs.
             let marked_script = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
             let load_result = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked_script)).await;
             outcome = outcome.and(load_result.map(drop).map_err(|source| Error::Firewall { source }));

@@ -1,6 +1,8 @@
 //! Queries the host's CPU, and chooses the CPU features of the VMs that start on this host.
 //!
-//! A `Processor` identifies the host CPU on which a VM started. A `CpuModel` lists the features that the VM sees. See
+//! A `Processor` describes a host's CPU. It is recorded with a VM at its first start, and limits the VM's features
+//! on later hosts. The features are also limited by the baseline of the VM's cluster group: a CPU model and flags that
+//! are common to the group's members. A `CpuModel` lists the resulting features, which the VM sees. See
 //! `hardware::features`.
 
 use std::path::Path;
@@ -79,7 +81,7 @@ impl QemuDriver {
         };
         let mut baseline_features = None;
         if baseline.model.is_some() || !baseline.flags.is_empty() {
-            // QEMU's named models have no nested virtualization.
+            // QEMU's named CPU models lack the feature for nested virtualization, so it is enabled with a flag.
             let nesting = if vm.needs_nested_virtualization {
                 host_cpu.nesting_feature().map(|name| (name.to_owned(), true))
             } else {
@@ -92,12 +94,14 @@ impl QemuDriver {
         let cpu = host_cpu
             .cpu_for_boot(&vm_processor, vm, hardware::boot_memory_bytes(guest), baseline_features.as_ref())
             .map_err(baseline_error)?;
+        // QEMU would refuse a feature that depends on another feature that the VM lacks.
         let cpu =
             host_cpu.drop_dependent_features(self.expander(&qemu), HOST_MODEL, cpu).await.map_err(cpu_query_error)?;
         Ok((Some(vm_processor), Some(cpu)))
     }
 
-    /// Returns the `-cpu` options that turn the host's processor into `vm_processor`, using the `cpu` model if known.
+    /// Returns the `-cpu` options that make the host's processor appear as `vm_processor`. `cpu` is the model with
+    /// which the VM booted. It is unknown for a VM that an earlier release booted, which gets the legacy options.
     pub(super) async fn cpu_options(
         &self,
         vm_processor: Option<&Processor>,

@@ -1,4 +1,6 @@
-//! Streams of vsock(7) (VIRTIO 1.2, section 5.10), which are Unix sockets on the host: see [`crate::protocol::VSOCK_DIRECTORY`].
+//! The virtio device for vsock(7) streams (VIRTIO 1.2, section 5.10). On the host, each stream is a connection of a
+//! Unix socket in [`crate::protocol::VSOCK_DIRECTORY`]. A host client connects to the device's socket and sends the
+//! line `CONNECT <port>`. A connection that the guest opens goes to the socket `guest_<port>`.
 //!
 //! A guest that resumes in another monitor is notified that all its connections were reset.
 
@@ -28,11 +30,14 @@ const FROM_GUEST_QUEUE: usize = 1;
 const MAX_CONNECTIONS: usize = 256;
 /// Limit on queued control packets for the guest. At the limit, packets from the guest are not processed.
 const MAX_PENDING_PACKETS: usize = 1024;
-/// The largest payload, and the longest `CONNECT` line of a host client, in bytes.
+/// The largest payload of a packet, in bytes.
 const MAX_PAYLOAD: usize = 64 << 10;
+/// The longest `CONNECT` line of a host client, in bytes.
 const MAX_LINE: usize = 32;
 /// The first host port of connections that the host opens.
 const FIRST_HOST_SIDE_PORT: u32 = 1 << 30;
+/// The `flags` field of a packet header in which no flag is set.
+const NO_FLAGS: u32 = 0;
 const SOCKET_FLAGS: SocketFlags = SocketFlags::NONBLOCK.union(SocketFlags::CLOEXEC);
 
 pub(crate) struct Vsock {
@@ -67,16 +72,19 @@ impl Vsock {
         self.connections.keys().filter(|ports| (ports.host >= FIRST_HOST_SIDE_PORT) == is_opened_by_host).count()
     }
 
-    /// Accepts host clients, and asks the guest to connect the ports that they request. Clients are disconnected at
-    /// once unless `has_driver`, which says that the guest's driver is ready for new connections.
-    fn accept_clients(&mut self, has_driver: bool) {
+    /// Accepts host clients, and asks the guest to connect the ports that they request. New clients are disconnected at
+    /// once unless the guest's driver is ready for new connections.
+    fn accept_clients(&mut self, is_driver_ready: bool) {
         for client in std::iter::from_fn(|| accept_with(&self.listener, SOCKET_FLAGS).ok()).take(MAX_CONNECTIONS) {
-            if has_driver && self.handshaking_clients.len() + self.count_connections(true) < MAX_CONNECTIONS {
+            let is_opened_by_host = true;
+            if is_driver_ready
+                && self.handshaking_clients.len() + self.count_connections(is_opened_by_host) < MAX_CONNECTIONS
+            {
                 self.handshaking_clients.push((client.into(), Vec::new()));
             }
         }
         for (mut client, mut line) in std::mem::take(&mut self.handshaking_clients) {
-            // Byte by byte: what follows the line is for the guest.
+            // Read one byte at a time, because the data after the line must stay in the socket for the guest.
             let mut byte = [0];
             let is_line_incomplete = loop {
                 match client.read(&mut byte) {
@@ -97,13 +105,14 @@ impl Vsock {
                     guest: guest_port,
                 };
                 self.connections.insert(ports, Connection::connecting(client));
-                self.pending_packets.push_back((ports, Operation::Request, 0));
+                self.pending_packets.push_back((ports, Operation::Request, NO_FLAGS));
             }
         }
     }
 
     fn connect_to_host(&self, port: u32) -> Option<UnixStream> {
-        if port >= FIRST_HOST_SIDE_PORT || self.count_connections(false) >= MAX_CONNECTIONS {
+        let is_opened_by_host = false;
+        if port >= FIRST_HOST_SIDE_PORT || self.count_connections(is_opened_by_host) >= MAX_CONNECTIONS {
             return None;
         }
         let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, SOCKET_FLAGS, None).ok()?;
@@ -136,7 +145,7 @@ impl Vsock {
         if response == Some(Operation::Reset) {
             self.connections.remove(&ports);
         }
-        self.pending_packets.extend(response.map(|operation| (ports, operation, 0)));
+        self.pending_packets.extend(response.map(|operation| (ports, operation, NO_FLAGS)));
         Ok(())
     }
 
@@ -144,8 +153,11 @@ impl Vsock {
         while let Some(&(ports, operation, flags)) = self.pending_packets.front()
             && let Some(mut chain) = pop_packet_buffers(queues)?
         {
+            // For flow control, each header tells the guest how many of its bytes the host has read (`fwd_cnt`).
             let forwarded_bytes = self.connections.get_mut(&ports).map_or(0, Connection::report_forwarded);
-            chain.writable.write_all(&packet::header_for_guest(ports, operation, 0, flags, forwarded_bytes))?;
+            let payload_length = 0;
+            let header = packet::header_for_guest(ports, operation, payload_length, flags, forwarded_bytes);
+            chain.writable.write_all(&header)?;
             queues.finish(TO_GUEST_QUEUE, &chain)?;
             self.pending_packets.pop_front();
         }
@@ -166,7 +178,7 @@ impl Vsock {
                         *ports,
                         Operation::Data,
                         count as u32,
-                        0,
+                        NO_FLAGS,
                         connection.report_forwarded(),
                     );
                     chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&self.buffer[..count]))?;
@@ -179,7 +191,7 @@ impl Vsock {
     }
 }
 
-/// Takes buffers for one packet.
+/// Takes the descriptor chain for one packet from the guest's receive queue.
 fn pop_packet_buffers<'a>(queues: &mut Queues<'a>) -> Result<Option<Chain<'a>>> {
     let chain = queues.pop(TO_GUEST_QUEUE)?;
     ensure!(
@@ -191,6 +203,7 @@ fn pop_packet_buffers<'a>(queues: &mut Queues<'a>) -> Result<Option<Chain<'a>>> 
 
 impl Device for Vsock {
     fn kind(&self) -> DeviceKind {
+        // `id` is the virtio device ID, and `class` the PCI class. The third queue is the event queue, which is unused.
         DeviceKind { name: "vsock", id: 19, class: 0x0780, queue_count: 3, queue_size: 128, thread_role: Role::Vsock }
     }
 
@@ -204,7 +217,8 @@ impl Device for Vsock {
 
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         self.send_pending_packets(queues)?;
-        self.accept_clients(queues.features.is_some() && self.pending_packets.len() < MAX_PENDING_PACKETS);
+        let has_negotiated_features = queues.features.is_some();
+        self.accept_clients(has_negotiated_features && self.pending_packets.len() < MAX_PENDING_PACKETS);
         while self.pending_packets.len() < MAX_PENDING_PACKETS
             && let Some(mut chain) = queues.pop(FROM_GUEST_QUEUE)?
         {
@@ -235,7 +249,7 @@ impl Device for Vsock {
     fn restore(&mut self, saved_state: &[u8]) -> Result<()> {
         let (host_connection_count, open_ports): (u32, Vec<Ports>) = rmp_serde::from_slice(saved_state)?;
         self.host_connection_count = host_connection_count;
-        self.pending_packets = open_ports.into_iter().map(|ports| (ports, Operation::Reset, 0)).collect();
+        self.pending_packets = open_ports.into_iter().map(|ports| (ports, Operation::Reset, NO_FLAGS)).collect();
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Ports: the interfaces of instances whose addresses are stored in the cluster state, which are those on logical
-//! networks and on bridges that span the cluster.
+//! Network ports. In this file, a port is an instance's interface whose addresses are stored in the cluster state. Such
+//! interfaces are on logical networks, and on bridges that span the cluster (`bridge.scope=cluster`).
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -17,7 +17,7 @@ use crate::{ClusterState, Mac, ProfileName, ProjectName};
 pub struct Port<'a> {
     pub instance: &'a Instance,
     pub device: String,
-    /// See [`is_primary`].
+    /// Whether the interface is the guest's `eth0`.
     pub is_primary: bool,
     pub network: &'a Network,
     /// The MAC address; `None` until one is generated.
@@ -25,10 +25,11 @@ pub struct Port<'a> {
     /// Addresses set by the user.
     pub fixed_addresses: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     pub rate_limits: Rates,
+    /// The filters on the source MAC and IP addresses of the guest's packets.
     pub filter: Filter,
     /// Routes and access control lists of the interface.
     pub managed_settings: ManagedSettings,
-    /// Allocated addresses.
+    /// The addresses that the cluster state has assigned to the interface.
     pub allocated_addresses: Option<&'a NicAddress>,
 }
 
@@ -87,7 +88,7 @@ fn instance_ports_on<'a>(
     let devices = state.expanded_devices(&instance.project, &instance.spec);
     devices
         .into_iter()
-        .filter_map(|(name, p)| build_port(state, instance, &name, &device::parse(&p).ok()?, network_filter))
+        .filter_map(|(name, config)| build_port(state, instance, &name, &device::parse(&config).ok()?, network_filter))
         .collect()
 }
 
@@ -124,7 +125,8 @@ fn all_ports_on(state: &ClusterState, network_filter: NetworkFilter) -> Vec<Port
             .filter(|(name, _)| !instance_devices.contains_key(*name))
             .filter_map(|(name, device)| build_port(state, instance, name, device, network_filter))
             .collect();
-        let parsed_devices = instance_devices.iter().filter_map(|(name, p)| Some((name, device::parse(p).ok()?)));
+        let parsed_devices =
+            instance_devices.iter().filter_map(|(name, config)| Some((name, device::parse(config).ok()?)));
         instance_ports.extend(
             parsed_devices.filter_map(|(name, device)| build_port(state, instance, name, &device, network_filter)),
         );

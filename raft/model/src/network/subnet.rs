@@ -7,7 +7,7 @@ use crate::rejected::invalid;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Returns the last usable address of a subnet. Health checks of load balancers are sent from it.
+/// Returns the last usable address of a subnet. OVN load balancers send their health checks from this address.
 pub fn health_check_address(subnet: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(subnet.broadcast()).saturating_sub(1))
 }
@@ -30,7 +30,7 @@ pub(super) fn is_in_ranges<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
     ranges.iter().any(|(first, last)| *first <= ip && ip <= *last)
 }
 
-/// Checks that a router may have this IPv4 address on the uplink.
+/// Checks that the router of a logical network may have this IPv4 address on its uplink network.
 pub fn check_router_address4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet4() else { return Err(format!("network {} has no IPv4", uplink.name)) };
     if is_in_ranges(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && is_usable4(uplink, subnet, ip) {
@@ -40,7 +40,8 @@ pub fn check_router_address4(uplink: &Network, ip: Ipv4Addr) -> Result<(), Strin
     }
 }
 
-/// Checks that a router may have this IPv6 address on the uplink. Without ranges, the whole subnet is allowed.
+/// Checks that the router of a logical network may have this IPv6 address on its uplink network. If the uplink does not
+/// set `ipv6.ovn.ranges`, the whole subnet is allowed.
 pub fn check_router_address6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet6() else { return Err(format!("network {} has no IPv6", uplink.name)) };
     let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);

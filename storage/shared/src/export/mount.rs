@@ -1,5 +1,6 @@
-//! The ext4 file system on an export (an image as a local device or file), mounted from the kernel's RBD device or from
-//! a loop device. `fuse_file` is the image as a file, which backs the loop device.
+//! Creates, grows and mounts the ext4 file system on an export. An export presents a disk image of the shared storage
+//! on this host, either as an RBD device of the kernel or as a FUSE file (`fuse_file`). A FUSE file is mounted through
+//! a loop device.
 
 use std::path::Path;
 
@@ -10,8 +11,8 @@ use super::{Export, path_text};
 use crate::link::LONG_DEADLINE;
 
 const MOUNT_STEP: &str = "mount file system";
-/// Mounts a loop device if its backing file is still `$2`. The script keeps the device open, so that the kernel cannot
-/// reassign it to another volume.
+/// Mounts the loop device `$1` on `$4` with the options `$3`, if its backing file is still `$2`. Otherwise exits with
+/// `LOOP_GONE_EXIT_CODE`. The script keeps the device open, so that the kernel cannot reassign it to another volume.
 const MOUNT_LOOP_SCRIPT: &str = r#"command exec 3<"$1" && [ "$(cat "/sys/block/${1##*/}/loop/backing_file")" = "$2" ] || exit 70
     mount -t ext4 -o "$3" "$1" "$4""#;
 const LOOP_GONE_EXIT_CODE: i32 = 70;
@@ -21,7 +22,8 @@ impl Export<'_> {
         is_mount_point(&self.volume_directory)
     }
 
-    /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
+    /// Creates an empty ext4 file system. A new image reads as zeros, so the inode tables and the journal need not be
+    /// initialised.
     pub(crate) async fn format_ext4(&self) -> Result<(), Error> {
         // `-T default` selects the parameters of a large file system, because the volume may grow.
         let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
@@ -32,7 +34,7 @@ impl Export<'_> {
         self.backend.run_on_host("create file system", command.time_limit(LONG_DEADLINE)).await
     }
 
-    /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
+    /// Grows the unmounted file system to the size of the image. A crash during the resize can damage the file system.
     pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
         let step = "grow file system";
         let file = path_text(&self.fuse_file());
@@ -53,9 +55,9 @@ impl Export<'_> {
 
     pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
         make_directory(&self.volume_directory, 0o700).map_err(|error| self.backend.io_error(MOUNT_STEP, error))?;
-        // Snapshots are taken of frozen file systems, whose journals are empty.
+        // `noload` skips the replay of the journal. A snapshot needs no replay, because its file system was frozen.
         let options = if writable { "discard,noinit_itable" } else { "ro,noload" };
-        // The mapping has a device if the kernel's client has mapped the image.
+        // There is a device only if the kernel's RBD client has mapped the image.
         match self.mapping().device() {
             Some(device) => self.mount_device(&path_text(&device), options).await?,
             None if self.mount_existing_loop_device(options).await? => {}
@@ -64,7 +66,7 @@ impl Export<'_> {
         if !writable {
             return Ok(());
         }
-        // Streams and backups would treat `lost+found` as part of the volume. It is removed only if it is empty.
+        // Remove `lost+found` if it is empty, because volume transfers and backups would treat it as the user's data.
         let lost_and_found = self.volume_directory.join("lost+found");
         self.backend
             .run_blocking(MOUNT_STEP, move || {
@@ -101,8 +103,9 @@ impl Export<'_> {
     }
 
     async fn mount_new_loop_device(&self, writable: bool, options: &str) -> Result<(), Error> {
-        // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other
-        // pools. Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
+        // `mount -o loop` is not used, because it inspects all loop devices of the host: one export that hangs would
+        // block the mounts of other pools. Direct I/O would avoid caching the data twice, but Linux 7.3 writes wrong
+        // data with direct I/O on a FUSE file.
         let read_only = (!writable).then_some("--read-only");
         let command =
             Invocation::new("losetup").args(read_only).args(["--find", "--show", &path_text(&self.fuse_file())]);
@@ -150,7 +153,8 @@ impl Export<'_> {
                 command.arg(path_text(&self.volume_directory)).time_limit(LONG_DEADLINE),
             )
             .await?;
-        // This also removes the mount from other namespaces, and makes writes through an old path fail.
+        // Removing the mount point also detaches the mount in other mount namespaces, and makes later writes to this
+        // path fail.
         fs::remove_dir(&self.volume_directory).map_err(|error| self.backend.io_error("remove mount point", error))
     }
 }
@@ -168,7 +172,7 @@ pub(crate) struct Mount {
     pub(crate) is_writable: bool,
 }
 
-/// Returns what is mounted at a path, without accessing it.
+/// Looks up a mount point in the mount table. The path itself is not accessed, because that can hang.
 pub(crate) fn find_mount(path: &Path) -> Option<Mount> {
     let escaped_path = path_text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
     let mounts = fs::read("/proc/self/mounts").ok()?;

@@ -1,5 +1,6 @@
-//! Enlarges a ZFS pool on its default loop file while it is in use. A crash between the steps only leaves unused space,
-//! and a repeated call completes the remaining steps.
+//! Enlarges a ZFS pool that is stored in the loop file at the default path, while the pool is in use. The file is
+//! enlarged first, and then the zpool. A crash in between only leaves unused space, and a repeated call completes the
+//! work.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::{Error, StorageHost, loop_file};
 /// Grows an open pool to its configured `size`. The new space becomes available with a short delay.
 pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
-    // Only the default file can grow, because the zpool may refer to a file that the operator supplied by another path.
+    // A file that the operator supplied is not enlarged, because the zpool may know that file under a different path
+    // than the configured one, and expanding the zpool requires the path that it knows.
     let Source::File { path, size: Some(size), is_default_path: true } = &setup.storage.source else {
         return Err(loop_file::cannot_grow_error(&setup.zfs.error_context));
     };

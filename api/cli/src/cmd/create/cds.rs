@@ -27,7 +27,7 @@ pub(super) struct IsoVolume {
 }
 
 impl IsoVolume {
-    /// Returns the keys of a disk device that attaches this volume.
+    /// Returns the configuration of a disk device that attaches this volume.
     pub(super) fn disk_device(&self) -> Map {
         let keys = [("type", "disk"), ("pool", self.pool.as_str()), ("source", self.name.as_str())];
         keys.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
@@ -44,11 +44,13 @@ pub(super) struct IsoVolumes {
 }
 
 impl IsoVolumes {
-    /// `pool` is the pool of the VM's root disk, and `target` a member or @GROUP.
+    /// `pool` is the pool of the VM's root disk, and `target` the value of `--target`: a member or @GROUP.
     pub(super) async fn read(client: &Client, pool: &str, target: Option<&str>) -> Result<Self> {
         let mut volumes = Vec::new();
+        let all_projects = false;
         for Pool { name: pool, .. } in client.list::<Pool>().await? {
-            let isos = client.volumes(&pool, false).await?.into_iter().filter(|volume| volume.content_type == "iso");
+            let isos =
+                client.volumes(&pool, all_projects).await?.into_iter().filter(|volume| volume.content_type == "iso");
             volumes.extend(isos.map(|volume| {
                 let member = Some(volume.location).filter(|member| !member.is_empty() && member != NO_LOCATION);
                 IsoVolume { pool: pool.clone(), name: volume.name, member }
@@ -64,6 +66,7 @@ impl IsoVolumes {
         Ok(IsoVolumes { volumes, allowed_members: members })
     }
 
+    /// Whether the volume is on a member that can host the VM.
     fn is_usable(&self, cd: &IsoVolume) -> bool {
         self.allowed_members.as_ref().zip(cd.member.as_ref()).is_none_or(|(members, member)| members.contains(member))
     }

@@ -16,7 +16,8 @@ use super::{DirectoryArgs, RemotePath};
 use crate::context::Context;
 use crate::{output, progress};
 
-/// Copies files to a local target.
+/// Copies files to the local path `target`, or to standard output if `target` is `-`. `links` says whether a source
+/// that is a symbolic link is followed or copied as a link.
 pub(crate) async fn pull(
     context: &Context,
     client: &Client,
@@ -56,7 +57,7 @@ pub(crate) async fn pull(
         }
         Ok(())
     };
-    // Dropping the copy removes its temporary file.
+    // Ctrl-C drops the `copy` future, which removes the temporary file of the download in progress.
     tokio::select! {
         copy_result = Box::pin(copy) => copy_result,
         Ok(()) = tokio::signal::ctrl_c() => bail!("interrupted"),
@@ -97,7 +98,7 @@ async fn pull_tree(
     let mut skipped_count = 0;
     let mut pending_copies = vec![(from, to.to_owned())];
     let mut top_file = Some(remote_file);
-    // Set the permissions of directories at the end: read-only directories could not be filled.
+    // The directories with their modes. The modes are set last, because a read-only directory could not be filled.
     let mut directories: Vec<(PathBuf, u32)> = Vec::new();
     while let Some((from, to)) = pending_copies.pop() {
         let remote_file = match top_file.take() {
@@ -146,12 +147,12 @@ fn make_link(target: &[u8], path: &Path) -> io::Result<()> {
     symlink(OsStr::from_bytes(target), path)
 }
 
-/// Creates a directory, or accepts an existing one. A symlink to a directory is refused: this pull may have copied it
-/// from the guest.
+/// Creates a directory, or accepts an existing one. A symlink to a directory is refused, because this pull may have
+/// copied the symlink from the guest, which could thereby redirect later writes to any local path.
 fn make_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_dir() => {
-            // An earlier pull may have left it read-only.
+            // Add the owner's write permission, because an earlier pull may have left the directory read-only.
             let mode = fs::metadata(path)?.permissions().mode();
             if mode & 0o200 == 0 { fs::set_permissions(path, PermissionsExt::from_mode(mode | 0o200)) } else { Ok(()) }
         }

@@ -10,15 +10,16 @@ use basalt_types::backup_file::Index;
 
 use super::translate::is_root_disk;
 
-/// Removes the root devices that were only saved as copies of a profile's root device. `snapshots` are in the order of
-/// the index.
+/// Removes the root devices that were only saved as copies of a profile's root device. `index` describes the content of
+/// the backup file, and `snapshots` are in the same order as `index.snapshots`.
 pub(super) fn restore_root_inheritance(
     view: &StateView,
     index: &Index,
     instance: &mut Instance,
     snapshots: &mut [Snapshot],
 ) {
-    // Files of LXD and Incus list an inherited root disk only among the expanded devices.
+    // Basalt's backup files name the snapshots with an inherited root disk in `inherited_roots`. Those of LXD and Incus
+    // instead list an inherited root disk only among the expanded devices.
     let was_inherited = |name: &str, local_devices: &Devices, expanded_devices: &Devices| {
         index.inherited_roots.iter().any(|listed_name| listed_name == name)
             || (!local_devices.values().any(is_root_disk) && expanded_devices.values().any(is_root_disk))
@@ -30,7 +31,8 @@ pub(super) fn restore_root_inheritance(
         .as_ref()
         .is_some_and(|saved_instance| was_inherited("", &saved_instance.devices, &saved_instance.expanded_devices))
     {
-        // The restore raises the size if the files need more.
+        // A container may inherit a smaller size than it had, because the import raises the size if the container's
+        // files do not fit.
         let may_shrink = instance.spec.kind == Kind::Container;
         use_profile_root(view, &instance.project, &mut instance.spec, may_shrink);
     }
@@ -39,17 +41,20 @@ pub(super) fn restore_root_inheritance(
         if saved_snapshot.is_some_and(|saved_snapshot| {
             was_inherited(name, &saved_snapshot.devices, &saved_snapshot.expanded_devices)
         }) {
-            use_profile_root(view, &instance.project, &mut snapshot.spec, false);
+            let may_shrink = false;
+            use_profile_root(view, &instance.project, &mut snapshot.spec, may_shrink);
         }
     }
 }
 
-/// Removes the root device of `spec` if a profile has a root device in the same pool that is large enough.
+/// Removes the root device of `spec` if a profile has a root device in the same pool. Unless `may_shrink` is set, the
+/// profile's device must also be at least as large.
 fn use_profile_root(view: &StateView, project: &ProjectName, spec: &mut Spec, may_shrink: bool) {
     let Some((name, saved_root)) = view.root_device(project, spec) else { return };
     let mut spec_without_root = spec.clone();
     spec_without_root.devices.remove(&name);
     let Some((_, profile_root)) = view.root_device(project, &spec_without_root) else { return };
+    // A container without a configured size is unlimited.
     let default_size = match spec.kind {
         Kind::Container => u64::MAX,
         Kind::VirtualMachine => DEFAULT_DISK_SIZE,

@@ -1,4 +1,5 @@
-// The command palette's entries for members and for the cluster.
+// The command palette's entries for members and for the cluster. An entry's `offers` are the actions that the palette
+// offers for it. `rebalanceWithPlan` shows the planned migrations before it rebalances the cluster.
 import { Server } from "lucide-react";
 import { addMember } from "../../actions/catalog/member";
 import { useAccess } from "../../api";
@@ -8,8 +9,9 @@ import { memberActions, rebalanceWithPlan } from "./common";
 import { useMembers } from "./members";
 
 export default function useEntries(): PaletteEntry[] {
-  const { data = [] } = useMembers(useAccess().can("inspect"));
-  const entries = data.map((member) => ({
+  const mayViewMembers = useAccess().can("inspect");
+  const { data: members = [] } = useMembers(mayViewMembers);
+  const entries = members.map((member) => ({
     kind: "Member",
     icon: Server,
     label: member.name,

@@ -1,11 +1,13 @@
-// Computes the findings on the Overview page. A finding is a problem that needs attention; there is one for each cause,
-// with its remedy.
+// Computes the findings on the Overview page. A finding describes a problem that needs attention, and offers a remedy.
+// Each problem gets only one finding, even if it has several symptoms. A verdict is the server's rating of a protection
+// (failover or backups), or of a backup target.
 import type { ReactNode } from "react";
 import { ActionButton } from "../../actions";
 import { acknowledgeWarning } from "../../actions/catalog/warning";
 import type { InstanceRow, Schema, useConnection } from "../../api";
 import { Button, bytes, capitalize, count, href, MANUAL_DIRECTORY, percent } from "../../ui";
 import { instanceHref } from "../instances/common";
+// These actions first show a plan: the member on which each instance will run.
 import { fenceWithPlan, restoreWithPlan } from "../members/common";
 import type { MemberRow } from "../members/members";
 
@@ -98,6 +100,7 @@ function memberFindings(member: MemberRow, situation: Situation): Finding[] {
   const { name, status } = member;
   if (isOffline(member)) return [lostMemberFinding(member, situation)];
   const findings = fullDiskFindings(member);
+  // A member is silent if the last request for its state has failed.
   if (member.silent) {
     const text = "It counts as offline if it stays silent. On its host, run systemctl status basaltd.";
     const remedy = linkButton(href(["members", name]), "Show member");
@@ -118,7 +121,7 @@ function memberFindings(member: MemberRow, situation: Situation): Finding[] {
 }
 
 function survivesAnotherLoss(members: MemberRow[]): boolean {
-  const voters = members.filter(({ database }) => database);
+  const voters = members.filter(({ database: isVoter }) => isVoter);
   return 2 * (voters.filter((voter) => !isOffline(voter)).length - 1) > voters.length;
 }
 
@@ -129,7 +132,7 @@ function fewVotersFindings(members: MemberRow[]): Finding[] {
   return [{ key: "quorum", tone: "info", title, text, remedy: linkButton("/members", "Show members") }];
 }
 
-/** Without quorum, the member's other data may be out of date, so this is the only finding shown. */
+/** Without quorum, the data that the console receives may be out of date, so this is the only finding shown. */
 function lostQuorumFinding({ members, instances }: Situation): Finding {
   const silentMembers = members.filter(({ silent }) => silent);
   const stoppedInstances = instances.filter(({ status, error }) => status === "Stopped" && error);
@@ -169,7 +172,7 @@ function instanceFindings({ members, instances }: Situation): Finding[] {
     },
     {
       problem: "no failover",
-      // An offline member makes failover impossible for many instances at once, and has its own finding.
+      // Skipped while a member is offline: that member has its own finding, and affects many instances at once.
       reasonOf: (row: InstanceRow) => offlineNames.length === 0 && failureText(row.protection.failover),
       tab: "",
       listPath: "/protection?all=1",

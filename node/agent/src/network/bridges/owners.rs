@@ -1,5 +1,5 @@
-//! Detects and announces that an IP address has passed to another interface, as when an instance is deleted and created
-//! again.
+//! Detects that an IP address has passed to another interface, as when an instance is deleted and created again, and
+//! announces the new MAC address on the bridge, so that neighbour caches are updated.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

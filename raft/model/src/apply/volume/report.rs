@@ -1,4 +1,5 @@
-//! Reports from the owner of a storage volume.
+//! Applies the reports from the owner of a storage volume. A `Stage` is the position of a volume or snapshot in its
+//! life cycle. A tombstone records the id of a volume that was removed recently.
 
 use super::{copy, find_volume_mut, job, remove};
 use crate::apply::{Outcome, snapshot_stage};
@@ -17,7 +18,8 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
     }
     match report {
         Report::Ready if volume.stage == Stage::Pending => {
-            // Work on a copy, because `complete` may leave the state half changed if it fails.
+            // `copy::complete` marks the volume as ready. If a move created the volume, it also replaces the source
+            // volume. It may leave the state half changed if it fails, so it works on a clone of the state.
             let mut new_state = state.clone();
             match copy::complete(&mut new_state, id) {
                 Ok(()) => *state = new_state,
@@ -35,7 +37,8 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
             snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Ready, *size)
         }
         Report::SnapshotFailed { snapshot, reason } => {
-            snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
+            let (stage, size) = (stages::Stage::Failed { reason: reason.clone() }, 0);
+            snapshot_stage::record_result(state, (id, *snapshot), stage, size);
         }
         Report::SnapshotRemoved(snapshot) => snapshot_stage::remove_deleted(state, (id, *snapshot)),
     }

@@ -1,4 +1,5 @@
-//! Value formats that only container keys use.
+//! Value formats that only the configuration keys of containers use. Each `ValueFormat` constant pairs the check that
+//! validates a text with a function that converts the text to a typed value.
 
 use std::ops::RangeInclusive;
 
@@ -9,7 +10,7 @@ use crate::mount::{MountFlag, parse_flags};
 /// Format of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// `raw.idmap`.
+    /// Ranges of the host's user and group IDs that are mapped into a container, as in `raw.idmap`.
     HostIds,
     /// Comma-separated user or group IDs, and ranges of IDs.
     IdRanges,
@@ -17,7 +18,7 @@ pub enum Format {
     Modules,
     /// Comma-separated options of mount(8).
     MountFlags,
-    /// `raw.seccomp`.
+    /// A seccomp profile of LXC, as in `raw.seccomp`.
     Seccomp,
     /// System calls, one per line, each with an optional action.
     Syscalls,
@@ -37,6 +38,7 @@ pub(in crate::keys) const SYSCALLS: ValueFormat<String> =
     value_format(Check::Container(Format::Syscalls), |_, text| seccomp::parse_rules(text).ok());
 
 impl Format {
+    /// Checks that `value` has this format. The error says why it does not.
     pub(super) fn accepts(self, value: &str) -> Result<(), String> {
         match self {
             Format::HostIds => parse_host_ids(value).map(|_| ()),

@@ -1,5 +1,6 @@
-//! The options in one line of a Proxmox VM configuration, such as `local:vm-100-disk-0,size=32G,ro=1`. Each option is
-//! removed once it is translated.
+//! The options in one line of a Proxmox VM configuration, such as `local:vm-100-disk-0,size=32G,ro=1`. The importer
+//! takes (removes) each option that it translates to Basalt's configuration, so that the rest can be reported to the
+//! user as not imported.
 
 use super::super::vm::Vm;
 
@@ -41,7 +42,8 @@ impl<'a> Options<'a> {
         self.0.retain(|option| !defaults.contains(option));
     }
 
-    /// Records the remaining options of the line `key` as omitted.
+    /// Adds the remaining options to the VM's list of settings that are not imported. `key` is the name of the line,
+    /// such as `scsi0`.
     pub(super) fn report_as_omitted(self, vm: &mut Vm, key: &str) {
         for (name, value) in self.0 {
             vm.record_omitted(format!("{name}={value} of {key}"));

@@ -94,7 +94,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
     match command {
         Command::Create { volume_args, name, description, expires, no_expiry, reuse } => {
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
-            let take_with_name = async |name: &str| {
+            let take_named_snapshot = async |name: &str| {
                 let request = SnapshotPost {
                     name: name.to_owned(),
                     description: description.clone(),
@@ -102,7 +102,9 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
                 };
                 take_snapshot(context, client, &volume_args, &request).await
             };
-            snapshots_of(context, client, &volume_args).create(&name.unwrap_or_default(), reuse, take_with_name).await
+            snapshots_of(context, client, &volume_args)
+                .create(&name.unwrap_or_default(), reuse, take_named_snapshot)
+                .await
         }
         Command::List { volume_args, columns, output } => {
             let columns = select_columns(COLUMNS, &columns, "storage volume snapshot list")?;
@@ -157,7 +159,7 @@ async fn take_snapshot(
     created_snapshot_name(&final_operation).map(str::to_owned)
 }
 
-/// The name that the server has chosen, from the resources of an operation.
+/// Returns the name of the new snapshot, which is the end of its URL in the `resources` of the finished operation.
 fn created_snapshot_name(operation: &Operation) -> Result<&str> {
     let urls = operation.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
     let path = urls.and_then(|urls| urls.first()?.split('?').next());

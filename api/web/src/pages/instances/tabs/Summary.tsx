@@ -27,6 +27,11 @@ import { VerdictStatus } from "../../protection/VerdictStatus";
 type InstanceFull = Schema<"InstanceFull">;
 type Props = { instance: InstanceRow; details: InstanceFull };
 
+const MIGRATION_POLL_INTERVAL_MS = 1000;
+const DETAILS_POLL_INTERVAL_MS = 10_000;
+/** The panels are placed side by side only if each gets this many pixels. */
+const MIN_PANEL_WIDTH = 420;
+
 const MIGRATION_PHASE_LABELS: Record<string, string> = {
   waiting: "Waiting for a member",
   copying: "Copying",
@@ -37,7 +42,7 @@ const MIGRATION_PHASE_LABELS: Record<string, string> = {
 function Migration({ instance }: { instance: InstanceRow }) {
   const { name, project, location, moving_to } = instance;
   // Read the list, because a request for the single migration would fail with "not found" once it ends.
-  const migration = useList("/1.0/migrations", { project }, { every: 1000 }).data?.find(
+  const migration = useList("/1.0/migrations", { project }, { every: MIGRATION_POLL_INTERVAL_MS }).data?.find(
     (candidate) => candidate.instance === name,
   );
   return (
@@ -136,10 +141,12 @@ function Addresses({ details }: Props) {
   );
 }
 
+/** Shows where the instance runs, and the server's verdicts (ratings) on its failover, standby copy and backups. */
 function Placement({ instance, details: { placement } }: Props) {
   const { location, standbys, backup, protection, usage } = instance;
   const ageSeconds = usage?.standby_age;
-  const member = useAccess().can("inspect") ? <Link to={href(["members", location])}>{location}</Link> : location;
+  const mayViewMembers = useAccess().can("inspect");
+  const member = mayViewMembers ? <Link to={href(["members", location])}>{location}</Link> : location;
   const placementReason = placement && [placement.message, placement.reason].filter(Boolean).join(": ");
   return (
     <Panel title="Placement and protection">
@@ -163,7 +170,7 @@ export function Summary({ instance }: { instance: InstanceRow }) {
   const { name, project, error } = instance;
   const query = useRequest<InstanceFull>(
     { method: "get", url: urlOf("/1.0/instances/{name}", { name, project, recursion: 1 }) },
-    { every: 10_000 },
+    { every: DETAILS_POLL_INTERVAL_MS },
   );
   const details = query.data;
   const warnings = [...(details?.state.standby_warnings ?? []), details?.backup_warning ?? ""].filter(Boolean);
@@ -178,7 +185,7 @@ export function Summary({ instance }: { instance: InstanceRow }) {
       ))}
       <Loaded query={query}>
         {(details) => (
-          <Columns min={420}>
+          <Columns min={MIN_PANEL_WIDTH}>
             <div className="stack">
               <Details instance={instance} details={details} />
               <Addresses instance={instance} details={details} />
