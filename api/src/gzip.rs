@@ -20,7 +20,7 @@ const MIN_COMPRESSED_BYTES: u64 = 1400;
 /// Size in bytes above which a blocking thread compresses the body, since it takes milliseconds.
 const BLOCKING_THRESHOLD: usize = 128 * 1024;
 
-/// Whether to compress responses to this caller.
+/// Whether to compress responses to a caller. `origin` is the kind of connection on which the request has arrived.
 pub(crate) fn should_compress(origin: Option<&Origin>, headers: &HeaderMap) -> bool {
     !matches!(origin, None | Some(Origin::Unix { .. })) && is_accepted(headers)
 }
@@ -71,7 +71,7 @@ pub(crate) async fn compress_response(response: Response) -> Response {
     Response::from_parts(head, Body::from(compressed_body))
 }
 
-/// Compresses at the fastest level. Lists of objects shrink to a tenth; better levels take several times as long.
+/// Compresses at the fastest level. Lists of objects shrink to a tenth; higher levels take several times as long.
 fn compress(plain_body: &Bytes) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(plain_body.len() / 4), Compression::fast());
     encoder.write_all(plain_body).ok()?;
@@ -104,9 +104,9 @@ mod tests {
         assert!(!should_compress(Some(&Origin::Unix { user: "root".into() }), &headers("gzip")));
     }
 
-    fn answer(kind: &'static str, body: Body) -> Response {
+    fn answer(content_type: &'static str, body: Body) -> Response {
         let mut response = Response::new(body);
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         response
     }
 

@@ -28,8 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub struct HostCapabilities {
     pub host_info: HostInfo,
-    /// Engine versions, keyed by the kind of guest. The engine for microVMs is keyed by its own name.
+    /// Engine versions, keyed by `container`, `virtual-machine` or, for microVMs, the name of their engine.
     pub engine_versions: BTreeMap<String, String>,
+    /// The versions of the available storage drivers, by name.
     pub storage_drivers: BTreeMap<String, String>,
     /// Whether virtual machines are emulated.
     pub emulates_vms: bool,
@@ -40,7 +41,7 @@ pub struct HostCapabilities {
 }
 
 impl HostCapabilities {
-    /// Returns the complete announcement.
+    /// Returns the announcement with which a member creates or joins a cluster. [`run`] fills in the remaining fields.
     pub fn announcement(&self, api_address: String, cluster_address: String) -> Announcement {
         Announcement {
             api_address,
@@ -66,6 +67,7 @@ impl HostCapabilities {
         self.engine_versions.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates_vms))
     }
 
+    /// Returns the best CPU model that a VM can have on this host; `None` without KVM.
     async fn cpu(&self) -> Option<CpuModel> {
         self.vm_driver.as_ref()?.migratable()?.host_cpu().await
     }
@@ -127,6 +129,7 @@ async fn announce_changes(
                     changed_view = cluster.changed_since(view.version) => view = changed_view,
                 }
             }
+            // A member that was just admitted announces itself even if nothing has changed, to show that it is alive.
             Some((is_announcement_awaited, recorded_announcement)) => {
                 let mut announcement = capabilities.announcement(
                     recorded_announcement.api_address.clone(),

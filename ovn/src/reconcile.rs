@@ -2,7 +2,9 @@
 //! wrong.
 //!
 //! The marker is the row that records the Raft term of the leader that may write. A unit is a group of rows that is
-//! written in one transaction, such as the rows of one network.
+//! written in one transaction, such as the rows of one network. A snapshot is this client's copy of the database at one
+//! moment, and is clean if it needs no changes. Each transaction begins with an OVSDB `wait` operation, which aborts it
+//! unless the marker still has this leader's term.
 //!
 //! ```text
 //!  snapshot -> unchanged since it was found clean, for the same rows and term? --yes--> nothing is compared
@@ -11,7 +13,7 @@
 //!                 |
 //!              diff -> transactions, each [wait for our term] + operations
 //!                 |         refused: its units stay as they are, the others continue
-//!                 |         not sent, unknown, conflict: the pass ends; the next one starts from the actual state
+//!                 |         not sent, outcome unknown, or conflict: the pass ends; the next one reads the state anew
 //!              repairs: rows that differ although their desired state is the same as in the last complete pass
 //! ```
 
@@ -82,9 +84,9 @@ struct CleanSnapshot {
 }
 
 impl Reconciler {
-    /// Creates a reconciler for the rows of the cluster with the id `owner`.
-    pub fn new(owner: Uuid) -> Self {
-        Reconciler { cluster_id: owner, last_written: None, last_clean_snapshot: None }
+    /// Creates a reconciler for the rows of the cluster with this id.
+    pub fn new(cluster_id: Uuid) -> Self {
+        Reconciler { cluster_id, last_written: None, last_clean_snapshot: None }
     }
 
     /// Runs one pass, as the leader of `term`.
@@ -183,7 +185,8 @@ impl Reconciler {
         }
     }
 
-    /// Whether the row was in its desired state before. After a change of leader this is unknown.
+    /// Whether `change` repairs a row that the last complete pass had left in the state that is still desired. Returns
+    /// false if this reconciler has not completed a pass yet, as after a change of leader.
     fn is_repair(&self, change: &Change, desired: &Rows) -> bool {
         let Some(written_rows) = &self.last_written else { return false };
         match change.fault {
@@ -203,7 +206,7 @@ fn pass_error(error: Error) -> PassError {
 /// Computes the transactions on a blocking thread, because that takes some milliseconds with many ports. The plan is
 /// empty if `clean_snapshot` shows that the same snapshot needed no changes for equal desired rows.
 async fn plan_changes(
-    owner: Uuid,
+    cluster_id: Uuid,
     snapshot: &Snapshot,
     desired: &Arc<Rows>,
     clean_snapshot: Option<CleanSnapshot>,
@@ -214,8 +217,9 @@ async fn plan_changes(
         if clean_snapshot.is_some_and(|clean_snapshot| clean_snapshot.desired == desired) {
             return Vec::new();
         }
-        let mut actual = snapshot.actual_rows(owner);
-        // Reuse existing rows that match missing ones, such as rows whose tags another client has removed.
+        let mut actual = snapshot.actual_rows(cluster_id);
+        // Reuse existing rows that match missing ones. For example, another client may have removed the tags in
+        // `external_ids` by which Basalt recognises its rows.
         actual.adopt(&desired);
         diff(&desired, &actual)
     });

@@ -5,8 +5,8 @@
 //!                           Basalt's ACL rules, by match and priority --'
 //! ```
 //! The program simulates the current logical flows of the southbound database; no packet is sent. It traces the first
-//! packet of a connection. The same text always gives the same steps. Output that is not recognised appears only in the
-//! raw text, not in the steps.
+//! packet of a connection. The steps depend on nothing but the inputs above. Output that is not recognised appears
+//! only in the raw text, not in the steps.
 
 mod names;
 pub mod packet;
@@ -22,7 +22,8 @@ pub use read::read;
 
 /// The program's name.
 pub const PROGRAM: &str = "ovn-trace";
-/// How often the packet can pass the connection tracker as part of a new connection.
+/// How many times `--ct=new` is passed. Each occurrence tells `ovn-trace` that the next lookup in the connection
+/// tracker finds a new connection.
 const CONNTRACK_PASSES: usize = 8;
 /// Source port of the traced packet.
 const SOURCE_PORT: u16 = 40_000;
@@ -61,7 +62,7 @@ pub enum PacketOutcome {
     Delivered { port: String },
     /// It leaves through the uplink with this `localnet` port.
     LeftThroughUplink { port: String },
-    /// It will leave once the next router has answered with its hardware address.
+    /// It will leave once the next hop, `neighbour`, has answered with its hardware address.
     AwaitsNeighbour { neighbour: String },
     /// The router itself answers it.
     AnsweredByRouter,

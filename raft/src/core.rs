@@ -3,8 +3,9 @@
 
 // Group commit: commands that arrive during a commit enter the log together.
 mod batch;
+// Starts an election early when the leader has gone silent.
 mod campaign;
-// Lets a spare member follow the log through a relay.
+// Lets a spare member follow the log through a relay: a member that passes the log on to spare members.
 mod follow;
 mod followers;
 // What members have recently reported to the leader about themselves.
@@ -89,13 +90,13 @@ pub(crate) struct Core {
     pub(crate) pending_removals: tokio::sync::Mutex<PendingRemovals>,
     /// Members that have announced their shutdown.
     pub(crate) shutdown_notices: Notices,
-    /// Spare members that have asked for entries which were purged.
+    /// Spare members that lag so far behind that they have asked for log entries which were already purged.
     pub(crate) lag_notices: Notices,
     pub(crate) followers: Followers,
-    /// A counter that advances as long as the program's worker threads are not blocked: see the module `stall`.
+    /// A counter that advances as long as the program's worker threads are not blocked. A leader resigns if it stops.
     worker_ticks: AtomicU64,
-    /// The vote for the leader and the last applied entry, read together. This member uses them when it relays the log
-    /// to spare members. `None` while no leader is known.
+    /// The current leader's Raft vote (its term and id) and the last applied entry, read at the same moment. This
+    /// member uses them when it relays the log to spare members. `None` while no leader is known.
     pub(crate) relay_position: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
     /// The limits on the size of the log.
@@ -208,12 +209,13 @@ impl Core {
     /// Decodes an append request, and rejects entries if there is no space for them.
     pub(crate) fn decode_append_request(&self, body: &[u8]) -> Result<AppendRequest, Status> {
         let rpc: AppendRequest = decode(body)?;
-        // After a recovery by force, refuse a leader of the cluster's earlier history.
+        // A forced recovery makes one member the sole voter after the quorum was lost. Members that took no part in it
+        // may still have a leader of their own, whose entries must be refused.
         if history::is_former_leader(&rpc, self.applied_index()) {
             return Err(history::former_history_error());
         }
         if !rpc.entries.is_empty() {
-            // Refused before the engine sees it: a failed write would stop the engine.
+            // Check the free space before the engine gets the entries, because a failed write would stop the engine.
             self.log.check_reserved_space().map_err(Status::resource_exhausted)?;
         }
         Ok(rpc)
@@ -236,7 +238,8 @@ impl Core {
         self.raft.metrics().borrow_watched().vote
     }
 
-    /// Waits for `call`, but gives up once `leader` is replaced: a frozen leader would never answer.
+    /// Waits for `call`, a request to `leader`. Gives up once another member leads, because a leader that hangs would
+    /// never answer, or after `time_limit` without a working leader.
     pub(crate) async fn call_while_leader<T>(
         &self,
         leader: u64,
@@ -340,8 +343,8 @@ impl Core {
     }
 
     /// On a follower in the group: connects to the other followers, so that an election need not wait for connections.
-    /// Without leader contact, it also connects to the last known leader, because this member may have been removed
-    /// while it was unreachable.
+    /// Without leader contact, it also connects to the last known leader. That is how this member finds out if it was
+    /// removed from the cluster while it was unreachable.
     pub(crate) async fn preconnect(&self) {
         let raft_metrics = self.engine_metrics();
         if raft_metrics.state.is_leader() || self.is_relayed() {
@@ -372,7 +375,7 @@ fn engine_config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Confi
         heartbeat_interval: to_millis(options.heartbeat_interval),
         election_timeout_min: to_millis(options.election_min),
         election_timeout_max: to_millis(options.election_max),
-        install_snapshot_timeout: 60_000,
+        install_snapshot_timeout: to_millis(Duration::from_secs(60)),
         max_payload_entries: transport::MAX_ENTRIES,
         max_append_entries: Some(1024),
         snapshot_policy: openraft::SnapshotPolicy::Never,

@@ -1,4 +1,7 @@
-//! Determines which members can take a request, and why the others cannot.
+//! Determines which members can take a request, and why the others cannot. A request describes what an instance needs
+//! in order to be placed. Its target is the member or cluster group that the user has asked for. Resources are
+//! committed if they are promised to the instances of a member, whether or not those use them. A batch is a list of
+//! requests that are placed one after another, before any of them takes effect.
 
 use basalt_model::instance::{Engine, Kind};
 use basalt_model::limit::Cpu;
@@ -194,7 +197,8 @@ fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
     if !request.may_restart {
         check_vm_can_resume(member, request)?;
     }
-    if request.needs_nesting && member.announced.vm_capabilities.is_some_and(|offer| !offer.supports_nesting) {
+    if request.needs_nesting && member.announced.vm_capabilities.is_some_and(|vm_support| !vm_support.supports_nesting)
+    {
         return Err(Reason::NoNestedVirtualisation);
     }
     match &request.machine_type {
@@ -273,7 +277,8 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
             check_volume_can_move(view, candidate, volume)?;
             continue;
         }
-        // A shared volume can change its owner unless an instance uses it on that owner.
+        // A volume in a shared pool can change its owner, unless an instance that uses it is on that owner or is moving
+        // there.
         let can_change_owner =
             |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_pinning_shared_volume(volume).is_none();
         if let Some(volume) = view.volumes_named(pool, &request.project, name).find(can_change_owner) {
@@ -282,6 +287,7 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
         }
         let owners = view.volumes_named(pool, &request.project, name).filter(|volume| volume.is_ready());
         let mut owners: Vec<NodeId> = owners.map(|volume| volume.owner).collect();
+        // Several members can have a volume of this name. If the instance's current owner has one, only that counts.
         if let Some(owner) = request.owner.filter(|owner| owners.contains(owner)) {
             owners = vec![owner];
         }
@@ -301,7 +307,8 @@ fn check_volume_can_move(view: &ClusterState, candidate: &Candidate<'_>, volume:
         return Err(Reason::VolumeNameTaken { volume: volume.name.clone(), pool: volume.pool.clone() });
     }
     let wrap_reason = |reason| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(reason) };
-    check_pool(view, candidate, &volume.pool, 0).map_err(wrap_reason)
+    let needed_bytes = 0;
+    check_pool(view, candidate, &volume.pool, needed_bytes).map_err(wrap_reason)
 }
 
 fn check_cpu(member: &Member, request: &Request) -> Result<(), Reason> {
@@ -325,8 +332,8 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
     if !request.uses_huge_pages {
         return Ok(());
     }
-    let Some(offer) = candidate.member.announced.vm_capabilities else { return Ok(()) };
-    let total_bytes = offer.huge_page_bytes;
+    let Some(vm_capabilities) = candidate.member.announced.vm_capabilities else { return Ok(()) };
+    let total_bytes = vm_capabilities.huge_page_bytes;
     let needed_bytes = candidate.memory_limit_bytes(request.memory_limit);
     let free_bytes = total_bytes.saturating_sub(candidate.committed_huge_pages);
     if needed_bytes > free_bytes {
@@ -339,12 +346,12 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
 fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     let needed_bytes = candidate.memory_limit_bytes(request.memory_limit);
     let total_bytes = candidate.committable_bytes(candidate.member.announced.memory_bytes);
-    // `batch_memory` is the part of `committed_memory` that this batch of placements has added.
     let uncommitted_bytes = total_bytes.saturating_sub(candidate.committed_memory);
     // The measured free memory includes memory that is committed but not used yet, so the lower of both figures counts.
+    // `batch_memory` is the memory that this batch of placements has committed, which the measurement does not show.
     let available_bytes =
         |load: &Load| candidate.committable_bytes(load.memory_available).saturating_sub(candidate.batch_memory);
-    // The kernel does not count huge pages as available.
+    // The measurement says nothing about huge pages, because the kernel does not count them as available memory.
     let measured_free = if request.uses_huge_pages { None } else { candidate.load.as_ref().map(available_bytes) };
     let free_bytes = measured_free.map_or(uncommitted_bytes, |measured_free| measured_free.min(uncommitted_bytes));
     if needed_bytes > free_bytes {

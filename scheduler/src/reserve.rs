@@ -1,7 +1,8 @@
 //! Checks whether there is enough spare memory for failover: for each member, whether the others have capacity for its
 //! instances if it is lost.
 //!
-//! Committed memory counts, not the current usage: otherwise a warning would come and go with the load.
+//! The check uses committed memory (the sum of the instances' limits), and not the current usage. Otherwise, the
+//! warning about a shortage would come and go with the load.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,8 @@ pub fn memory_shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>
 /// memory.
 fn lacks_failover_memory(capacity: &mut ClusterCapacity<'_>, id: InstanceId, request: &Request) -> bool {
     let successors = capacity.view.instances.get(&id).map(|instance| capacity.view.takeover_candidates(instance));
-    // All standby copies count as current: their age is 0.
+    // Successors are the members that have the data to take the instance over. The simulation treats all their standby
+    // copies as up to date, with the age 0.
     let copy_ages: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|node| (node, 0)).collect();
     if choose_successor(capacity, request, &copy_ages).is_ok() {
         return false;
@@ -82,7 +84,8 @@ mod tests {
 
     use super::*;
 
-    /// Three members of 8 GiB. Each instance has an owner, a member with a copy, and memory.
+    /// Returns three members of 8 GiB each. An instance is given as its name, its owner, the member with its standby
+    /// copy, and its memory limit.
     fn cluster(instances: &[(&str, u64, u64, &str)]) -> ClusterState {
         let mut state = ClusterState::default();
         for id in [1, 2, 3].map(NodeId) {
@@ -94,7 +97,7 @@ mod tests {
         let status = [1, 2, 3].map(|id| (NodeId(id), PoolStatus::Ready { total_bytes: 1 << 40 })).into();
         let pool = Pool { status, ..testing::pool("default") };
         state.pools.insert(pool.name.clone(), pool);
-        for (name, owner, keeper, memory) in instances {
+        for (name, owner, standby_member, memory) in instances {
             let mut instance = testing::instance(name);
             instance.spec.profiles.clear();
             instance.spec.devices = testing::root_disk("default");
@@ -102,7 +105,7 @@ mod tests {
             instance.desired_run.intent = Intent::Running;
             instance.placement = Placement::On { node: NodeId(*owner), epoch: Epoch(1) };
             instance.pending.lease_guard_epoch = Some(Epoch(1));
-            state.standby_members.insert(instance.id, [NodeId(*keeper)].into());
+            state.standby_members.insert(instance.id, [NodeId(*standby_member)].into());
             state.instances.insert(instance.id, instance);
         }
         state
@@ -117,24 +120,25 @@ mod tests {
     fn each_member_may_be_lost_but_not_two() {
         let mut state = cluster(&[("a", 1, 2, "3GiB"), ("b", 1, 2, "3GiB"), ("c", 2, 3, "2GiB"), ("d", 3, 1, "2GiB")]);
         assert!(names(&state).is_empty());
-        let mut more = testing::instance("more");
-        more.spec.config = map(&[("limits.memory", "1GiB")]);
-        more.placement = Placement::On { node: NodeId(2), epoch: Epoch(1) };
-        state.instances.insert(more.id, more);
+        let mut extra_instance = testing::instance("more");
+        extra_instance.spec.config = map(&[("limits.memory", "1GiB")]);
+        extra_instance.placement = Placement::On { node: NodeId(2), epoch: Epoch(1) };
+        state.instances.insert(extra_instance.id, extra_instance);
         assert_eq!(names(&state), [(1, vec!["b".to_owned()])], "there is room for one of both");
         let mut lost = state.members.get(&NodeId(1)).unwrap().clone();
         lost.health = Health::Offline { since: Timestamp(1) };
         state.members.insert(lost.id, lost);
+        // A member that is already offline is not checked.
         assert!(names(&state).is_empty(), "that is not in reserve any more, but in use");
     }
 
     #[test]
     fn only_what_others_would_take_over_needs_space() {
-        for is_covered in [true, false] {
+        for has_failover in [true, false] {
             let mut state = cluster(&[("a", 1, 2, "6GiB"), ("b", 2, 3, "6GiB")]);
             let id = testing::instance("a").id;
-            state.instances.get_mut(&id).unwrap().pending.lease_guard_epoch = is_covered.then_some(Epoch(1));
-            let expected = if is_covered { vec![(1, vec!["a".to_owned()])] } else { Vec::new() };
+            state.instances.get_mut(&id).unwrap().pending.lease_guard_epoch = has_failover.then_some(Epoch(1));
+            let expected = if has_failover { vec![(1, vec!["a".to_owned()])] } else { Vec::new() };
             assert_eq!(names(&state), expected);
         }
     }

@@ -1,4 +1,5 @@
-//! Per-member authentication state: the password hasher, login delays, and logins that are kept only in memory.
+//! Per-member authentication state: the password hasher, the delays after failed logins, and logins that are kept only
+//! in memory. A login is a user's session, and a link is a one-time URL that starts a login.
 
 pub(crate) mod delay;
 pub(crate) mod password;
@@ -30,7 +31,8 @@ pub struct Authenticator {
 struct MemoryStore {
     /// The logins and links, in the same structure as in the replicated state, so that the same commands apply.
     access: Access,
-    /// The channels of `watch_memory_login`. Dropping one ends the open streams of its login.
+    /// The senders of the channels that `watch_memory_login` returns. Dropping a sender closes its channel, which ends
+    /// the streaming responses that were opened with that login.
     login_watchers: BTreeMap<LoginId, watch::Sender<()>>,
 }
 
@@ -55,6 +57,7 @@ impl Authenticator {
         self.logins_by_store(view).into_iter().find_map(|(store, logins)| Some((store, lookup(&logins)?)))
     }
 
+    /// Carries out a command in `store`: proposes it to the cluster, or applies it to the logins in memory.
     pub(crate) async fn apply(&self, service: &Service, store: LoginStore, command: LoginCommand) -> Result<(), Error> {
         if store == LoginStore::Cluster {
             return propose_login_command(service, command).await;
@@ -81,8 +84,8 @@ pub(crate) async fn propose_login_command(service: &Service, command: LoginComma
     service.tasks.propose(Command::Access(AccessCommand::Login(command))).await.map(drop)
 }
 
-/// Looks a credential up in this member's state, and if it is missing, in the state that a quorum confirms: another member
-/// may have issued it a moment ago.
+/// Looks a credential up in this member's state and, if it is missing, in the state that a quorum confirms, because
+/// another member may have issued it a moment ago.
 ///
 /// # Errors
 /// The credential is missing, and there is no quorum.

@@ -1,5 +1,5 @@
-//! Errors of calls to a member, one variant for each case that callers treat differently. The cause is in `source()`,
-//! not in the text; [`Error::hint`] suggests a remedy to the user.
+//! Errors of calls to a member, one variant for each case that callers treat differently. The underlying error is
+//! returned by `source()`, and is not repeated in the message. [`Error::hint`] suggests a remedy to the user.
 
 use std::io;
 use std::time::Duration;
@@ -24,10 +24,10 @@ pub enum Error {
     /// The member does not know an operation that it started, as happens after a restart. The outcome is unknown.
     #[error("the server was restarted before this finished")]
     OperationLost,
-    /// No connection to `target`.
+    /// No connection could be made. `target` is the server's network address or unix socket.
     #[error("cannot connect to {target}")]
     Connect { target: String, source: io::Error },
-    /// The connection failed during the request `action`. It is unknown whether the member executed it.
+    /// The connection failed during the request that `action` describes. It is unknown whether the member executed it.
     #[error("{action}: the connection failed")]
     Transport { action: String, source: Cause },
     /// No response in time. It is unknown whether the member executed the request.

@@ -18,7 +18,7 @@ use crate::response::RawResponse;
 use crate::transport::{Connection, Payload, StreamedResponse};
 use crate::upload::{self, BodyBuilder, Progress, TRANSFER_TIMEOUT};
 
-/// Largest list of names and longest symlink target, in bytes.
+/// Maximum size in bytes of a response that is read into memory: a directory listing or the target of a symlink.
 const MAX_BUFFERED_SIZE: usize = 128 << 20;
 pub(crate) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
@@ -64,7 +64,7 @@ pub struct RemoteFile {
 /// The content of a file of a guest or volume.
 #[derive(Debug)]
 pub enum Content {
-    /// The sorted entry names, encoded by [`basalt_types::file_name`].
+    /// The sorted entry names. File names need not be UTF-8, so they are encoded by [`basalt_types::file_name`].
     Directory(Vec<String>),
     /// The target of the link.
     Symlink(Vec<u8>),
@@ -139,7 +139,7 @@ impl Source {
         }
     }
 
-    /// The body of a request with this content. A reader reports no progress.
+    /// The body of a request with this content. `progress` is called only for a [`Source::File`].
     pub(crate) async fn into_payload(self, progress: Progress) -> Result<Payload> {
         Ok(match self {
             Self::Directory => Payload::Empty,

@@ -54,8 +54,8 @@ impl Screen {
         Ok(Self { client, path, control })
     }
 
-    /// Serves the screen to the viewer that connects to `listener`, until it has closed its last connection or the member
-    /// ends the session.
+    /// Serves the screen to the viewer that connects to `listener`, until the viewer has closed its last connection or
+    /// the member ends the session.
     pub async fn serve(self, listener: &UnixListener) -> Result<()> {
         self.serve_each(|| async { Ok(listener.accept().await?.0) }).await
     }
@@ -79,6 +79,7 @@ impl Screen {
     {
         let Self { client, path, control } = self;
         let (_sink, mut control) = control.split();
+        // This future answers pings, and completes when the control websocket is closed.
         let control_closed = pump::answer_pings(&mut control);
         tokio::pin!(control_closed);
         let mut connections = FuturesUnordered::new();

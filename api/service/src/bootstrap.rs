@@ -11,7 +11,8 @@ use basalt_port::Bootstrap;
 use crate::error::Error;
 use crate::service::Service;
 
-/// An address for documentation (RFC 5737), which is reached only through the default route.
+/// An address that is reserved for documentation (RFC 5737), so that only the default route matches it. The port does
+/// not matter, because no packet is sent.
 const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Returns the state that a host shows before it is in a cluster: that of a new cluster, without any member.
@@ -45,7 +46,8 @@ pub fn placeholder_state(current_view: &StateView) -> StateView {
     StateView::new(current_view.version, Arc::new(state))
 }
 
-/// Creates a cluster with this host as its only member, named after the host.
+/// Creates a cluster with this host as its only member, named after the host. `address` is the API address that the
+/// member announces; the default is the [`reachable_address`].
 ///
 /// # Errors
 /// The host name cannot be the name of a member, or the cluster cannot be created.

@@ -53,8 +53,9 @@ impl Call {
         Ok(is_pending)
     }
 
-    /// Waits for the `creation` of an object that is already in the state, and then removes its pending record. If the
-    /// creation is undone, the object is pending again, with its per-member settings.
+    /// Waits for `creation`, the future that completes the creation of an object, and then removes the object's pending
+    /// record. If the creation is refused, the record is kept, so the object remains pending with its per-member
+    /// settings.
     pub(crate) async fn complete_pending<T: Send + 'static>(
         &self,
         object: Option<Object>,

@@ -29,6 +29,7 @@ pub struct Instance {
     pub devices: Devices,
     pub ephemeral: bool,
     pub profiles: Vec<String>,
+    /// Whether the instance has saved memory.
     pub stateful: bool,
     pub expanded_config: Map,
     pub expanded_devices: Devices,
@@ -45,10 +46,10 @@ pub struct Full {
     /// Disks that its scheduled backups omit, each with the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_backed_up: Vec<String>,
-    /// Set if its scheduled backups pause it for a long time.
+    /// A warning that is set if scheduled backups pause the instance for a long time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_warning: Option<String>,
-    /// Only in the response for a single instance, and only if it is known.
+    /// Why the instance is on its member. Only in the response for a single instance, and only if the reason is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<super::placement::Placement>,
     /// The state of the instance's failover, standby copies and backups.
@@ -67,7 +68,9 @@ pub struct Snapshot {
     pub created_at: String,
     pub expires_at: String,
     pub last_used_at: String,
+    /// Whether the snapshot includes saved memory.
     pub stateful: bool,
+    /// Bytes that the snapshot used when it was taken, excluding shared data; 0 if unknown.
     pub size: i64,
     pub architecture: String,
     pub config: Map,
@@ -89,7 +92,7 @@ pub struct SnapshotPost {
     /// Also takes a snapshot of this name of each attached storage volume, at the same moment.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
-    /// Absent to follow `snapshots.expiry`, the zero time for never.
+    /// When the snapshot expires. If absent, `snapshots.expiry` decides. `0001-01-01T00:00:00Z` means never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
 }
@@ -123,23 +126,27 @@ pub struct Source {
     pub protocol: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub certificate: String,
+    /// The secret that gives access to a private image.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub secret: String,
+    /// `pull` if this server connects to the other server, `push` if the other server connects to this one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mode: String,
+    /// What to copy: `INSTANCE` or `INSTANCE/SNAPSHOT`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub source: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub project: String,
-    /// Without snapshots.
+    /// Copy the instance without its snapshots.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub instance_only: bool,
+    /// The older name of `instance_only`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub container_only: bool,
     /// Update an existing copy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refresh: bool,
-    /// In a refresh, without the snapshots that are older than the newest common one.
+    /// In a refresh, skip the snapshots that are older than the newest snapshot that both sides have.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refresh_exclude_older: bool,
     /// Attach the storage volumes and writable host paths of the source. By default, a copy gets copies of the volumes
@@ -215,19 +222,22 @@ pub struct Put {
 #[serde(default)]
 pub struct Rename {
     pub name: String,
+    /// Whether the request is a move or a transfer to another server, and not only a rename.
     pub migration: bool,
     pub live: bool,
     pub pool: String,
     pub project: String,
     /// Move the instance without its snapshots, which are deleted when it has moved.
     pub instance_only: bool,
+    /// The older name of `instance_only`.
     pub container_only: bool,
     /// Maximum downtime of a running instance, in milliseconds. The instance is not moved if its shutdown and start, or
     /// the copy of its last changes, would take longer. If absent, the downtime is kept as short as possible.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_downtime_ms: Option<u64>,
-    /// The target member from the plan of this move. The instance is moved there, or the request is refused. Unlike a
-    /// member in `?target=`, it does not prevent a later rebalancing from moving the instance.
+    /// The target member that an earlier request for the plan of this move has returned. The instance is moved there,
+    /// or the request is refused. Unlike a member in `?target=`, it does not prevent a later rebalancing from moving
+    /// the instance.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub planned_member: String,
     /// The receiving server, if this server connects to it (push mode).
@@ -251,6 +261,7 @@ pub struct StatePut {
     /// Seconds to wait for a clean shutdown; negative waits forever, absent or 0 kills the guest.
     pub timeout: i64,
     pub force: bool,
+    /// With `stop`, save the memory of the VM. With `start`, resume from saved memory instead of discarding it.
     pub stateful: bool,
 }
 
@@ -288,12 +299,14 @@ pub struct Exec {
 pub struct Console {
     pub width: u16,
     pub height: u16,
+    /// `console` (text), `vga` (SPICE) or `vnc`.
     #[serde(rename = "type")]
     pub kind: String,
+    /// Take the console over from another session.
     pub force: bool,
 }
 
-/// A message on the control websocket.
+/// A message on the control websocket of an exec or console session.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Control {

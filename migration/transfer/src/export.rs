@@ -1,5 +1,8 @@
 //! The sender's side of one transfer session: authorizes the request, and sends the volume's states in order. A state
 //! is a snapshot or the current content.
+//!
+//! States are sent either as native streams of the pool's file system, such as those of `zfs send`, or as changes of
+//! files. For the latter, the receiver may first send a description of the files that it has, with their checksums.
 
 mod plan;
 
@@ -60,7 +63,8 @@ pub struct VolumeExport {
 pub enum Freeze {
     /// No snapshot, because it would cost as much as a copy.
     Never,
-    /// A snapshot if possible: a full pool cannot take one, and is a common reason to move volumes away.
+    /// A snapshot if possible. A full pool cannot take a snapshot, but its volumes must remain movable, because lack of
+    /// space is a common reason for a move.
     IfPossible,
     /// A snapshot is required, because a guest writes to the disk.
     Always,
@@ -71,20 +75,19 @@ pub enum Freeze {
     Taken(SnapshotId),
 }
 
-/// Serves one request for a volume. `scratch` records the temporary snapshots. A `Refusal` with `passes: false` is
-/// permanent, so the receiver does not retry.
+/// Serves one request for a volume. The receiver retries after a `Refusal` only if that is marked as temporary.
 pub(crate) async fn send(
     provider: &dyn VolumeProvider,
-    scratch: &TemporarySnapshots,
+    temporary_snapshots: &TemporarySnapshots,
     limit: &RateLimit,
     compression: &CompressionSwitch,
     request: &Request,
     mut input: Input,
     mut output: Output,
 ) -> Result<(), Error> {
-    // The buffers of the session's two streams.
+    // The flow control window buffers the session's two streams, and shows when they stall or end.
     let window = output.window();
-    // Release the volume's lock as soon as the receiver is done or lost, or the export is recalled.
+    // Release the volume's lock as soon as the receiver is done or lost, or other work needs the volume.
     let cancelled = async {
         tokio::select! {
             () = window.until_ended() => {}
@@ -100,33 +103,36 @@ pub(crate) async fn send(
         export_result = export_volume(provider, request) => export_result,
         () = &mut cancelled => return Ok(()),
     };
-    let (export, is_described) = match export_result {
+    let (export, compares_with_description) = match export_result {
         Ok(locked_volume) => locked_volume,
         Err(refusal) => return Ok(output.write_message(&Response::Refused(refusal)).await?),
     };
     limit.set([request.rate_limit, export.rate_limit].into_iter().flatten().filter(|rate| *rate > 0).min());
     compression.set(export.compress);
+    // The snapshot that is sent in place of the current content. None is needed if the request is for a snapshot.
     let frozen_snapshot = match (request.content_snapshot, export.snapshot_policy) {
         (Some(_), _) | (None, Freeze::Never) => None,
         (None, Freeze::Taken(snapshot)) => Some(snapshot),
-        (None, freeze) => match snapshot_present_state(&export.store, scratch, request.source_volume, freeze).await {
-            Ok(snapshot) => Some(snapshot),
-            Err(error) if freeze == Freeze::Always => {
-                let message = format!("cannot take a snapshot: {}", error_chain(&error));
-                return Ok(output
-                    .write_message(&Response::Refused(Refusal { why: message, is_temporary: false }))
-                    .await?);
+        (None, policy) => {
+            match snapshot_present_state(&export.store, temporary_snapshots, request.source_volume, policy).await {
+                Ok(snapshot) => Some(snapshot),
+                Err(error) if policy == Freeze::Always => {
+                    let message = format!("cannot take a snapshot: {}", error_chain(&error));
+                    return Ok(output
+                        .write_message(&Response::Refused(Refusal { why: message, is_temporary: false }))
+                        .await?);
+                }
+                Err(error) => {
+                    let volume = request.source_volume;
+                    let error = error_chain(&error);
+                    tracing::warn!(%volume, error, "cannot take a snapshot: sending the volume while it may change");
+                    None
+                }
             }
-            Err(error) => {
-                let volume = request.source_volume;
-                let error = error_chain(&error);
-                tracing::warn!(%volume, error, "cannot take a snapshot: sending the volume while it may change");
-                None
-            }
-        },
+        }
     };
     let keeps_snapshot = frozen_snapshot.map(Freeze::Keep) == Some(export.snapshot_policy);
-    let source = Source { store: &export.store, request, compares_with_description: is_described, keeps_snapshot };
+    let source = Source { store: &export.store, request, compares_with_description, keeps_snapshot };
     let report_stall = async {
         window.until_stalled(STALL_LIMIT).await;
         provider.report_stall(request);
@@ -142,7 +148,7 @@ pub(crate) async fn send(
         && !keeps_snapshot
         && export.snapshot_policy != Freeze::Taken(frozen_snapshot)
     {
-        scratch.remove_snapshot(&export.store, request.source_volume, frozen_snapshot).await;
+        temporary_snapshots.remove_snapshot(&export.store, request.source_volume, frozen_snapshot).await;
     }
     result
 }
@@ -152,30 +158,30 @@ pub(crate) async fn send(
 async fn export_volume(provider: &dyn VolumeProvider, request: &Request) -> Result<(VolumeExport, bool), Refusal> {
     let export = provider.export_volume(request).await?;
     let to_refusal = |error: basalt_storage::Error| Refusal { why: error_chain(&error), is_temporary: false };
-    let is_described = needs_receiver_description(&export, request).await.map_err(to_refusal)?;
-    if is_described && request.content_snapshot.is_none() {
+    let needs_description = needs_receiver_description(&export, request).await.map_err(to_refusal)?;
+    if needs_description && request.content_snapshot.is_none() {
         // Do this before a snapshot is taken, so that the snapshot contains the checksums too.
         update_checksums(&export.store, request.source_volume).await;
     }
-    Ok((export, is_described))
+    Ok((export, needs_description))
 }
 
 /// Takes a snapshot of the volume's current content.
 async fn snapshot_present_state(
     store: &Store,
-    scratch: &TemporarySnapshots,
+    temporary_snapshots: &TemporarySnapshots,
     volume: VolumeId,
-    freeze: Freeze,
+    policy: Freeze,
 ) -> Result<SnapshotId, Error> {
-    let snapshot = match freeze {
-        Freeze::Keep(snapshot) => scratch.record(volume, snapshot).await.map(|()| snapshot)?,
+    let snapshot = match policy {
+        Freeze::Keep(snapshot) => temporary_snapshots.record(volume, snapshot).await.map(|()| snapshot)?,
         Freeze::Taken(snapshot) => return Ok(snapshot),
-        Freeze::Never | Freeze::IfPossible | Freeze::Always => scratch.record_new(volume).await?,
+        Freeze::Never | Freeze::IfPossible | Freeze::Always => temporary_snapshots.record_new(volume).await?,
     };
     match store.snapshots.take(volume, snapshot).await {
         Ok(()) => Ok(snapshot),
         Err(error) => {
-            scratch.remove_snapshot(store, volume, snapshot).await;
+            temporary_snapshots.remove_snapshot(store, volume, snapshot).await;
             Err(error.into())
         }
     }
@@ -215,6 +221,8 @@ impl Source<'_> {
     /// Sends the states in the format of the pool's file system.
     async fn send_native(&self, native: &dyn Native, plan: &Plan, output: &mut Output) -> Result<(), Error> {
         let mut previous_snapshot = plan.base_snapshot.map(|(snapshot, _)| snapshot);
+        // `point` is what is read here, `snapshot` is the id of the snapshot that the receiver makes of the state, and
+        // `guid` identifies the state in all pools.
         for StateToSend { point, snapshot, guid } in &plan.states {
             let Point::Snapshot(source_snapshot) = *point else { continue };
             // A native stream needs a snapshot id even for the last state. The receiver has chosen one in

@@ -48,10 +48,12 @@ impl HostFacts {
 pub(crate) struct GuestContext<'a> {
     /// The guest's runtime directory.
     pub(crate) runtime_directory: &'a Path,
-    /// The node's own cgroup prefix.
+    /// The path of the cgroup under which this member's guests have their groups.
     pub(crate) cgroup_prefix: &'a str,
+    /// The guest's init system, which determines the signal that halts it.
     pub(crate) init: Init,
-    /// Bridges that LXC cannot recognise, as `/sys` shows another network namespace than this process is in.
+    /// Bridges that LXC cannot recognise. LXC looks them up in `/sys`, which may show a different network namespace
+    /// from the one that this process is in.
     pub(crate) hidden_bridges: BTreeSet<String>,
 }
 
@@ -64,11 +66,13 @@ pub(crate) const RAW_LXC_MARKER: &str = "# raw.lxc";
 /// The key of the comment line that precedes the lines for a device. Its value is the device's name.
 pub(crate) const DEVICE_NAME_KEY: &str = "# device";
 
-/// Beginning of the line for a proxy, which is a comment to LXC. The name of the device follows.
+/// Beginning of the line that stores the settings of a proxy device. LXC ignores the line as a comment. The name of the
+/// device follows.
 pub(crate) const PROXY_KEY_PREFIX: &str = "# proxy.";
 
-/// The device cgroup rules of a privileged container. An unprivileged container cannot create devices; these are
-/// mounted into its /dev instead.
+/// The device cgroup rules of a privileged container. They allow it to create any device file, and to use null, zero,
+/// full, random, urandom, tty, console, ptmx, pseudo-terminals, fuse and tun, in this order. An unprivileged container
+/// cannot create device files; its devices are mounted into its /dev instead.
 const DEFAULT_DEVICE_RULES: [&str; 13] = [
     "c *:* m",
     "b *:* m",
@@ -85,11 +89,12 @@ const DEFAULT_DEVICE_RULES: [&str; 13] = [
     "c 10:200 rwm",
 ];
 
-/// The directory for the guest API, in the guest's runtime directory, and where the guest sees it.
+/// The directory with the socket of the guest API (`/dev/lxd/sock`), relative to the guest's runtime directory.
 pub(crate) const API_DIRECTORY: &str = "api";
+/// The paths at which `API_DIRECTORY` is mounted in the guest.
 const API_MOUNT_POINTS: [&str; 2] = ["dev/lxd", "dev/incus"];
 
-/// Mount option for an id-mapped mount: owners on disk appear as the same numeric IDs in the guest.
+/// Mount option for an id-mapped mount: file owners on disk appear as the same numeric IDs in the guest.
 pub(crate) const IDMAP_OPTION: &str = "idmap=container";
 
 /// A rendered config, without the parts that the host or LXC cannot provide.
@@ -135,13 +140,13 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostF
     config.add(Section::Limits, |config| add_weights_hook(config, &limits, guest.id, context, host));
     config.add(Section::StartOnly, |config| add_environment(config, container));
     if let Some(raw_lxc) = &container.raw_lxc {
-        // Last, so that it overrides the rest. Set by the administrator, and checked by LXC itself.
+        // `raw.lxc` comes last, so that it overrides the rest. The administrator sets it, and LXC itself checks it.
         config.text.push_str(&format!("{RAW_LXC_MARKER}\n{}\n", raw_lxc.trim_end()));
     }
     Ok(config)
 }
 
-/// Refuses a container that the host cannot confine as its configuration says.
+/// Refuses a container whose configuration needs seccomp or AppArmor, if the host lacks that feature.
 fn check_confinement(guest: &GuestSpec, container: &Container, host: &HostFacts) -> Result<(), Error> {
     let low_level = &container.low_level;
     let no_filter = Syscalls::Deny { includes_default_list: false, extra_rules: String::new() };
@@ -176,7 +181,7 @@ fn add_base_settings(
     config.set("lxc.uts.name", &guest.hostname)?;
     config.set("lxc.arch", &guest.architecture)?;
     config.set("lxc.rootfs.path", &format!("dir:{}", container.root.path.to_string_lossy()))?;
-    // The owners of a shifted root were already changed on disk, so it needs no id-mapped mount.
+    // With an `on_disk_id_map`, the file owners were already shifted on disk, so the root needs no id-mapped mount.
     if container.id_map.is_some() && container.root.on_disk_id_map.is_none() {
         config.set("lxc.rootfs.options", IDMAP_OPTION)?;
     }
@@ -211,12 +216,13 @@ fn add_isolation(
     config.set("lxc.mount.auto", &format!("proc:{kernel_fs_mode} sys:{kernel_fs_mode} cgroup:mixed"))?;
     let lxcfs_files = lxcfs::files_to_mount(&host.lxcfs_directory);
     if container.nesting || (!container.privileged && !lxcfs_files.is_empty()) {
-        // An unprivileged container may mount proc or sysfs only if it already sees an uncovered instance of it.
+        // The kernel lets an unprivileged container mount proc or sysfs only if it already has a mount of that file
+        // system in which no file is covered by another mount. The mounts of lxcfs do cover some files.
         config.set("lxc.mount.entry", "proc dev/.lxc/proc proc create=dir,optional 0 0")?;
         config.set("lxc.mount.entry", "sys dev/.lxc/sys sysfs create=dir,optional 0 0")?;
     }
     for file in lxcfs_files {
-        // Optional: lxcfs may end before the guest starts.
+        // The mount is optional, because lxcfs may exit before the guest starts.
         config.set("lxc.mount.entry", &mount(&host.lxcfs_directory.join(&file), &file, "bind,optional"))?;
     }
     config.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
@@ -254,7 +260,8 @@ fn add_default_device_rules(config: &mut Config, host: &HostFacts) -> Result<(),
     DEFAULT_DEVICE_RULES.iter().try_for_each(|device| config.set(&format!("{key_prefix}.devices.allow"), device))
 }
 
-/// Returns the key prefix for device rules. Version 2 has no `devices` controller: LXC loads a BPF program instead.
+/// Returns the key prefix for device rules. If no hierarchy has a `devices` controller, the host uses cgroup v2, where
+/// LXC loads a BPF program instead.
 fn device_rule_key_prefix(host: &HostFacts) -> &'static str {
     cgroup_key_prefix(host.cgroup_layout.version("devices").unwrap_or(Version::V2))
 }
@@ -312,9 +319,9 @@ fn add_devices(
     config.refused_sections.extend(missing_devices);
 }
 
-/// Adds a start hook that sets the cgroup weights on the instance's group, which LXC does not configure. The hook must
-/// follow the interfaces in the file: when this crate reads the file back, `ConfigParts::parse` treats a hook before an
-/// interface as part of that interface.
+/// Adds a start hook that sets the CPU and disk weights on the instance's cgroup. LXC does not configure that group,
+/// only the groups below it. The hook must follow the interfaces in the file: when this crate reads the file back,
+/// `ConfigParts::parse` treats a hook before an interface as part of that interface.
 fn add_weights_hook(
     config: &mut Config,
     limits: &[Setting],
@@ -328,6 +335,7 @@ fn add_weights_hook(
         let path = group.setting_path(weight)?;
         let file = path.display();
         let write_command = format!("echo {} > {file}", weight.value);
+        // The kernel may not support disk weights, and then lacks their control file.
         Some(if weight.is_disk_weight() { format!("test ! -e {file} || {write_command}") } else { write_command })
     });
     let commands: Vec<String> = commands.collect();
@@ -343,7 +351,7 @@ fn add_environment(config: &mut Config, container: &Container) -> Result<(), Err
         if key.is_empty() || key.contains('=') {
             return Err(Error::Unsupported(format!("environment.{key}: not a valid variable name")));
         }
-        // In quotes, which LXC removes: it would cut blanks at the end otherwise.
+        // The value is quoted, because LXC would otherwise strip trailing blanks. LXC removes the quotes.
         config.set("lxc.environment", &format!("\"{key}={value}\""))?;
     }
     Ok(())

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::gate::{Gate, Guard};
 
-/// Cheap to clone; all clones share one shutdown.
+/// A handle to request a shutdown and to wait for it. It is cheap to clone, and all clones share one shutdown.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     token: CancellationToken,
@@ -61,9 +61,9 @@ impl Shutdown {
         &self.gate
     }
 
-    /// Waits until there are no guards. The error names the guards that remain at the deadline.
-    pub async fn wait_until_finished(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
-        match tokio::time::timeout(deadline, self.gate.wait_until_empty()).await {
+    /// Waits until there are no guards. The error names the guards that remain after `time_limit`.
+    pub async fn wait_until_finished(&self, time_limit: Duration) -> Result<(), Vec<&'static str>> {
+        match tokio::time::timeout(time_limit, self.gate.wait_until_empty()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(self.gate.names()),
         }

@@ -17,10 +17,10 @@ use super::client::PeerClient;
 use super::vms::AgentSource;
 use super::{TRAFFIC, path_of};
 
-/// Time limit for an answer.
+/// Time limit for the response of another member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves this member's sums of a month.
+/// Serves the number of bytes that this member's guests have sent in a month, by project.
 pub fn routes(agent: AgentSource) -> Router {
     async fn serve_traffic(
         State(agent): State<AgentSource>,
@@ -32,7 +32,7 @@ pub fn routes(agent: AgentSource) -> Router {
     Router::new().route(TRAFFIC, get(serve_traffic)).with_state(agent)
 }
 
-/// Last answers of the other members, each with its month.
+/// Fetches the traffic sums of the other members, and caches the last answer of each member with its month.
 #[derive(Debug)]
 pub struct PeerTraffic {
     peers: Arc<PeerClient>,
@@ -50,13 +50,11 @@ impl PeerTraffic {
         let view = self.peers.cluster.view();
         let path = path_of(TRAFFIC, &[&month]);
         let mut answers = Vec::new();
+        let select_every_member = |_| true;
         self.peers
-            .get_json_from_others(
-                &path,
-                RESPONSE_TIMEOUT,
-                |_| true,
-                |node, member_traffic: Traffic| answers.push((node, (month, member_traffic))),
-            )
+            .get_json_from_others(&path, RESPONSE_TIMEOUT, select_every_member, |node, member_traffic: Traffic| {
+                answers.push((node, (month, member_traffic)))
+            })
             .await;
         let mut last_answers = self.last_answers.lock();
         last_answers.extend(answers);

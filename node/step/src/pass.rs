@@ -9,8 +9,8 @@ pub enum Pass {
     Done,
     /// Something was done: run another pass.
     Again,
-    /// A problem that is not the object's fault blocks the pass: retry later.
+    /// The pass is blocked by a problem that does not lie in the instance or volume itself, and must be retried later.
     RetryLater(StepError),
-    /// The object does not exist here, and nothing is left of it.
+    /// The instance or volume does not exist on this member, and nothing is left of it on the host.
     Gone,
 }

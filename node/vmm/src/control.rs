@@ -17,8 +17,8 @@ use crate::machine::Machine;
 use crate::memory::file::OverLimitError;
 use crate::protocol::{Cause, Failure, MAX_LINE, Request};
 
-/// Number of control threads. One may send memory, one stall the guest and one wait for a disk, while the fourth
-/// reports the status.
+/// Number of control threads. Three slow requests can run at once (sending memory, halting the guest's processors, and
+/// waiting for a disk), and a fourth thread is then still free to report the status.
 const CONTROL_THREADS: usize = 4;
 /// How long a client may take to send its request, and to read the answer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> R
     for _ in 0..CONTROL_THREADS {
         let machine = Arc::clone(machine);
         let listener = Arc::clone(&listener);
-        // A client that has left needs no answer.
+        // Errors are ignored, because a client that has disconnected needs no answer.
         let serve_clients = move || listener.incoming().flatten().for_each(|client| drop(serve(&machine, client)));
         jail::spawn("control".to_owned(), Role::Control, serve_clients)?;
     }
@@ -74,27 +74,30 @@ fn handle_request(machine: &Machine, request: Request, file: Option<OwnedFd>) ->
     match request {
         Request::Status => return Ok(to_value(machine.status())?),
         Request::DescribeProcessor => return Ok(to_value(machine.describe_processor()?)?),
-        // The next changed ranges of a disk that is being tracked, from the byte offset `from` on.
-        Request::TakeDiskChanges { name, start_offset: from } => {
-            return Ok(to_value(machine.disk(&name)?.take_changes(from)?)?);
+        // Returns the next byte ranges that the guest has written, on a disk for which `TrackDiskChanges` was called.
+        Request::TakeDiskChanges { name, start_offset } => {
+            return Ok(to_value(machine.disk(&name)?.take_changes(start_offset)?)?);
         }
-        Request::SendMemory { sends_all_pages: all } => {
-            return Ok(to_value(machine.send_memory(&file()?.into(), all)?)?);
+        Request::SendMemory { sends_all_pages } => {
+            return Ok(to_value(machine.send_memory(&file()?.into(), sends_all_pages)?)?);
         }
         // `serve` has handled this request.
         Request::Watch => {}
         Request::Boot => machine.boot()?,
+        // Loads saved memory from a file.
         Request::Restore => machine.restore(&File::from(file()?))?,
+        // Loads the state that another monitor sends to a socket in a live migration.
         Request::Receive => machine.receive(&file()?.into())?,
         Request::Resume => machine.resume()?,
         Request::Pause => machine.pause()?,
         Request::PressPowerButton => machine.press_power_button(),
+        // Lets the switches learn where the guest's MAC addresses are.
         Request::Announce => machine.announce_on_networks(),
-        Request::Balloon { target_bytes: memory } => machine.set_balloon(memory),
+        Request::Balloon { target_bytes } => machine.set_balloon(target_bytes),
         Request::UpdateDisk { name, limits } => machine.update_disk(&name, limits)?,
-        Request::Save { max_bytes: limit } => machine.save(&File::from(file()?), limit)?,
+        Request::Save { max_bytes } => machine.save(&File::from(file()?), max_bytes)?,
         Request::TrackDiskChanges { name } => machine.disk(&name)?.start_tracking()?,
-        // Halts the processors for this time, to throttle a guest that is being sent.
+        // Halts the processors for this time, to throttle a guest during a live migration.
         Request::HaltProcessors { milliseconds } => {
             machine.halt_processors_for(Duration::from_millis(milliseconds.into()))
         }

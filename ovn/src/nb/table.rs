@@ -30,8 +30,8 @@ pub enum Table {
 /// How a reference affects the row that it points at (`refType` in the schema).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefType {
-    /// The row cannot be deleted while it is referenced, and is deleted with its last reference unless its table is a
-    /// root.
+    /// The row cannot be deleted while it is referenced. It is deleted with its last reference, unless its table is a
+    /// root table (see [`Table::is_root`]).
     Strong,
     /// The reference disappears when the row is deleted.
     Weak,
@@ -43,14 +43,14 @@ pub enum Kind {
     Text,
     Integer,
     Boolean,
-    /// Any number of atoms.
+    /// Any number of atoms (scalar values). OVSDB also represents an optional value as a set.
     Set,
     Map,
     /// References to rows of a table.
     Refs(Table, RefType),
 }
 
-/// A column that we set.
+/// A column that Basalt writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Column {
     pub name: &'static str,
@@ -83,6 +83,8 @@ impl Kind {
         }
     }
 }
+
+// Each of the following functions declares a column of one type.
 
 const fn text(name: &'static str) -> Column {
     Column { name, kind: Kind::Text, is_single: false }
@@ -183,7 +185,7 @@ impl Table {
         }
     }
 
-    /// Whether `name` must be unique.
+    /// Whether the values in the column `name` must be unique.
     pub fn has_unique_name(self) -> bool {
         match self {
             Table::HaChassisGroup
@@ -206,7 +208,7 @@ impl Table {
         }
     }
 
-    /// The columns that we set.
+    /// The columns that Basalt writes.
     pub fn columns(self) -> &'static [Column] {
         match self {
             Table::HaChassis => CHASSIS,
@@ -229,7 +231,7 @@ impl Table {
         }
     }
 
-    /// The column with this name, if we set it.
+    /// The column with this name, if Basalt writes it.
     pub fn column(self, name: &str) -> Option<Column> {
         self.columns().iter().find(|column| column.name == name).copied()
     }

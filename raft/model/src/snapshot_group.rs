@@ -1,9 +1,9 @@
 //! Snapshots and backups of an instance that include its storage volumes, all taken at the same point in time.
 //!
 //! Such a set of snapshots is a group, in which each volume has an ordinary snapshot or backup record. The owner of the
-//! instance takes all snapshots, but reports only on the root volume's; the stages of the others are derived from that
-//! report. A backup's group lasts as long as the backup. A snapshot's group ends once the snapshot is taken: from then
-//! on, each snapshot belongs to its volume.
+//! instance takes all snapshots, but reports only on that of the root volume. The progress of the other snapshots is
+//! derived from that report. A backup's group lasts as long as the backup. A snapshot's group ends once the snapshot is
+//! taken: from then on, each snapshot belongs to its volume.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -25,9 +25,11 @@ pub struct GroupVolume {
 }
 
 impl GroupVolume {
-    /// Derives the snapshot id from the id of the root volume's snapshot. The time bits are kept, so both sort alike.
+    /// Derives the snapshot id from the id of the root volume's snapshot, by changing its low bits with a hash of the
+    /// volume id. The high bits of the UUID, which hold the creation time, are kept, so both ids sort by the same time.
     pub(crate) fn new(root_snapshot: SnapshotId, volume: VolumeId, devices: Vec<String>) -> Self {
         let (high, low) = volume.0.as_u64_pair();
+        // Fibonacci hashing. The shift spares the two variant bits of the UUID, and `| 1` ensures that the id changes.
         let volume_hash = ((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1;
         GroupVolume {
             volume,

@@ -2,7 +2,8 @@
 //! ([`crate::membership`]).
 //!
 //! A leader transfers leadership before it is removed. The proposal is then forwarded to the next leader, and a
-//! response may be lost in transit. Unlike other commands, a removal may be sent twice: ids are never reused.
+//! response may be lost in transit. Unlike other commands, a removal can safely be sent again: member ids are never
+//! reused, so the repetition cannot remove another member.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,12 @@ use crate::core::{Core, PendingRemovals};
 use crate::membership;
 use crate::types::Request;
 
-/// How long a leader waits until other members have taken over a vote; shorter than the timeout of a member that
-/// forwarded the removal.
+/// How long a leader waits for another member to replace the removed member as a voter. This is shorter than the time
+/// for which a member that has forwarded the removal waits for the response.
 const DEMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a removal whose answer was lost is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Upper limit for the encoded size of a removal: longer commands need not be decoded.
+/// Upper limit for the encoded size of a removal, in bytes. A longer command cannot be one, and need not be decoded.
 const MAX_REMOVAL_SIZE: usize = 128;
 
 /// The member that a command removes.

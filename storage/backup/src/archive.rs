@@ -2,21 +2,23 @@
 //! volume: each of its snapshots, and its content at the time of the backup.
 //!
 //! ```text
-//!  Export: index, snapshots, volume --TreeViews--> tar, compressed --chunks--> download
-//!                     upload --chunks--> BackupFile --index--> caller: checks, makes the record
-//!                                            '--restore--> Build: state by state, oldest first
+//!  Export: index, files of the snapshots and of the volume --> tar, compressed --chunks--> download
+//!  upload --chunks--> BackupFile --index--> the caller checks it, and records the instance or volume in the cluster
+//!                         '--restore--> a new volume, built state by state, oldest first
 //!
-//!  backup/index.yaml                                      first: what follows, with all configuration
-//!  backup/volumes/N/PIECE                                 the file of storage volume N of an instance, in pieces
-//!  backup/snapshots/S/..., backup/container/...           trees of a container
-//!  backup/virtual-machine/..., backup/virtual-machine.img small files and the disk of a virtual machine
-//!  backup/volume/... or backup/volume.img                 a storage volume; *.bin: a stream of the file system
+//!  backup/index.yaml                                      the index, always first: contents and all configuration
+//!  backup/volumes/N/PIECE                                 the backup file of an instance's volume N, in pieces
+//!  backup/snapshots/S/..., backup/container/...           the directory trees of a container
+//!  backup/virtual-machine/..., backup/virtual-machine.img a VM's state files, such as NVRAM, and its disk
+//!  backup/volume/... or backup/volume.img                 a storage volume; *.bin: a file system's send stream
 //! ```
 //!
 //! No temporary file is written in either direction: both ends are streams. **Invariants.** An imported file is
 //! untrusted: the index has a size limit, every name is checked, everything is created through
-//! [`basalt_storage::confined`] in a private directory, and Btrfs streams are applied by [`btrfs`], never by a program
-//! with the host's privileges. **Failure.** A refused or truncated file leaves nothing behind.
+//! [`basalt_storage::confined`], which lets no path escape from a private directory, and Btrfs streams are applied by
+//! the module [`btrfs`], never by a program with the host's privileges.
+//!
+//! **Failure.** A refused or truncated file leaves nothing behind.
 //!
 //! **Out of scope.** The caller interprets the index.
 
@@ -55,5 +57,5 @@ const INDEX_PATH: &str = "backup/index.yaml";
 const ENCLOSED_DIRECTORY: &str = "backup/volumes";
 /// Maximum size of one piece, in bytes.
 const MAX_PIECE_BYTES: usize = 4 << 20;
-/// Copy of the configuration, next to the root of an instance.
+/// The file with a copy of an instance's configuration, next to its root file system.
 const CONFIG_FILE: &str = "backup.yaml";

@@ -35,8 +35,8 @@ pub trait ObjectStore: Send + Sync + Debug {
     /// Removes a directory with everything in it. Succeeds if it does not exist.
     async fn clear(&self, directory: &str) -> Result<(), Error>;
 
-    /// Announces a backup or restore. A transfer may take hours, so later calls should wait for the end of an outage
-    /// instead of failing.
+    /// Tells the store that a backup or restore begins. Such a transfer may take hours, so from then on, the other
+    /// methods should wait for the end of an outage of the store instead of failing.
     fn begin_transfer(&self) {}
 }
 

@@ -2,9 +2,10 @@
 //! mix states from streams with states that are filled in other ways.
 //!
 //! ```text
-//! tmp/<n>/volume/      the present state, as in every volume under construction
-//!         before/      a copy of what a stream changes
-//!         inner/<k>    subvolumes of the guest, until they are moved to their places
+//! tmp/<n>/             the staging directory of one volume under construction
+//!         volume/      the state that is being built
+//!         before/      a copy of a subvolume as it was before an incremental stream began to change it
+//!         inner/<k>    subvolumes that the guest has nested in the volume, until they are moved to their places
 //! ```
 
 use std::collections::HashMap;
@@ -35,7 +36,7 @@ use crate::{Attached, Build, Error, Guid, NativeBuild, Progress};
 pub(super) struct BtrfsBuild {
     pub(super) build: Box<dyn Build>,
     pub(super) subvolumes: Subvolumes,
-    /// `pool NAME`, for errors.
+    /// The text `pool NAME`, for error messages.
     pub(super) error_context: String,
     /// The UUIDs by which streams may refer to the current state. Empty after the state was changed without a stream.
     pub(super) state_uuids: Vec<Uuid>,
@@ -91,7 +92,9 @@ impl BtrfsBuild {
         if let Some(parent) = header.parent_uuid.filter(|parent| !self.state_uuids.contains(parent)) {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
-        let attached = self.build.begin_state(header.parent_uuid.is_some(), None).await?;
+        // An incremental stream changes the previous state, whose content must therefore be kept.
+        let (keeps_content, size) = (header.parent_uuid.is_some(), None);
+        let attached = self.build.begin_state(keeps_content, size).await?;
         let subvolumes = self.subvolumes.clone();
         let directory = attached.volume_directory().to_owned();
         let run_receiver =
@@ -153,7 +156,8 @@ impl<'a> Receiver<'a> {
             Some(_) => self.move_nested_aside()?,
             None => Tree::open(self.volume)?.clear().map(|()| HashMap::new())?,
         };
-        self.apply(self.volume, true, header, stream)?;
+        let is_volume = true;
+        self.apply(self.volume, is_volume, header, stream)?;
         let mut next_number = staged_by_path.len();
         let mut read_only_paths = Vec::new();
         // A stream for each nested subvolume follows. Its `frame` has the subvolume's path, and its read-only flag.
@@ -168,12 +172,14 @@ impl<'a> Receiver<'a> {
                     staged_path
                 }
             };
-            self.apply(&staged_path, false, header, stream)?;
+            let is_volume = false;
+            self.apply(&staged_path, is_volume, header, stream)?;
             let name = staged_path.file_name().unwrap_or_default();
             let destination = Path::new(self.volume.file_name().unwrap_or_default()).join(&frame.path);
             let staging = Tree::open(self.staging)?;
             let parent_directory = staging.node(destination.parent().unwrap_or(&destination))?;
             staging.rename(Path::new("inner").join(name), &destination)?;
+            // Undo the change of the modification time: the attributes were read before the rename.
             parent_directory.set_modified(parent_directory.attributes().modified)?;
             read_only_paths.extend(frame.read_only.then_some(destination));
         }
@@ -188,7 +194,8 @@ impl<'a> Receiver<'a> {
         self.staging.join("inner").join(number.to_string())
     }
 
-    /// Applies one stream to a subvolume that has no nested subvolumes.
+    /// Applies one stream to a subvolume that has no nested subvolumes. `is_volume` is true for the volume itself, and
+    /// false for one of its nested subvolumes.
     fn apply(
         &self,
         directory: &Path,
@@ -198,7 +205,9 @@ impl<'a> Receiver<'a> {
     ) -> io::Result<()> {
         let parent_state = self.staging.join("before");
         if header.parent_uuid.is_some() {
-            self.subvolumes.copy(directory, &parent_state, &[], &mut |_| {})?;
+            let excluded_names: &[&str] = &[];
+            let mut ignore_progress = |_: u64| {};
+            self.subvolumes.copy(directory, &parent_state, excluded_names, &mut ignore_progress)?;
         }
         let target =
             Target { directory, parent_state: header.parent_uuid.is_some().then_some(&*parent_state), is_volume };

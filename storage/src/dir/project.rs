@@ -2,7 +2,7 @@
 //!
 //! The files of a limited volume belong to a quota project of their own, which is unrelated to Basalt's projects. Each
 //! file carries the project id, and new files inherit it from their directory. The id and the limit of a volume are
-//! stored only in the file system.
+//! stored only in the file system. The id 0 means that a file is in no project.
 
 mod call;
 
@@ -56,14 +56,18 @@ impl ProjectQuotas {
         }
         let project = self.unused_project_id()?;
         tree.walk::<io::Error>(&mut |path, node, visit| {
+            let is_directory = node.attributes().kind == NodeKind::Dir;
             let result = match node.attributes().kind {
+                // Skip the second visit of a directory, after its entries, and the top directory, whose path is empty.
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
-                // Set before the directory is listed, so that entries created concurrently inherit the project. The
-                // protection (immutable and append-only flags) is suspended for the change.
-                NodeKind::Dir => node
-                    .with_protection_suspended(|| call::assign_project(tree.subtree(path)?.reopen()?, project, true)),
+                // A directory gets the project before it is listed, so that entries created concurrently inherit the
+                // project. The protection (immutable and append-only flags) is suspended for the change.
+                NodeKind::Dir => node.with_protection_suspended(|| {
+                    call::assign_project(tree.subtree(path)?.reopen()?, project, is_directory)
+                }),
                 NodeKind::File => node.with_protection_suspended(|| {
-                    call::assign_project(node.reopen(true, false, false)?, project, false)
+                    let (read, write, append) = (true, false, false);
+                    call::assign_project(node.reopen(read, write, append)?, project, is_directory)
                 }),
                 // These types use no data blocks.
                 NodeKind::Symlink
@@ -78,14 +82,17 @@ impl ProjectQuotas {
                 result => result,
             }
         })?;
-        // The top directory is last, so that an interrupted assignment is repeated.
-        call::assign_project(&top_directory, project, true)?;
+        // The top directory gets the project last. If the assignment is interrupted, the tree thus still counts as
+        // having no project, and the next call repeats the assignment.
+        let is_directory = true;
+        call::assign_project(&top_directory, project, is_directory)?;
         Ok(project)
     }
 
     /// Returns a random unused project id. Other software may use projects on this file system too.
     fn unused_project_id(&self) -> io::Result<u32> {
         loop {
+            // A random number of at least 2^30 and less than 2^31.
             let project = (uuid::Uuid::new_v4().as_fields().0 >> 2) | (1 << 30);
             if call::quota(&self.directory, project)? == call::Quota::default() {
                 return Ok(project);
@@ -125,7 +132,7 @@ impl Limits for ProjectQuotas {
         match (project, bytes) {
             // The directory has no project, and so no limit to remove.
             (0, _) => Ok(()),
-            // A project without a limit can be reused once its files are removed.
+            // The limit 0 means no limit. The id of a project without a limit can be reused once its files are removed.
             (project, bytes) => call::set_limit(&self.directory, project, bytes.unwrap_or(0)),
         }
     }

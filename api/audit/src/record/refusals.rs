@@ -1,13 +1,13 @@
 //! Combines repeated refused requests into summary records. Such requests cost their caller nothing, and would
-//! otherwise displace all other records.
+//! otherwise displace all other records. A caller is trusted if it has authenticated.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use basalt_types::audit::{Kind, Record, Role};
 
-/// Maximum number of sources (addresses or identities) that are counted separately per minute. The limit applies to
-/// untrusted and trusted callers each. Further sources share one summary.
+/// Maximum number of sources (addresses or identities) that are counted separately per minute. Untrusted and trusted
+/// callers each have a limit of their own. Further sources share one summary.
 const MAX_SOURCES: usize = 100;
 /// Number of refusals per source and minute that are recorded individually.
 const MAX_INDIVIDUAL_UNTRUSTED: u64 = 3;
@@ -30,9 +30,11 @@ pub(crate) struct Refusals {
 impl Refusals {
     /// Counts a request. Returns its record if that is to be written individually, or `None` if it went into a summary.
     pub(crate) fn add(&mut self, record: Record, is_trusted: bool) -> Option<Record> {
+        // The status is 0 if the client left before the response.
         let has_failed = record.status == 0 || record.status >= 400 || !record.error.is_empty();
-        // Only a caller that knows a secret can log in or create an object. Other requests of untrusted callers are
-        // summed: downloading a public image needs no secret, and a POST that creates nothing can be repeated.
+        // An untrusted caller can log in or create an object only with a secret, such as a password or a token, so
+        // these requests are always recorded. Its other requests are summarised even if they succeed, because anyone
+        // can repeat them: downloads of public images, and POST requests that create nothing (status 200).
         let has_proved_secret =
             !has_failed && (record.kind == Kind::Login || record.verb == "POST" && record.status != 200);
         let (sources, source, max_individual) = match record.status {
@@ -80,6 +82,7 @@ fn clear_differing_fields(summary: &mut Record, record: &Record) {
     }
     clear!(identity, name, owner, owner_name, method, address, verb, route, project, object, keys, program, error);
     if summary.role != record.role {
+        // `Outsider` is a caller without access to the project. Tenants do not see the records of such callers.
         summary.role = Some(Role::Outsider);
     }
     if summary.kind != record.kind {
@@ -98,8 +101,8 @@ mod tests {
     #[test]
     fn a_sum_has_what_its_refusals_have_in_common() {
         let mut refusals = Refusals::default();
-        let single = (0..10).filter_map(|n| refusals.add(refused("192.0.2.1", &n.to_string()), false));
-        assert_eq!(single.count(), 3);
+        let individual_records = (0..10).filter_map(|n| refusals.add(refused("192.0.2.1", &n.to_string()), false));
+        assert_eq!(individual_records.count(), 3);
         let with_token = Record { status: 201, verb: "POST".into(), ..refused("192.0.2.1", "") };
         assert!((0..10).all(|_| refusals.add(with_token.clone(), false).is_some()));
         assert_eq!(refusals.take_summaries(), [Record { count: 7, ..refused("192.0.2.1", "") }]);
@@ -111,10 +114,11 @@ mod tests {
         for (prefix, sources) in [("2001:db8::", 1), ("2001:db8:", MAX_SOURCES + 1)] {
             let mut refusals = Refusals::default();
             let address = |n: u64| if sources == 1 { format!("{prefix}{n:x}") } else { format!("{prefix}{n:x}::1") };
-            let single = (0..5000).filter_map(|n| refusals.add(refused(&address(n), ""), false)).count() as u64;
+            let individual_count =
+                (0..5000).filter_map(|n| refusals.add(refused(&address(n), ""), false)).count() as u64;
             assert_eq!(refusals.untrusted.len(), sources);
             assert!(refusals.add(refused("192.0.2.1", ""), true).is_some(), "trusted callers are counted separately");
-            assert_eq!(single + refusals.take_summaries().iter().map(|sum| sum.count).sum::<u64>(), 5000);
+            assert_eq!(individual_count + refusals.take_summaries().iter().map(|sum| sum.count).sum::<u64>(), 5000);
         }
     }
 }

@@ -34,6 +34,7 @@ pub(crate) enum Command {
     },
     /// Edit a project as YAML
     Edit { name: String },
+    // The subcommands for single configuration keys: `get`, `set` and `unset`.
     #[command(flatten)]
     Key(object::KeyCommand<object::Name>),
     /// Rename a project
@@ -123,14 +124,15 @@ async fn info(client: &Client, name: &str, output: Output) -> Result<()> {
 }
 
 async fn switch(context: &Context, client: &Client, name: &str) -> Result<()> {
+    // Fetch the project only to check that it exists.
     client.object::<Project>(name).await?;
     let mut remotes = context.conf.remotes()?;
     *default_project_mut(context, &mut remotes) = (name != "default").then(|| name.to_owned());
     context.conf.save_remotes(&remotes)
 }
 
-/// Returns the default project of the current remote. For a remote without an entry in `remotes`, that is the top-level
-/// setting.
+/// Returns the setting in the client's configuration that holds the default project of the current remote. A remote
+/// without an entry of its own uses the top-level setting `remotes.project`.
 fn default_project_mut<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
     let remote = context.remote_name(remotes);
     match remotes.remotes.get_mut(&remote) {

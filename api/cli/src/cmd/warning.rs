@@ -43,6 +43,7 @@ fn path(uuid: &str) -> Path {
     Path::of_collection("warnings").segment(uuid)
 }
 
+/// Returns the warnings of all projects.
 pub(super) async fn read_all(client: &Client) -> Result<Vec<Warning>> {
     Ok(client.in_project(None).get(Path::of_collection("warnings").with_query("recursion", "1")).await?)
 }
@@ -55,7 +56,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Acknowledge { uuids } => {
             let request = Put { status: "acknowledged".into() };
             for uuid in uuids {
-                client.replace(path(&uuid), &request, None).await?;
+                let etag = None;
+                client.replace(path(&uuid), &request, etag).await?;
                 context.report_success(format!("Acknowledged {uuid}"))?;
             }
             Ok(())

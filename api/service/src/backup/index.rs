@@ -59,8 +59,8 @@ pub(crate) fn build_index(
     if let (Record::Root(instance), Subject::Instance(spec)) = (volume.record, &backup.subject) {
         let snapshots = view.snapshots_of_instance(instance.id).filter(|snapshot| snapshot_ids.contains(&snapshot.id));
         let mut volumes = BTreeSet::new();
-        // Record which snapshots get their root disk from a profile, and the storage volumes that they use. The empty
-        // name stands for the instance itself.
+        // For each snapshot and for the instance itself, which has the empty name, record whether its root disk comes
+        // from a profile, and which storage volumes it uses.
         for (name, spec) in
             snapshots.map(|snapshot| (snapshot.name.as_str(), &snapshot.spec)).chain([("", spec.as_ref())])
         {
@@ -77,9 +77,9 @@ pub(crate) fn build_index(
     (index, snapshot_ids)
 }
 
-/// Describes an instance or a volume for another server, with the configuration in `subject`, which may be an earlier
-/// one, saved with a backup or a snapshot. Also returns the ids of the included snapshots, oldest first: those whose
-/// creation time `includes_snapshot` accepts.
+/// Describes an instance or a volume for another server. `subject` holds the configuration to describe, which may be an
+/// earlier configuration that was saved with a backup or a snapshot. Also returns the ids of the included snapshots,
+/// oldest first: those whose creation time `includes_snapshot` accepts.
 pub(crate) fn describe_for_export(
     view: &StateView,
     volume: Volume<'_>,
@@ -118,6 +118,7 @@ pub(crate) fn describe_for_export(
 
 fn describe_instance(view: &StateView, current_instance: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
     let saved_instance = Instance { spec: spec.clone(), ..current_instance.clone() };
+    // In the index format, the instance is called `container` even if it is a VM.
     let mut container = render::instance(view, &saved_instance);
     container.status = Status::Stopped.as_str().into();
     container.status_code = Status::Stopped.code();

@@ -29,7 +29,9 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     };
     let invalid_error = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
     let compression = compression.parse::<Compression>().map_err(invalid_error)?;
-    let options = register::parse_options(&call, &post, None)?;
+    // A published image has no image server from which it could be updated.
+    let update_source = None;
+    let options = register::parse_options(&call, &post, update_source)?;
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
     let Some((node, _)) = instance.placement.owner() else {
         return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
@@ -52,6 +54,7 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         created_at: clock::now(),
         expires_at: options.expires_at.unwrap_or_default(),
     };
+    // Every operation that creates an image has this description, whatever the source of the image.
     let spec = OperationSpec { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
     call.continue_in_operation(spec, |call, handle| async move {
         let report_progress =

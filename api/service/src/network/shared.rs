@@ -45,7 +45,7 @@ pub(super) fn visible_config(call: &Call, network: &Network, mut config: Map) ->
     config
 }
 
-/// Returns the addresses of the caller's instances on a network, from the network's static and dynamic leases.
+/// Returns the addresses of the caller's instances on a network, from its static and dynamic DHCP leases.
 async fn caller_instance_addresses(call: &Call, network: &Network) -> BTreeSet<IpAddr> {
     let leases = lease::visible_leases(call, network).await;
     let instance_leases = leases.iter().filter(|lease| ["static", "dynamic"].contains(&lease.kind.as_str()));

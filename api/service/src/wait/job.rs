@@ -18,10 +18,11 @@ pub async fn ended(tasks: &TaskContext, id: VolumeId, job_number: u64) -> Result
             return Some(Err(Error::Refused("the instance or storage volume was deleted meanwhile".into())));
         };
         if volume.job().is_some_and(|job| job.number == job_number) {
-            // The job is still pending: fail only if its owner is offline.
+            // The job has not ended yet. Keep waiting (`None`), unless the volume's owner is offline.
             return deferred_request_error(view, id).map(Err);
         }
-        // A custom disk is resized after its restore, and that can fail too.
+        // Only a root volume is certain to be unchanged after a failure. A custom block volume is resized after its
+        // restore, and the job may have failed in that step.
         let unchanged_note = if volume.instance().is_some() { ", which stays as it was" } else { "" };
         let job_error =
             |why| Error::Refused(format!("Failed replacing the content of {volume}{unchanged_note}: {why}"));
@@ -41,7 +42,8 @@ pub async fn received(
     delivery: impl Future<Output = Result<(), PortError>>,
 ) -> Result<(), Error> {
     let delivery_result = delivery.await;
-    // Even after a failure, no other job can start until the owner has reported this one.
+    // Wait even if the transfer has failed, because no other job can start until the owner has reported the end of
+    // this job.
     let job_result = ended(tasks, id, job_number).await;
     delivery_result?;
     job_result

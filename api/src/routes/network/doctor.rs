@@ -1,4 +1,5 @@
-//! Diagnosis of a logical network: every member reports on its switch, and one member inspects OVN.
+//! Diagnosis of a logical network: every member reports on its Open vSwitch, and the member that received the request
+//! inspects OVN.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ pub(crate) fn routes() -> Vec<Route> {
 /// How long another member may take to report on its switch.
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Handles `GET /1.0/networks/{name}/doctor`. If a member calls, reports only on the switch of this host.
+/// Handles `GET /1.0/networks/{name}/doctor`. If the caller is another member, which is collecting the
+/// reports, the response covers only the switch of this host.
 async fn get(call: HttpCall, name: String) -> Reply {
     let network = call.find_network(&name)?;
     if network.kind != NetworkKind::Ovn {
@@ -54,7 +56,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
 }
 
 async fn switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Host {
-    // `lacking` says why the switch could not be checked.
+    // The field `lacking` holds the reason why the switch could not be checked.
     let host_without_report = |why: String| Host { lacking: why, ..Host::default() };
     if !call.view.is_online(node) {
         return host_without_report("the member is offline".into());

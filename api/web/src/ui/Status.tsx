@@ -1,6 +1,7 @@
-// Status indicators, badges, meters and progress bars.
+// Status indicators, badges, meters and progress bars. `escapeInvisible` and `escapeNode` replace invisible characters
+// in a text or a React node with visible escapes.
 import type { ReactNode } from "react";
-import { count, escapeInvisible } from "./format";
+import { escapeInvisible, count as formatCount } from "./format";
 import { escapeNode } from "./Text";
 
 /** The meaning of a status, which determines its colour and shape. */
@@ -39,7 +40,7 @@ export function Badge({ tone = "neutral", children }: { tone?: Tone; children: R
   );
 }
 
-function Bar({ share: fraction, tone }: { share: number; tone: Tone }) {
+function Bar({ fraction, tone }: { fraction: number; tone: Tone }) {
   return (
     <span className="bar" data-tone={tone}>
       <span style={{ width: `${Math.min(fraction, 1) * 100}%` }} />
@@ -58,12 +59,12 @@ interface MeterProps {
 }
 
 /** Shows the usage of a capacity or a quota. The bar changes colour at 80 % and at 95 %. */
-export function Meter({ label, value, max, format = count, inline }: MeterProps) {
+export function Meter({ label, value, max, format = formatCount, inline }: MeterProps) {
   const hasLimit = typeof max === "number";
   const fraction = hasLimit && value > 0 ? value / max : 0;
   const text = hasLimit ? `${format(value)} of ${format(max)}` : format(value);
   const bar = hasLimit && (
-    <Bar share={fraction} tone={fraction >= 0.95 ? "bad" : fraction >= 0.8 ? "warning" : "info"} />
+    <Bar fraction={fraction} tone={fraction >= 0.95 ? "bad" : fraction >= 0.8 ? "warning" : "info"} />
   );
   const ariaProps = hasLimit && {
     role: "meter",
@@ -97,7 +98,7 @@ export function Progress({ text }: { text: string }) {
       <Status tone="busy" title={text}>
         {text}
       </Status>
-      {percentage && <Bar share={Number(percentage) / 100} tone="busy" />}
+      {percentage && <Bar fraction={Number(percentage) / 100} tone="busy" />}
     </div>
   );
 }

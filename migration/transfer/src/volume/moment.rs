@@ -10,7 +10,8 @@ use basalt_storage::{Attached, Draft, NewVolume, Point, Progress, Recurrence, Se
 use super::sender::VolumeSender;
 use crate::{Request, TemporarySnapshots};
 
-/// A temporary snapshot for a transfer. It is removed when this value is dropped, or else by the next agent.
+/// A temporary snapshot for a transfer. It is removed when this value is dropped or, after a crash, when the agent
+/// starts again.
 #[derive(Debug)]
 pub struct TransferSnapshot {
     pub snapshot: SnapshotId,
@@ -25,8 +26,8 @@ impl Drop for TransferSnapshot {
     fn drop(&mut self) {
         let TransferSnapshot { snapshot, volume, .. } = *self;
         let store = self.store.clone();
-        let scratch = self.temporary_snapshots.clone();
-        let remove = async move { scratch.remove_snapshot(&store, volume, snapshot).await };
+        let temporary_snapshots = self.temporary_snapshots.clone();
+        let remove = async move { temporary_snapshots.remove_snapshot(&store, volume, snapshot).await };
         self.supervisor.spawn("snapshot of a transfer", OnPanic::Log, remove);
     }
 }
@@ -52,7 +53,8 @@ fn write_risk(view: &ClusterState, id: VolumeId) -> WriteRisk {
 
 impl VolumeSender {
     /// Takes a snapshot of a locked volume, if its files would change while they are read. If no snapshot is needed,
-    /// the caller must abort its copy when a guest is [started](Self::until_inconsistent).
+    /// the caller must abort its copy when a guest that uses the volume starts: see [`Self::until_inconsistent`].
+    /// `recurrence` says whether further drafts follow, for which the pool then keeps the files of this draft.
     pub async fn snapshot_if_written(
         &self,
         store: &Store,
@@ -62,13 +64,14 @@ impl VolumeSender {
         if write_risk(&self.cluster.view(), volume) != WriteRisk::Written {
             return Ok(None);
         }
-        let scratch = self.temporary_snapshots();
-        let snapshot = scratch.record_new(volume).await.map_err(|error| format!("cannot note a snapshot: {error}"))?;
+        let temporary_snapshots = self.temporary_snapshots();
+        let snapshot =
+            temporary_snapshots.record_new(volume).await.map_err(|error| format!("cannot note a snapshot: {error}"))?;
         let transfer_snapshot = TransferSnapshot {
             snapshot,
             volume,
             store: store.clone(),
-            temporary_snapshots: scratch,
+            temporary_snapshots,
             supervisor: self.supervisor.clone(),
         };
         match self.consistent_draft(store, volume, recurrence, &Progress::new()).await? {
@@ -99,7 +102,8 @@ impl VolumeSender {
         }
     }
 
-    /// Makes a point-in-time copy of a locked volume within its pool.
+    /// Makes a point-in-time copy of a locked volume within its pool. `selection` names the snapshots to include, and
+    /// the content to copy: that of a snapshot, or the current content (`Point::Now`).
     pub(super) async fn copy_in_pool(
         &self,
         store: &Store,
@@ -109,11 +113,13 @@ impl VolumeSender {
         progress: &Progress,
     ) -> Result<Attached, StepError> {
         let view = self.cluster.view();
-        // A shared pool copies the block image that holds the file system, and freezes that file system itself.
+        // A snapshot does not change, and so needs no draft. Neither does a volume in a shared pool: that pool copies
+        // the block image that holds the file system, and freezes that file system itself.
         if selection.content_point != Point::Now || view.is_shared_volume(from) {
             return Ok(store.streams.copy(from, selection, to, progress).await?);
         }
         if write_risk(&view, from) != WriteRisk::Written {
+            // Copy directly. If a guest starts meanwhile, abandon that copy and make a draft below.
             tokio::select! {
                 biased;
                 () = self.until_guest_starts(from) => {}

@@ -31,7 +31,8 @@ pub(super) fn build_mount(
     }))
 }
 
-/// Builds the disk for a block device or disk image of the host that a virtual machine uses. `None` as in [`build_mount`].
+/// Builds the disk for a block device or disk image of the host that a virtual machine uses. `None` if the source is
+/// missing and the device is optional.
 pub(super) fn build_drive(
     device: &str,
     drive: &Drive,
@@ -44,7 +45,8 @@ pub(super) fn build_drive(
     Ok(Some(Disk { device: device.to_owned(), source, readonly: drive.readonly, ..Disk::default() }))
 }
 
-/// Whether a source is a block device. Bound into a container, it would be a file that the guest cannot open.
+/// Whether a source is a block device. If such a source were bind-mounted into a container, the guest would get a
+/// device file that it cannot open.
 pub(super) async fn is_block_device(source: &str) -> bool {
     tokio::fs::metadata(source).await.is_ok_and(|source_metadata| source_metadata.file_type().is_block_device())
 }
@@ -60,8 +62,9 @@ fn is_source_missing(device: &str, source: &str) -> bool {
     is_missing
 }
 
-/// Converts a VM's disk device that has a `path` to a drive, ignoring the path. `None` for a directory, and for a file
-/// from a profile, which is more likely meant for containers.
+/// Converts a VM's disk device that has a `path` (a mount) to a virtual block device (a drive), ignoring the path.
+/// `is_instance_device` is false if the device comes from a profile. Returns `None` if the source is missing, is a
+/// directory, or is a regular file named by a profile, which is more likely meant for containers.
 pub(super) fn mount_as_drive(mount: &Mount, is_instance_device: bool) -> Option<Drive> {
     let is_drive = match fs::metadata(&mount.source) {
         Ok(source_metadata) => {
@@ -72,11 +75,12 @@ pub(super) fn mount_as_drive(mount: &Mount, is_instance_device: bool) -> Option<
     is_drive.then(|| Drive { source: mount.source.clone(), readonly: mount.readonly, required: mount.required })
 }
 
-/// Returns the source as it is or, with `allowed_directories`, with all links resolved. It must then be in one of those
-/// directories: in a directory shared with the host, a guest may have created a link that points elsewhere.
+/// Without `allowed_directories`, returns the source as it is. Otherwise resolves all symbolic links, and requires the
+/// result to be in one of those directories. Links are resolved because a guest that mounts an allowed directory may
+/// have created a link in it that points elsewhere.
 fn resolve_source(device: &str, source: &str, allowed_directories: Option<&[String]>) -> Result<PathBuf, StepError> {
     let Some(directories) = allowed_directories else { return Ok(source.into()) };
-    // Not a permanent refusal: the source may be mounted later.
+    // A missing source is a problem of the host, and not a permanent refusal, because it may be mounted later.
     let resolved_source = fs::canonicalize(source);
     let resolved_source =
         resolved_source.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
@@ -120,30 +124,31 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let image = directory.path().join("disk.raw");
         std::fs::write(&image, "").unwrap();
-        let given = |source: &std::path::Path, own| mount_as_drive(&of(source, true), own);
+        let as_drive =
+            |source: &std::path::Path, is_instance_device| mount_as_drive(&of(source, true), is_instance_device);
         let drive = Drive { source: image.to_str().unwrap().into(), readonly: true, required: true };
-        assert_eq!(given(&image, true), Some(drive));
-        assert_eq!((given(&image, false), given(directory.path(), true)), (None, None));
+        assert_eq!(as_drive(&image, true), Some(drive));
+        assert_eq!((as_drive(&image, false), as_drive(directory.path(), true)), (None, None));
         let missing = directory.path().join("missing");
-        assert_eq!((given(&missing, true), given(&missing, false)), (None, None));
+        assert_eq!((as_drive(&missing, true), as_drive(&missing, false)), (None, None));
     }
 
     #[test]
     fn a_link_does_not_lead_out_of_the_directories() {
         let directory = tempfile::tempdir().unwrap();
-        let open = directory.path().join("open");
-        let shut = directory.path().join("shut");
-        for made in [&open.join("data"), &shut] {
-            std::fs::create_dir_all(made).unwrap();
+        let allowed = directory.path().join("open");
+        let forbidden = directory.path().join("shut");
+        for path in [&allowed.join("data"), &forbidden] {
+            std::fs::create_dir_all(path).unwrap();
         }
-        std::os::unix::fs::symlink(&shut, open.join("out")).unwrap();
-        std::os::unix::fs::symlink(open.join("data"), open.join("in")).unwrap();
-        let directories = [open.to_str().unwrap().to_owned()];
-        let asked = |name: &str| resolve_source("data", open.join(name).to_str().unwrap(), Some(&directories));
-        assert_eq!(asked("data"), Ok(open.canonicalize().unwrap().join("data")));
-        assert_eq!(asked("in"), Ok(open.canonicalize().unwrap().join("data")));
-        let refused = asked("out").unwrap_err();
+        std::os::unix::fs::symlink(&forbidden, allowed.join("out")).unwrap();
+        std::os::unix::fs::symlink(allowed.join("data"), allowed.join("in")).unwrap();
+        let directories = [allowed.to_str().unwrap().to_owned()];
+        let resolve = |name: &str| resolve_source("data", allowed.join(name).to_str().unwrap(), Some(&directories));
+        assert_eq!(resolve("data"), Ok(allowed.canonicalize().unwrap().join("data")));
+        assert_eq!(resolve("in"), Ok(allowed.canonicalize().unwrap().join("data")));
+        let refused = resolve("out").unwrap_err();
         assert!(refused.to_string().contains("restricted.devices.disk.paths") && !refused.is_host_condition());
-        assert!(asked("missing").unwrap_err().is_host_condition(), "it may be mounted later");
+        assert!(resolve("missing").unwrap_err().is_host_condition(), "it may be mounted later");
     }
 }

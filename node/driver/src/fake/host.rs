@@ -1,11 +1,12 @@
 //! The host that fake guests run on. It outlives drivers and, when stored in a directory, the agent's process too. Its
-//! boot number counts simulated reboots.
+//! boot number counts simulated reboots. A slot is all that the host stores about one instance. A test scripts a
+//! failure by storing it in the slot, and the next matching call of the driver (an `Op`) then returns it.
 //!
 //! ```text
 //!   DIR/<instance id>.json   a slot: the guest, scripted failures, call counts        replaced by rename
 //!   DIR/boot                 how often the host was booted
 //!   DIR/lock                 flock around each change: the agent and a test are two processes
-//!   DIR/wake                 FIFO, 16 bytes of instance id each: "inspect it again", for the listening driver
+//!   DIR/wake                 FIFO of instance ids (16 bytes each) that the listening driver must inspect again
 //! ```
 
 use std::collections::BTreeMap;
@@ -62,7 +63,8 @@ impl FakeHost {
     }
 
     fn with_storage(directory: Option<PathBuf>) -> Self {
-        // Different for each agent of a testbed, and never a real pid of this host (those end at 4194304).
+        // The pids of fake guests differ between the agents of a testbed. They are never real pids, which end at
+        // 4194304.
         let first_pid = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
         let changes = watch::channel(0).0;
         FakeHost { in_memory: Mutex::default(), directory, next_pid_counter: AtomicU32::new(first_pid), changes }
@@ -147,7 +149,7 @@ impl FakeHost {
         Ok(self.slot(id)?.guest.map(|guest| guest.disks).unwrap_or_default())
     }
 
-    /// Makes a guest keep one of its disks after it is detached.
+    /// Makes a guest fail to release one of its disks when that disk is detached.
     pub fn keep_disk(&self, id: InstanceId, device: &str) -> Result<(), Error> {
         self.edit_slot(id, |slot| {
             let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
@@ -165,11 +167,12 @@ impl FakeHost {
     pub(super) fn begin_operation(&self, id: InstanceId, op: Op) -> Result<(), Error> {
         self.edit_slot(id, |slot| {
             *slot.call_counts.entry(op).or_default() += 1;
-            slot.take_failure(id, op, false)
+            let takes_effect = false;
+            slot.take_failure(id, op, takes_effect)
         })?
     }
 
-    /// Applies `change` to the guest, then fails if so scripted.
+    /// Applies `change` to the guest, and then fails if `op` is scripted to fail after taking effect.
     pub(super) fn change_guest<T>(
         &self,
         id: InstanceId,
@@ -180,7 +183,8 @@ impl FakeHost {
             let mut guest = slot.guest.clone();
             let value = change(&mut guest)?;
             slot.guest = guest;
-            slot.take_failure(id, op, true).map(|()| value)
+            let takes_effect = true;
+            slot.take_failure(id, op, takes_effect).map(|()| value)
         })?;
         self.changes.send_modify(|n| *n += 1);
         result
@@ -209,7 +213,7 @@ impl FakeHost {
         self.next_pid_counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Incremented after every change that this process knows of.
+    /// Subscribes to a counter that is incremented after every change that this process knows of.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -222,10 +226,11 @@ impl FakeHost {
         }
         let Some(directory) = self.directory.clone() else { return };
         // Open the FIFO before spawning the thread: until it is open, wake-ups are dropped.
-        let Ok(mut wake_fifo) = open_wake_fifo(&directory, true) else { return };
+        let is_listener = true;
+        let Ok(mut wake_fifo) = open_wake_fifo(&directory, is_listener) else { return };
         let host = Arc::downgrade(self);
-        // A thread, because read(2) blocks. It ends at the first wake-up after the host was dropped, and `Drop` sends
-        // one.
+        // A thread reads the FIFO, because read(2) blocks. The thread ends at the first wake-up after the host was
+        // dropped, which is why `Drop` sends a wake-up.
         std::thread::spawn(move || {
             let mut bytes = [0u8; 16];
             while wake_fifo.read_exact(&mut bytes).is_ok() {
@@ -242,7 +247,8 @@ impl FakeHost {
     /// Notifies the driver of a change to `id`, here or in the process that uses the directory.
     fn wake_driver(&self, id: InstanceId) -> Result<(), Error> {
         let bytes = id.0.into_bytes();
-        let fifo_result = self.with_directory("wake", |directory| match open_wake_fifo(directory, false) {
+        let is_listener = false;
+        let fifo_result = self.with_directory("wake", |directory| match open_wake_fifo(directory, is_listener) {
             Ok(mut wake_fifo) => wake_fifo.write_all(&bytes),
             // No listener: the next driver inspects everything anyway.
             Err(error) if error.raw_os_error() == Some(nix::libc::ENXIO) => Ok(()),
@@ -282,8 +288,8 @@ impl FakeHost {
         Ok(stored_slot.unwrap_or_else(|| self.in_memory.lock().slots.get(&id).cloned().unwrap_or_default()))
     }
 
-    /// The only way to change a slot: under the lock of this process and, in a directory, under a lock shared by all
-    /// processes.
+    /// Changes a slot. All changes go through this function, which holds this process's mutex and, for a host in a
+    /// directory, the file lock that all processes share.
     pub(super) fn edit_slot<T>(&self, id: InstanceId, edit: impl FnOnce(&mut InstanceSlot) -> T) -> Result<T, Error> {
         let mut in_memory = self.in_memory.lock();
         let Some(directory) = &self.directory else {
@@ -317,6 +323,7 @@ impl FakeHost {
 impl Drop for FakeHost {
     fn drop(&mut self) {
         // Ends the listening thread, if there is one.
-        let _ = self.with_directory("wake", |directory| open_wake_fifo(directory, false)?.write_all(&[0; 16]));
+        let is_listener = false;
+        let _ = self.with_directory("wake", |directory| open_wake_fifo(directory, is_listener)?.write_all(&[0; 16]));
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct ServedZone {
 }
 
 impl ServedZone {
-    /// Whether `client`, which signed with `key` (or did not sign), may have the zone.
+    /// Whether `client`, which signed with `key` (or did not sign), may transfer the zone.
     pub(super) fn allows(&self, client: IpAddr, key: Option<&KeyName>) -> bool {
         self.peers.iter().any(|peer| {
             let address_matches = peer.address.is_none_or(|address| address.to_canonical() == client.to_canonical());
@@ -82,12 +82,14 @@ impl ZoneSet {
         set
     }
 
-    /// Registers a peer's key. `None` if the key is invalid: that peer gets nothing.
+    /// Registers a peer's key. Returns `None` if the key is invalid, so that the peer cannot transfer the zone.
     fn register_peer(&mut self, zone: &zone::Zone, name: &str, peer: ZonePeer) -> Option<Peer> {
         let Some(secret) = peer.key else { return Some(Peer { address: peer.address, key: None }) };
         let key = key_name(&format!("{}_{name}", zone.name))?;
         for algorithm in ALGORITHMS {
-            let tsig_key = Key::new(algorithm, &secret, key.clone(), None, None).ok()?;
+            // Signatures are neither accepted nor sent in truncated form.
+            let (min_mac_length, signing_length) = (None, None);
+            let tsig_key = Key::new(algorithm, &secret, key.clone(), min_mac_length, signing_length).ok()?;
             self.keys.insert((key.clone(), algorithm), tsig_key);
         }
         Some(Peer { address: peer.address, key: Some(key) })
@@ -99,7 +101,7 @@ impl ZoneSet {
     }
 }
 
-/// DNS compares key names case-insensitively; here they are all in lower case.
+/// Parses the name of a TSIG key, in lower case, because DNS compares names case-insensitively.
 fn key_name(text: &str) -> Option<KeyName> {
     wire::parse_name(&text.to_ascii_lowercase())?.try_to_name().ok()
 }
@@ -107,8 +109,8 @@ fn key_name(text: &str) -> Option<KeyName> {
 /// For each zone: its serial, and the content that the serial stands for (the name servers in order, and the other
 /// records).
 ///
-/// A serial is the time of the last change in seconds, so that it also grows when the member restarts, and when name
-/// servers ask another member.
+/// A serial is the time of the last change, in seconds since 1970. Unlike a counter in memory, it therefore keeps
+/// growing after a restart of the member, and when a secondary name server switches to another member.
 #[derive(Debug, Default)]
 pub struct Serials(BTreeMap<ZoneName, (u32, Vec<String>, Vec<ResourceRecord>)>);
 

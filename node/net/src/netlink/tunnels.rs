@@ -14,8 +14,8 @@ use crate::IfName;
 /// How often packets of a tunnel over IPv6 may be further encapsulated in transit, as `ip link` sets it (RFC 2473).
 const ENCAPSULATION_LIMIT: u8 = 4;
 
-/// Returns the netlink request that creates a tunnel. Packets leave by the interface with the index `link`, or as the
-/// host routes them.
+/// Returns the netlink request that creates a tunnel. The packets of a VXLAN tunnel leave by the interface with the
+/// index `link` or, without one, as the host routes them.
 pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> LinkMessage {
     let Tunnel { protocol, local_address: local, remote_address: remote, ttl } = tunnel;
     let (local4, local6) = match local {
@@ -36,6 +36,7 @@ pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> Link
         }
         (Protocol::Vxlan { id, port, interface: _ }, remote) => {
             let mut request = LinkVxlan::new(name, *id).port(*port).ttl(*ttl);
+            // The kernel has one attribute, `group`, for both a unicast remote end and a multicast group.
             request = match remote {
                 IpAddr::V4(ip) => request.group(*ip),
                 IpAddr::V6(ip) => request.group6(*ip),
@@ -87,6 +88,7 @@ fn has_settings(link: &LinkMessage, request: &LinkMessage) -> bool {
             contains_all(link_settings, requested_settings)
         }
         (Some(InfoData::Vxlan(link_settings)), Some(InfoData::Vxlan(requested_settings))) => {
+            // A request may omit these settings, and the link must then not have them either.
             let is_optional = |setting: &&InfoVxlan| {
                 matches!(setting, InfoVxlan::Local(_) | InfoVxlan::Local6(_) | InfoVxlan::Link(_))
             };
@@ -128,7 +130,7 @@ mod tests {
                 None,
             )
         };
-        let all = [
+        let requests = [
             tunnel(Protocol::Gre, "192.0.2.1", "192.0.2.2", 64),
             tunnel(Protocol::Gre, "192.0.2.1", "192.0.2.3", 64),
             tunnel(Protocol::Gre, "192.0.2.1", "192.0.2.2", 9),
@@ -141,9 +143,10 @@ mod tests {
             tunnel(vxlan(1, 4789), "192.0.2.1", "192.0.2.2", 64),
             tunnel(vxlan(1, 8472), "2001:db8::1", "2001:db8::2", 64),
         ];
-        for (n, one) in all.iter().enumerate() {
-            let same: Vec<usize> = (0..all.len()).filter(|other| has_settings(&all[*other], one)).collect();
-            assert_eq!(same, [n]);
+        for (index, request) in requests.iter().enumerate() {
+            let matching_indexes: Vec<usize> =
+                (0..requests.len()).filter(|other| has_settings(&requests[*other], request)).collect();
+            assert_eq!(matching_indexes, [index]);
         }
     }
 }

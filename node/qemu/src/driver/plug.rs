@@ -39,7 +39,8 @@ use crate::virtiofs::{self, Server};
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time for each device once `RELEASE_TIMEOUT` has passed. Disks can be unplugged without the guest's cooperation.
 const MIN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for connecting to QEMU to list its devices. It serves one client at a time, and a change may take long.
+/// Time limit for connecting to QEMU to list its devices. The QMP socket serves one client at a time, and a change of
+/// devices may occupy it for long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason for each failed change, by device name.
@@ -56,7 +57,7 @@ impl QemuDriver {
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let record = VmRecord { usb_filters: usb_filters(guest.vm()?), ..self.host.read_vm_record(id)? };
-        // The CD with the guest agent is written only while the running VM does not have it.
+        // The image of the CD with the guest agent may be rewritten only while it is not plugged into the VM.
         if record.agent_cd().is_none() {
             share::write_cd(&*self.host.runner, guest).await?;
         }
@@ -79,15 +80,15 @@ impl QemuDriver {
             }
         }
         let change_error = |detail| Error::StepFailed { id, action: LIVE_UPDATE_STEP, detail, source: None };
-        // A root disk grows by getting a larger top layer. QEMU must write to that layer before it resizes the disk, or
-        // it would grow a frozen one.
+        // A root disk that is a chain of qcow2 layers grows by getting a new, larger top layer. QEMU must switch to
+        // that layer before it resizes the disk. Otherwise it would grow a lower layer, which must never change.
         self.switch_layers_if_grown(id, &record, &desired_devices)
             .await
             .map_err(|cause| change_error(error_chain(&*cause)))?;
         let deferred_error = |detail| Error::DeferredToNextStart { id, action: LIVE_UPDATE_STEP, detail };
         let tpm = guest.vm()?.tpm_device.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(deferred_error));
-        // `directories` holds the shared directories that the guest should have, not the removed ones.
+        // The call returns the host directories that the guest should have mounted, not the removed ones.
         let directories = self.unmount_removed_directories(guest, &record, &desired_devices, &unavailable_names).await;
         let cgroup_procs_files = if directories.is_empty() {
             Vec::new()
@@ -170,7 +171,7 @@ struct DeviceChanger<'a> {
     directory: Directory,
     /// The `cgroup.procs` files through which the helper programs of new devices join the VM's control groups.
     cgroup_procs_files: Vec<PathBuf>,
-    /// The VM for which host devices are taken, and the user that its QEMU runs as.
+    /// The VM on whose behalf PCI and USB devices are taken from the host, and the user that its QEMU runs as.
     claiming_vm: ClaimingVm,
     qmp: Qmp,
     /// Deadline for the guest to release devices.
@@ -301,6 +302,8 @@ impl DeviceChanger<'_> {
         if !self.devices.has_position(&new_device) {
             return defer("all ports of the VM are in use: the device is added");
         }
+        // virtiofsd, which serves a host directory, needs the VM's memory to be a shared mapping. Memory that the
+        // kernel may merge (KSM) is a private mapping too.
         if self.devices.merges_memory && matches!(device, Device::FileSystem(_)) {
             return defer("the VM was started with limits.memory.merge: the directory is added");
         }
@@ -319,8 +322,8 @@ impl DeviceChanger<'_> {
             tracing::warn!(device = device.name(), error = error_chain(&*error), "cannot clean up after a device");
         }
         create_result?;
-        // Apply the disk's limits immediately, because other devices may take long. A failure is retried, and reported,
-        // when all disks are adjusted.
+        // Apply a disk's I/O limits immediately, because changing the remaining devices may take long. A failure is
+        // ignored here: `apply_changes` adjusts all disks again at its end, and reports the failures.
         self.adjust_disks(std::slice::from_ref(device), &mut Failures::new()).await
     }
 

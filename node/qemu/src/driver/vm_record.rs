@@ -22,7 +22,7 @@ pub(crate) struct VmRecord {
     /// has run under an earlier release since its boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cpu: Option<CpuModel>,
-    /// `None` if an earlier release started the VM.
+    /// The firmware with which the VM has booted. `None` if the release that started the VM did not record it.
     #[serde(default)]
     pub(crate) firmware: Option<FirmwareKind>,
     #[serde(default)]
@@ -35,8 +35,8 @@ pub(crate) struct VmRecord {
     /// The hot-pluggable devices. `None` if the release that started the VM did not record them.
     #[serde(default)]
     pub(crate) devices: Option<Devices>,
-    /// Whether the VM resumes from a migration or from saved memory, but has not run here yet. Its interfaces may be
-    /// down.
+    /// Whether the VM was started from an incoming migration or from saved memory, and has not been resumed on this
+    /// host yet. Until then, its network interfaces may be down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "arrives")]
     pub(crate) awaits_first_resume: bool,

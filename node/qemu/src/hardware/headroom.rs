@@ -5,13 +5,13 @@
 //!   memory       a virtio-mem device, from which the guest takes small blocks, and to which it returns them
 //! ```
 //! Memory modules (DIMMs) would need slots, could only be removed whole, and would count towards the balloon before the
-//! guest uses them. The virtio-mem device is also the same on every host that runs the VM, however much the guest has
-//! taken.
+//! guest uses them. Also, the virtio-mem device is configured identically on every host that the VM migrates to,
+//! however much memory the guest has taken from it.
 //!
 //! Emulated VMs have no memory headroom. When their memory is migrated or saved, QEMU 10 looks for dirty pages of the
 //! additional memory at the wrong address, and exits.
 //!
-//! VMs whose hardware was recorded without headroom have none.
+//! A VM keeps the hardware layout that was recorded for it. If that record has no headroom, the VM gets none.
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -25,11 +25,11 @@ pub(crate) const VIRTIO_MEM_ID: &str = "more-memory";
 const BLOCK_BYTES: u64 = 2 << 20;
 /// Linux manages memory in multiples of this.
 const SECTION_BYTES: u64 = 128 << 20;
-/// VMs with less memory get no memory headroom: Linux would reserve 64 MiB of bounce buffers for devices that cannot
-/// address it.
+/// VMs with less memory get no memory headroom. Linux would reserve 64 MiB of their memory as bounce buffers, for
+/// devices that cannot address the additional memory.
 const MIN_MEMORY_FOR_GROWTH: u64 = 1 << 30;
-/// Maximum additional memory, as a multiple of the boot memory. Linux takes the metadata for new pages from the boot
-/// memory.
+/// Maximum additional memory, as a multiple of the boot memory. It is limited because Linux allocates the metadata for
+/// added pages from the boot memory.
 const MAX_GROWTH_FACTOR: u64 = 3;
 /// Bytes of physical address space that are left for devices, and for the gaps before them.
 const DEVICE_ADDRESS_SPACE: u64 = 64 << 30;
@@ -53,8 +53,9 @@ pub(crate) fn default_processor_slots() -> u32 {
     u32::try_from(processors).unwrap_or(u32::MAX).min(MAX_DEFAULT_SLOTS)
 }
 
-/// Returns the number of CPU slots for a VM that had `previous_slots`. More than the default maximum came from an old
-/// `limits.cpu`, and is not kept: with hundreds of slots, the firmware takes minutes.
+/// Returns the number of CPU slots for a VM that had `previous_slots`, and starts with `processors` CPUs. A number of
+/// slots above `MAX_DEFAULT_SLOTS` can only come from an earlier value of `limits.cpu`. It is not kept, because the
+/// firmware takes minutes to boot with hundreds of slots.
 pub(crate) fn next_processor_slots(previous_slots: u32, processors: u32) -> u32 {
     let retained_slots = if previous_slots > MAX_DEFAULT_SLOTS { default_processor_slots() } else { previous_slots };
     retained_slots.max(processors)
@@ -91,7 +92,9 @@ impl Headroom {
         }
         arguments.option("-object", backend.to_string());
         let device = json!({ "driver": "virtio-mem-pci", "id": VIRTIO_MEM_ID, "memdev": VIRTIO_MEM_ID, "block-size": BLOCK_BYTES });
-        arguments.pci_function(0, 7, device);
+        // The other built-in devices, such as the balloon, are the functions 0 to 6 on the same PCIe port.
+        let (port, function) = (0, 7);
+        arguments.pci_function(port, function, device);
     }
 }
 
@@ -107,13 +110,18 @@ mod tests {
 
     #[test]
     fn memory_grows_within_the_addresses_of_the_processor() {
-        let more = |memory: u64, bits| Headroom::at_start(2, memory << 20, Some(bits)).max_hotplug_bytes >> 20;
-        assert_eq!([more(1024, 46), more(1500, 46)], [3072, 4480]);
-        assert_eq!(more(1023, 46), 0, "it would miss what Linux sets aside");
-        let gib = |memory: u64, bits| more(memory << 10, bits) >> 10;
-        assert_eq!([gib(100, 39), gib(200, 39), gib(8, 36), gib(500, 40)], [300, 248, 0, 460]);
-        // What is not known, and what only a forged record holds.
-        assert_eq!([gib(8, 0), gib(8, 200)], [0, 24]);
+        let headroom_mib = |memory_mib: u64, address_bits| {
+            Headroom::at_start(2, memory_mib << 20, Some(address_bits)).max_hotplug_bytes >> 20
+        };
+        assert_eq!([headroom_mib(1024, 46), headroom_mib(1500, 46)], [3072, 4480]);
+        assert_eq!(headroom_mib(1023, 46), 0, "it would miss what Linux sets aside");
+        let headroom_gib = |memory_gib: u64, address_bits| headroom_mib(memory_gib << 10, address_bits) >> 10;
+        assert_eq!(
+            [headroom_gib(100, 39), headroom_gib(200, 39), headroom_gib(8, 36), headroom_gib(500, 40)],
+            [300, 248, 0, 460]
+        );
+        // An unknown address width (0), and an impossible one (200), which only a forged record can have.
+        assert_eq!([headroom_gib(8, 0), headroom_gib(8, 200)], [0, 24]);
         assert_eq!(
             Headroom::at_start(2, 8 << 30, None),
             Headroom { max_vcpu_count: 2, max_hotplug_bytes: 0 },

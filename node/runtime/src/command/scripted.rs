@@ -92,7 +92,7 @@ impl ScriptedRunner {
             None => {
                 let answers = VecDeque::from([answer]);
                 state.rules.push(Rule { argv, is_prefix, answers, is_used: false });
-                // Exact before prefix, long prefixes before short ones.
+                // The first matching rule is used, so exact rules go first, and long prefixes before short ones.
                 state.rules.sort_by_key(|rule| (rule.is_prefix, usize::MAX - rule.argv.len()));
             }
         }
@@ -121,6 +121,7 @@ impl ScriptedRunner {
         state.calls.push(invocation.clone());
         let argv = invocation.argv();
         let Some(rule) = state.rules.iter_mut().find(|rule| rule.matches(&argv)) else {
+            // 127 is the exit code of a shell for a command that it cannot find.
             return Answer::fail(127, format!("not in the script: {argv:?}"));
         };
         rule.is_used = true;
@@ -144,6 +145,7 @@ fn outcome(invocation: &Invocation, answer: Answer) -> Result<Vec<u8>, ExecError
 }
 
 fn exit_status(code: i32) -> ExitStatus {
+    // In a status of wait(2), the exit code is the second byte.
     ExitStatus::from_raw(code << 8)
 }
 

@@ -1,9 +1,9 @@
 //! Two self-signed certificates for each VM: the guest agent's, and the host's (`client`). Each side accepts only the
 //! other's.
 //!
-//! Both certificates work in either direction, as the guest agent presents its own when it calls its host. The keys are
-//! P-256 like all of Basalt's keys: larger ones are many times slower in an emulated guest. The certificates never
-//! expire, since a guest's clock may show any time.
+//! Both certificates are valid for TLS servers and clients, because the guest agent also connects to its host as a
+//! client. The keys are P-256 like all of Basalt's keys: larger ones are many times slower in an emulated guest. The
+//! certificates never expire, since a guest's clock may show any time.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -47,7 +47,7 @@ pub enum KeysError {
 }
 
 impl Keys {
-    /// Like [`Self::load_or_make`], with the error of a driver.
+    /// Like [`Self::load_or_make`], but returns the error type of the instance drivers.
     pub fn load_for_driver(id: InstanceId, directory: &Path) -> Result<Self, basalt_driver::Error> {
         Keys::load_or_make(directory).map_err(|error| basalt_driver::Error::StepFailed {
             id,

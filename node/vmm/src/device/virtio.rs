@@ -9,7 +9,7 @@ use anyhow::Result;
 use super::queue::Queues;
 use crate::jail::Role;
 
-/// Locks a mutex. None is ever poisoned, as a panic ends the process.
+/// Locks a mutex. No mutex is ever poisoned, because a panic ends the process.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -32,9 +32,9 @@ pub(crate) trait Interrupts: Send + Sync {
 pub(crate) enum Event {
     PowerOff,
     Reset,
-    /// The kernel of the guest has crashed. Whether it reboots is up to it.
+    /// The kernel of the guest has crashed. The guest itself decides whether it reboots.
     Panic,
-    /// A disk of the host is full: the guest has to be paused, for this reason.
+    /// A disk of the host is full, so the guest has to be paused. The string describes the reason.
     StorageFull(String),
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct DeviceKind {
     pub(super) name: &'static str,
     /// The device id in section 5 of the VIRTIO specification.
     pub(super) id: u16,
-    /// Its class and subclass on PCI.
+    /// The PCI class and subclass.
     pub(super) class: u16,
     pub(super) queue_count: usize,
     /// The maximum number of descriptors in each queue.
@@ -53,13 +53,13 @@ pub(crate) struct DeviceKind {
     pub(super) thread_role: Role,
 }
 
-/// What a device waits for, besides the guest.
+/// What a device waits for before it can do more work, besides a notification from the guest.
 #[derive(Debug, Default)]
 pub(crate) struct Wait {
     /// Descriptors, with events as for poll(2).
     pub(super) poll_fds: Vec<(RawFd, i16)>,
     pub(super) timeout: Option<Duration>,
-    /// The guest must be paused, for this reason, until the host has free space again.
+    /// If set, the guest must be paused until the host has free space again. The string describes the reason.
     pub(super) storage_full_reason: Option<String>,
 }
 
@@ -72,12 +72,12 @@ pub(crate) trait Device: Send {
         0
     }
 
-    /// Its configuration, as the guest reads it.
+    /// Returns the device-specific configuration space, as the guest reads it.
     fn config(&self) -> Vec<u8> {
         Vec::new()
     }
 
-    /// The guest writes to its configuration.
+    /// Handles a write of the guest to the device-specific configuration space.
     fn write_config(&mut self, _offset: u64, _value: u64) {}
 
     /// Resets the device to its state without a driver.
@@ -90,7 +90,7 @@ pub(crate) trait Device: Send {
     /// The guest has misused the device, and must be stopped.
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait>;
 
-    /// The state that another monitor needs to resume it.
+    /// Returns the state that another monitor needs to resume the device.
     fn save(&self) -> Result<Vec<u8>> {
         Ok(Vec::new())
     }

@@ -10,10 +10,10 @@ use crate::{Epoch, Generation, NodeId, SnapshotId, SnapshotName, Timestamp, Volu
 /// Commands for custom storage volumes. They need feature level 9, unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeCommand {
-    /// The proposer generates the id, so a repeated proposal is harmless.
+    /// Creates a volume. The proposer generates the volume's id, so a repeated proposal does not create a second one.
     Create {
         volume: Box<CustomVolume>,
-        /// Snapshots that arrive with the content.
+        /// Snapshots that are copied or imported together with the volume's content.
         snapshots: Vec<Snapshot<VolumeSpec>>,
     },
     Update {
@@ -32,8 +32,9 @@ pub enum VolumeCommand {
     #[serde(rename = "Begin")]
     BeginJob {
         id: VolumeId,
+        /// The restore or refresh to carry out.
         work: Work,
-        /// Snapshots that arrive with the content.
+        /// Snapshots that a refresh copies together with the new content.
         snapshots: Vec<Snapshot<VolumeSpec>>,
         /// From feature level 11: snapshots that are deleted if a refresh succeeds. Incoming snapshots may reuse their
         /// names.

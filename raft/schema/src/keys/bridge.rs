@@ -13,6 +13,10 @@ use super::{Family, Key, OptionalKey, table};
 use crate::id::Mac;
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 
+// Each key: constant and type = name, accepted values, default, help text, flags. An `OptionalKey` may have no value,
+// and its default is only a description. A `Family` stands for all keys that match a pattern with `*`. The flag `live`
+// marks a key whose changes take effect without a restart. `since` is the feature level from which the key is known,
+// and `checked_since` the level from which its values are checked.
 table! {
     "network_bridge", "Bridge networks", "Set with `basalt network set NETWORK`.";
 

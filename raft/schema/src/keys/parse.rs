@@ -1,4 +1,4 @@
-//! Parsers for configuration values. Sources: the configuration references of LXD 5.0 and Incus 6.0.
+//! Parsers for configuration values. The formats follow the configuration references of LXD 5.0 and Incus 6.0.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
@@ -20,7 +20,8 @@ pub fn is_false(value: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "false" | "0" | "no" | "off")
 }
 
-/// Default layout of the dates in names of snapshots, as Go's reference time.
+/// Default layout of the dates in names of snapshots. As in Go, a layout is the reference time 2006-01-02 15:04:05,
+/// written in the desired format.
 const DATE_LAYOUT: &str = "2006-01-02_15-04-05";
 
 /// Replaces each `{{ creation_date }}` and `{{ creation_date|date:'LAYOUT' }}` in a pattern for snapshot names.
@@ -51,14 +52,14 @@ fn date_layout(expression: &str) -> Result<&str, String> {
 
 /// Checks that a pattern produces valid snapshot names.
 pub(super) fn check_snapshot_pattern(pattern: &str) -> Result<(), String> {
-    // A Go layout is itself a formatted date, so it serves as a sample value.
+    // A Go layout is itself a formatted date, so it serves as a sample value. `%d` stands for a counter.
     let name = fill_dates(pattern, str::to_owned)?.replacen("%d", "0", 1);
     SnapshotName::new(name)
         .map(|_| ())
         .map_err(|e| format!("gives the snapshot name {:?}, which {}", e.rejected_text, e.why))
 }
 
-/// Parses a [`Check::Expiry`](super::check::Check::Expiry) value into seconds.
+/// Parses a number with one unit, such as `30M`, `3H` or `1d`, into seconds.
 pub fn parse_expiry(text: &str) -> Result<u64, String> {
     let invalid = || format!("{text:?} is not a time such as 30M (minutes), 3H (hours) or 1d (days)");
     let unit = text.chars().last().ok_or_else(invalid)?;
@@ -77,8 +78,7 @@ pub fn parse_expiry(text: &str) -> Result<u64, String> {
 /// The lease time that means "infinite" in DHCP and DHCPv6. It is also the maximum.
 const INFINITE: u64 = 0xffff_ffff;
 
-/// Parses a [`Check::Lease`](super::check::Check::Lease) value into seconds. The format is that of dnsmasq(8), so `m`
-/// means minutes.
+/// Parses the duration of a DHCP lease into seconds. The format is that of dnsmasq(8), so `m` means minutes.
 pub fn parse_lease(text: &str) -> Result<u64, String> {
     if text == "infinite" {
         return Ok(INFINITE);
@@ -88,7 +88,7 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
     seconds.map(|seconds| seconds.min(INFINITE)).map_err(invalid)
 }
 
-/// Parses a [`Check::Interval`](super::check::Check::Interval) value into seconds.
+/// Parses an interval from one second to one day, such as `5s`, `1m` or `2h`, into seconds.
 pub fn parse_interval(text: &str) -> Result<u64, String> {
     let seconds = parse_expiry(&text.replace('m', "M")).ok().filter(|seconds| (1..=86_400).contains(seconds));
     seconds.ok_or_else(|| format!("{text:?} is not a time from a second to a day, such as 5s, 1m or 2h"))
@@ -135,7 +135,7 @@ pub fn parse_span(text: &str) -> Result<Span, String> {
     if has_component { Ok(span) } else { Err(invalid()) }
 }
 
-/// Parses a [`Check::Networks`](super::check::Check::Networks) value.
+/// Parses comma-separated subnets in CIDR notation. `none` is the empty list.
 pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none");
     let parse_network = |part: &str| part.parse().map_err(|_| format!("{part:?} is not a network such as 127.0.0.0/8"));

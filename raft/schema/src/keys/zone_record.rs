@@ -4,7 +4,7 @@ use super::check::TEXT;
 use super::{Family, table};
 
 // Each key: constant and type = name, accepted values, default, help text. The flag `live` marks a key whose changes
-// take effect without a restart.
+// take effect without a restart. The type `Family` stands for all keys that match a pattern with `*`.
 table! {
     "network_zone_record", "Records of network zones", "Set with `basalt network zone record set ZONE RECORD`.";
 

@@ -1,4 +1,13 @@
 // Actions on projects, and the creation of a tenant: a restricted project with quotas, a group and a first user.
+//
+// An action declares a form, the API requests that the form sends, and the equivalent `basalt` command line (`command`,
+// preceded by the commands in `before`). Its functions get the object that is acted on, and the values of the form.
+// `need` is the required right; `tenancy` is the right to manage restricted projects. `done` is the message after
+// success, `next` the page to open then, and `reveal` a secret from the response to show once. `example` is the input
+// for a test.
+//
+// In a field, `half` means half the width, `free` allows values that are not in `options`, `key` is the field's name in
+// the server's errors, and `entity` is the kind of object whose configuration keys are offered.
 import { Pencil, Plus, Trash2, UserPlus } from "lucide-react";
 import { parseBytes } from "../../ui/format.ts";
 import { actionsOn, flag, href, keyValueArgs, request, withoutEmptyValues } from "../define.ts";
@@ -71,8 +80,8 @@ function projectConfig({ instances, snapshots, cpu, memory, disk, traffic, netwo
 }
 
 /**
- * Divides a quota equally among the instances, limited to `minMib` to `maxMib`. Returns a size such as `1GiB`, or ""
- * without a quota.
+ * Divides a quota equally among the instances. The share is kept between `minMib` and `maxMib`, but never exceeds the
+ * quota. Returns a size such as `1GiB`, or "" if there is no quota.
  */
 function instanceShare(quota: string, { instances }: TenantInput, minMib: number, maxMib: number): string {
   const quotaMib = (parseBytes(quota) ?? 0) / 2 ** 20;
@@ -205,6 +214,7 @@ export const renameProject = onProject({
   request: ({ name }, input) => request("post", "/1.0/projects/{name}", { name }, input),
   command: ({ name }, input) => ["project", "rename", name, input.name],
   done: (_, { name }) => `Renamed the project to ${name}`,
+  // The empty `project` parameter resets the console's selected project, which may have been the old name.
   next: (_, { name }) => `${projectHref(name)}?project=`,
   example: { target: { name: "lab" }, input: { name: "lab2" } },
 });
@@ -223,6 +233,7 @@ export const deleteProject = onProject({
   confirm: (_, { force }) => ({
     text: "Its groups and users are kept, without their roles in this project.",
     lost: ["The project's configuration", force && "All its instances, volumes, images, networks and profiles"],
+    // The user must type the name of the project to confirm.
     typed: true,
   }),
   request: ({ name }, { force }) => {

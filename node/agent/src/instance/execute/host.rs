@@ -1,5 +1,9 @@
 //! Executes the steps planned for an instance on this host. Each changes a driver's guest or a pool's volume, and is
 //! idempotent.
+//!
+//! A driver is the interface to an engine. A shared volume is a volume in a pool that all members can access. Unknown
+//! guests are guests that run on this host but are missing from the cluster's state. While there are any, the host's
+//! networking must not be changed, because rebuilding it from the state would remove their packet filters.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,7 +46,8 @@ pub(super) async fn perform(
         HostStep::UpdateRunning => update_running_guest(agent, view, instance, desired).await,
         HostStep::Start => start(agent, view, instance, desired, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::should_save_on_stop(desired) => {
-            // This lock excludes snapshots: resuming the VM after a snapshot would discard the saved memory.
+            // This lock keeps snapshots from being taken meanwhile. A snapshot pauses the VM and then resumes it, which
+            // would discard the saved memory.
             let _lock = agent.migration_context.pause_locks.lock(instance.id).await;
             memory::suspend(
                 &**require_driver(ctx, instance)?,
@@ -61,9 +66,9 @@ pub(super) async fn perform(
             }
             // A guest may never react to a request to stop, and a newer request must not wait for it.
             tokio::select! {
-            result = stop => result?,
-                            () = wait_for_newer_request(&*ctx.cluster, desired) => return Err(StepError::Superseded),
-                        }
+                result = stop => result?,
+                () = wait_for_newer_request(&*ctx.cluster, desired) => return Err(StepError::Superseded),
+            }
             downtime::record_stop_time(&ctx.pools, instance, started_at.elapsed());
             // Flush the shared volumes, because the host may be shut down next.
             if let Err(error) = ctx.pools.flush_shared_volumes(view, instance).await {
@@ -72,7 +77,7 @@ pub(super) async fn perform(
             Ok(())
         }
         HostStep::Pause => {
-            // Record for migration plans whether the VM can be migrated while it is paused.
+            // Report whether the VM can be migrated while it is paused. Later moves of the VM are planned accordingly.
             spec::report_migratable_while_paused(ctx, view, desired, instance).await?;
             Ok(require_driver(ctx, instance)?.pause(desired.id).await?)
         }
@@ -85,7 +90,9 @@ pub(super) async fn perform(
                 }
                 result => result?,
             }
-            agent.migration_context.downtimes.end(&agent.migration_context, instance, None);
+            // If a move has paused the guest, its downtime ends here.
+            let boot_started_at = None;
+            agent.migration_context.downtimes.end(&agent.migration_context, instance, boot_started_at);
             Ok(())
         }
         HostStep::Volume(VolumeStep::TakeSnapshot(id)) => snapshot::take(agent, Volume::root(view, instance), id).await,
@@ -94,20 +101,21 @@ pub(super) async fn perform(
         }
         HostStep::Volume(VolumeStep::RunJob(number)) => {
             volume::run_job(ctx, Volume::root(view, instance), number).await?;
-            // Only a warning: the job has succeeded, and the next start deletes the memory too.
+            // The restore or refresh may have brought saved memory that the VM will not resume from. A failure to
+            // delete it is only logged, because the job has succeeded, and the next start deletes that memory too.
             if let Err(error) = memory::delete_unless_resumable(ctx, view, instance).await {
                 tracing::warn!(instance = %instance.name, why = %error, "cannot delete saved memory that it will not use");
             }
-            // A new generation ID tells a VM that its disk was rolled back, and other members that their standby copies
-            // are obsolete.
+            // A new VM Generation ID (a UUID that the guest can read) tells a VM that its disk was rolled back, and
+            // other members that their standby copies are obsolete.
             spec::renew_generation_id(ctx, desired).await
         }
         HostStep::Destroy(leftover) => destroy(ctx, desired.id, Some(instance), leftover).await,
     }
 }
 
-/// Waits until a newer request for the instance arrives, or a request for a snapshot. A request to keep running does
-/// not count: the guest may already have been asked to stop.
+/// Waits for a reason to interrupt a clean stop: a newer request to change the instance's state, or a request for a
+/// snapshot. A request to keep the guest running is no such reason, because the guest may already be shutting down.
 async fn wait_for_newer_request(cluster: &dyn Cluster, desired: &Desired) {
     let is_new_snapshot = |request: &SnapshotRequest| {
         matches!(request, SnapshotRequest::Take(_)) && !desired.snapshot_requests.contains(request)
@@ -125,8 +133,8 @@ async fn wait_for_newer_request(cluster: &dyn Cluster, desired: &Desired) {
     }
 }
 
-/// Before the stop of a restart or restore, checks that the start or restore is possible. If not, the guest must keep
-/// running.
+/// Before a guest is stopped for a restart or a restore, checks that the following start or restore is possible. If it
+/// is not, the guest must keep running.
 async fn check_before_stop(
     agent: &Arc<Agent>,
     view: &StateView,
@@ -163,13 +171,13 @@ pub(super) async fn inspect_phase(ctx: &Context, instance: &Instance) -> Phase {
     }
 }
 
-/// Whether the guest has not run since the host has booted, but did before.
+/// Whether the guest last ran before the host's current boot.
 pub(super) async fn is_down_since_host_boot(ctx: &Context, instance: &Instance) -> bool {
     let Some(driver) = ctx.drivers.for_instance(instance) else { return false };
     matches!(driver.inspect(instance.id).await, Ok(Some(guest)) if ended_before_boot(&guest))
 }
 
-/// Returns the guest's status if it is running or frozen. It may stop at any time.
+/// Returns the guest's status if it is running or frozen. The guest may stop at any time after the call.
 async fn inspect_if_running(driver: &dyn InstanceDriver, id: InstanceId) -> Result<Option<GuestStatus>, StepError> {
     Ok(driver.inspect(id).await?.filter(|guest| guest.state != State::Stopped))
 }
@@ -194,7 +202,8 @@ async fn update_running_guest(
     }
     // Use the latest view: the MAC address for a DHCP lease may just have been generated.
     if let Err(error) = prepare_networks(ctx, &ctx.cluster.view(), instance).await {
-        // A change that does not need this network must not fail. One that does fails later and names the device.
+        // Continue, because the change may not need this network. If it does, it fails below with an error that names
+        // the device.
         tracing::warn!(instance = %instance.name, why = %error, "a network of the running guest is not ready");
     }
     if ctx.manages_host_network {
@@ -223,8 +232,8 @@ async fn update_running_guest(
         }
     }
     let prepare_result = ctx.drivers.prepare(&spec).await;
-    // NAT proxies come last: until now, a proxy process may have listened on a port that the firewall takes over. They
-    // are applied even if another device has failed.
+    // The firewall rules of proxy devices in NAT mode come last, because a rule may take over a port on which a proxy
+    // process was listening until the update above. They are applied even if another device has failed.
     let proxy_result = if ctx.manages_host_network { apply_nat_proxies(ctx, desired.id).await } else { Ok(()) };
     prepare_result?;
     proxy_result?;
@@ -257,8 +266,8 @@ async fn prepare_networks(ctx: &Context, view: &StateView, instance: &Instance) 
     Ok(())
 }
 
-/// Starts a stopped guest. Only its own task starts it, so its state need not be checked again. `guest_status` is
-/// the guest's status when the step was planned.
+/// Starts a stopped guest. `guest_status` is the guest's status when the step was planned. It need not be read again,
+/// because only the task that runs this step ever starts the guest.
 async fn start(
     agent: &Arc<Agent>,
     view: &StateView,
@@ -276,11 +285,13 @@ async fn start(
     if !is_root_size_applied(instance, desired, guest_status)
         && let Err(error) = resize_root_volume(ctx, view, instance).await
     {
-        // With its old, larger size, the volume could use space that the project's quota no longer counts.
+        // If a shared volume cannot be shrunk, refuse the start: the guest could otherwise use more space than the
+        // configured size, which is all that the project's quota counts.
         if view.is_shared_volume(instance.id) && matches!(error, StepError::Refused(_)) {
             return Err(error);
         }
-        // The volume already holds more data. Earlier releases ignored the size, and the container must still start.
+        // Typically the volume already holds more data than the configured size. The container must start anyway,
+        // because it may come from a release that did not enforce the size.
         tracing::warn!(instance = %instance.name, why = %error, "starting it with its old size");
     }
     ctx.drivers.prepare(&spec).await?;
@@ -293,13 +304,14 @@ async fn start(
         apply_nat_proxies(ctx, desired.id).await?;
     }
     templates::render(ctx, view, instance, &spec).await?;
-    // While this lock of the root volume is held, no move of the instance can begin: see `volume`.
+    // The final transfer of a move takes the write lock of the root volume, and then checks that the guest is stopped.
+    // Holding the read lock keeps that transfer from beginning while the guest starts.
     let lock_result = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.volume_lock(desired.id).read()).await;
     let _guard =
         lock_result.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
     let _volume_guards = device::volume::lock_attached_volumes(ctx, desired.id, VOLUME_TIMEOUT).await?;
     let latest_view = ctx.cluster.view();
-    // During a move, the owner supervises the guest only in the precopy of a live migration.
+    // While the instance is being moved, its owner may start the guest only during the precopy of a live migration.
     if latest_view.instances.get(&desired.id).is_some_and(|i| !i.placement.is_supervised()) {
         return Err(StepError::Superseded);
     }
@@ -326,6 +338,8 @@ async fn start(
     // Drop the usage samples of the guest's previous run.
     ctx.samples.reset_after_start(desired.id);
     agent.migration_context.downtimes.end(&agent.migration_context, instance, Some(started_at));
+    // A VM that boots receives the files that were rendered from its image's templates. Record that, so that the next
+    // start does not count as the first one.
     if instance.spec.kind == Kind::VirtualMachine
         && !resumes_from_memory
         && let Err(error) = templates::record_delivery(ctx, instance).await
@@ -356,7 +370,8 @@ async fn resize_root_volume(ctx: &Context, view: &StateView, instance: &Instance
     result.map_err(|error| resize_error(view, instance, error))
 }
 
-/// Adds the name of the root device if its size is refused. The error names the key.
+/// Converts the error of a resize. If the pool has refused the size, adds the name of the root device to the message,
+/// which already names the key `size`.
 fn resize_error(view: &StateView, instance: &Instance, error: basalt_storage::Error) -> StepError {
     let is_refused = error.kind() == basalt_storage::ErrorKind::Invalid;
     match view.root_device(&instance.project, &instance.spec) {
@@ -418,6 +433,7 @@ async fn ensure_volume(
             let target = new_volume_spec(view, instance, desired, &root);
             return volume::copy_volume(ctx, Volume::root(view, instance), &copy.as_ref().into(), &target).await;
         }
+        // The content arrives from outside the cluster.
         Origin::External => {
             let _guard = ctx.pools.volume_lock(desired.id).write().await;
             let volume = new_volume_spec(view, instance, desired, &root);
@@ -444,6 +460,7 @@ pub(crate) async fn destroy(
     match leftover {
         Leftover::Guest => destroy_guest(ctx, id).await,
         Leftover::Volume => destroy_volumes(ctx, id, root_disk_pool, pools).await,
+        // Volumes of the instance in pools other than that of its root disk.
         Leftover::StrayVolumes => {
             let root_disk_pool = root_disk_pool.ok_or("the instance has no root disk")?;
             pools.retain(|(name, _)| *name != root_disk_pool);
@@ -459,7 +476,9 @@ async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     }
     ctx.drivers.destroy(id).await?;
     if let Some(overlay) = &ctx.overlay {
-        overlay.reconcile_ports(&ctx.cluster.view(), None, id, false).await?;
+        // A guest that does not run has no ports on this host's switch for logical networks, so this removes them.
+        let is_running = false;
+        overlay.reconcile_ports(&ctx.cluster.view(), None, id, is_running).await?;
     }
     if ctx.manages_host_network {
         ctx.networks.remove_interface_rules(id).await?;

@@ -1,4 +1,5 @@
-//! `basalt network zone record`: manages the DNS records that users add to a zone.
+//! `basalt network zone record`: manages the DNS records that users add to a zone. A record is a name in the zone, and
+//! each of its entries is one DNS resource record: a type, a value and a TTL.
 
 use anyhow::{Result, bail};
 use basalt_client::Path;
@@ -29,6 +30,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most kinds of objects share, such as `show`, `edit` and `delete`.
     #[command(flatten)]
     Object(object::Command<RecordName>),
     /// Manage the entries of a record
