@@ -25,10 +25,10 @@ use crate::error::Error;
 use crate::reply::Reply;
 use crate::rules::{Consistency, Rules};
 
-/// Maximum attempts to merge a change. Clients of one member are serialized, so a merge competes only with other
-/// members.
+/// Maximum number of attempts to merge a change. A member serializes its clients' requests for one object, so a merge
+/// competes only with requests that other members received.
 const MAX_ATTEMPTS: usize = 20;
-/// Name of the lock for changes to members.
+/// Name of the lock under which the leader serializes changes to the records of members.
 pub(crate) const MEMBERS_LOCK: &str = "members";
 
 /// Runs the handler of a request as the route's consistency rule requires: once, with retries after conflicting
@@ -40,6 +40,7 @@ pub(crate) const MEMBERS_LOCK: &str = "members";
 pub(crate) async fn run_handler(api: &Api, rules: Rules, request: Request, next: Next) -> Reply {
     match rules.consistency {
         Consistency::Local | Consistency::Confirmed => Ok(next.run(request).await),
+        // `Optimistic` differs from `Merged` only in that its first attempt reads the local state.
         Consistency::Merged | Consistency::Optimistic => run_with_retries(api, request, next).await,
         Consistency::Serialized(collection) => {
             run_serialized_on_leader(api, collection, request, |request| async move { Ok(next.run(request).await) })
@@ -52,7 +53,7 @@ async fn run_with_retries(api: &Api, request: Request, next: Next) -> Reply {
     let path = request.uri().path().to_owned();
     let (head, body) = request.into_parts();
     let body = bytes::Bytes::from(read_bytes(body, MAX_JSON_BYTES).await?);
-    // Forwarded requests use a separate lock: two members that forward requests to each other must not both wait.
+    // Forwarded requests use a separate lock: otherwise two members that forward requests to each other could deadlock.
     let is_forwarded = head.extensions.get::<Identity>().is_some_and(|caller| caller.is_from_member);
     let _lock = api.locks.acquire(format!("{path} {is_forwarded}")).await?;
     let has_etag = head.headers.contains_key(IF_MATCH);
@@ -64,7 +65,8 @@ async fn run_with_retries(api: &Api, request: Request, next: Next) -> Reply {
         }
         let response = next.clone().run(request).await;
         let has_conflict = response.status() == StatusCode::PRECONDITION_FAILED && !has_etag;
-        // Retry a 4xx with the confirmed state, since the local state may be outdated. A 5xx may have taken effect.
+        // Retry a 4xx with the confirmed state, since the local state may be outdated. A 5xx is not retried, because
+        // the request may have taken effect.
         if !(has_conflict || !use_confirmed_state && response.status().is_client_error()) {
             return Ok(response);
         }

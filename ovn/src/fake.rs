@@ -151,8 +151,9 @@ impl Northbound for FakeNorthbound {
     }
 
     async fn changed(&self, version: Option<u64>) {
-        // The sender lives in `self`, so the channel cannot close while we wait.
+        // A version of `None` stands for a database that is down.
         let is_down = || self.inner.lock().availability == Availability::Down;
+        // The wait cannot fail, because `self` owns the sender of the channel.
         let _ = self
             .version
             .subscribe()

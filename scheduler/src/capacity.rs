@@ -1,4 +1,4 @@
-//! The resources that are committed to instances on each member, and those that a batch of requests adds.
+//! The resources that are committed to instances on each member, and those that a batch of placement requests adds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,6 +100,7 @@ pub(crate) struct ClusterCapacity<'a> {
 
 impl<'a> ClusterCapacity<'a> {
     /// Sums up the resources that are committed in `view`. Only the families that occur in `requests` are counted.
+    /// `liveness` provides the load that each member reported in its last heartbeat.
     pub(crate) fn new(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request]) -> Self {
         let families = families(requests);
         Self::from_sums(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
@@ -128,8 +129,8 @@ impl<'a> ClusterCapacity<'a> {
             if domain == self.domains.len() {
                 self.domains.push(Domain::default());
             }
-            let is_open = member.duty == Duty::Active && member.health == Health::Online;
-            self.domains[domain].accepting_member_count += u64::from(is_open);
+            let accepts_instances = member.duty == Duty::Active && member.health == Health::Online;
+            self.domains[domain].accepting_member_count += u64::from(accepts_instances);
             self.candidates.push(Candidate {
                 member,
                 load: liveness.load(member.id),

@@ -18,7 +18,7 @@ pub fn ago(duration: Duration) -> Timestamp {
     Timestamp(now().0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
 }
 
-/// Formats a timestamp as RFC 3339; "never" becomes the zero time.
+/// Formats a timestamp as RFC 3339; "never" becomes the zero time of Go, in the year 1, as in Incus.
 pub fn to_rfc3339(timestamp: Timestamp) -> String {
     if timestamp == Timestamp::NEVER {
         return ZERO_TIME.to_owned();

@@ -1,14 +1,16 @@
-//! Delays the response to a change until the members have applied the change.
+//! Delays the response to a change until the members have applied the change. In this module, to apply a change means
+//! to put it into effect on a host. A `HostPart` is the affected subsystem, such as the networks or the DNS zones.
 //!
 //! ```text
 //!  committed --> pools, instances: what each member reports to the cluster
-//!           |--> networks, zones: each member is asked when it has applied this version of the state
+//!           |--> networks, zones: each member is asked to answer once it has applied this version of the state
 //!           |--> profiles: the owners of running guests that use it are asked the same
-//!           '--> networks on OVN: the leader is asked when the northbound database holds this version
+//!           '--> networks on OVN: the leader is asked to answer once the northbound database holds this version
 //!                  |-- applied everywhere ----------------> success
 //!                  |-- a member is offline or too slow ---> success, with a `Warning` header that names it
 //!                  '-- a member cannot apply it ----------> error with its reason; a new object is removed again, and
-//!                                                           the change of an instance reverted; others stay saved
+//!                                                           the change of an instance is reverted; other changes
+//!                                                           stay saved
 //! ```
 
 mod instance;
@@ -39,8 +41,8 @@ use crate::service::Service;
 /// Time that a response waits for members to apply or revert a change to their networks or zones.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a response waits for a change to be applied to running guests. Hot-plug is slow in a busy VM, and a client
-/// that continues before a volume is mounted writes to the root disk. Including a revert, this stays below the 60 s
-/// timeout of released clients.
+/// that continues before a volume is mounted writes to the root disk. Even with a revert, the total wait stays
+/// below the 60 s timeout of the clients of earlier releases.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Time that a change of a network waits for members to say whether they can apply changes at all.
@@ -73,8 +75,8 @@ impl PendingMembers {
 }
 
 impl Call {
-    /// Checks, before a change of bridges or of their firewall rules is saved, that no member would leave it without
-    /// effect. A member that does not answer applies the change when it is back.
+    /// Checks, before a change of bridges or of their firewall rules is saved, that every affected member can apply
+    /// it. A member that does not answer applies the change when it is back.
     ///
     /// # Errors
     /// A member runs guests that the cluster does not know, so it leaves its firewall as it is.
@@ -95,8 +97,8 @@ impl Call {
         Ok(())
     }
 
-    /// Runs the same readiness check on all members before a change of a network or its forwards. OVN networks are
-    /// exempt, because the members do not apply their changes.
+    /// Runs [`Self::check_members_can_apply`] on all members before a change of a network or its forwards. OVN networks
+    /// are exempt, because the leader writes their changes to the northbound database.
     pub(crate) async fn check_network_can_apply(&self, network: &NetworkKey) -> Result<(), Error> {
         let is_on_hosts = self.view.networks.get(network).is_some_and(|network| network.kind != NetworkKind::Ovn);
         self.check_members_can_apply(|_| is_on_hosts).await
@@ -159,7 +161,7 @@ impl Call {
         self.wait_for_all(HostPart::Zones, version).await.1
     }
 
-    /// Waits for a limited time until the members that are online have set up their tunnels to all present members.
+    /// Waits for a limited time until the members that are online have set up their tunnels to all current members.
     pub async fn await_tunnels(&self) {
         let _pending_members = self.wait_for_all(HostPart::Tunnels, self.view.version).await;
     }
@@ -306,7 +308,8 @@ impl Call {
         (errors, pending_members)
     }
 
-    /// Whether a member can report what it has applied. A request from another member is not forwarded again.
+    /// Whether this request may ask `member` what it has applied. A request that came from another member asks only
+    /// this member, so that requests are not forwarded again.
     fn can_query_member(&self, member: &Member) -> bool {
         member.id == self.local_member_id() || !self.caller.is_from_member
     }

@@ -31,7 +31,7 @@ impl Spawner {
         self.spawn_boxed(name, Box::pin(future));
     }
 
-    /// Not generic, so that its code and that of tokio's task exist once.
+    /// This function is not generic, so that it and tokio's task code are compiled once, not for each type of future.
     fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         let shutdown = self.shutdown.clone();
         self.tracker.spawn(async move {
@@ -42,7 +42,7 @@ impl Spawner {
         });
     }
 
-    /// Runs `future` to completion; it must watch the shutdown itself.
+    /// Runs `future` to completion. Shutdown does not drop the future, so it must watch the shutdown token itself.
     pub fn spawn_to_end(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed_to_end(name, Box::pin(future));
     }
@@ -74,7 +74,8 @@ fn log_panic(name: &'static str, result: &Result<(), Box<dyn Any + Send>>) {
     }
 }
 
-/// Runs a task that belongs to a stream and ends with it. A panic is logged.
+/// Runs a task that shutdown neither drops nor waits for. The task must end by itself, for example when the connection
+/// that it reads is closed. A panic is logged.
 pub fn spawn_detached(name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
     let tracker = TaskTracker::new();
     tracker.spawn(async move { log_panic(name, &AssertUnwindSafe(future).catch_unwind().await) });

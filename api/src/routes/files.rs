@@ -12,7 +12,8 @@ use crate::reply::Reply;
 use crate::stream::files;
 use crate::volume_path::VolumePath;
 
-/// Returns the file tree of an instance or storage volume if this member has it, and the request may access it now.
+/// Returns the file tree of an instance or storage volume if this member is its owner, and the request may access it
+/// now. If another member is the owner, the error makes the API forward the request to that member.
 async fn local_tree(call: &mut HttpCall, volume: &VolumePath) -> Result<Tree, Error> {
     Ok(match volume {
         VolumePath::Instance(name) => Tree::Instance(call.find_instance_or_forward(name).await?.id),
@@ -31,7 +32,7 @@ fn publish_event(call: &HttpCall, volume: Volume<'_>, action: &str) {
 async fn read(call: &HttpCall, volume: Volume<'_>, tree: Tree) -> Reply {
     let file_access = call.ports.files.clone();
     let path = path_parameter(call)?;
-    // The routes of custom volumes do not have the parameter `details`.
+    // The parameter `details` asks for a directory listing with attributes. Only the routes of instances have it.
     let response = if volume.instance().is_some() && call.flag("details") {
         files::list(file_access, tree, path).await?
     } else {
@@ -47,7 +48,7 @@ pub(super) async fn get(mut call: HttpCall, volume: VolumePath) -> Reply {
 }
 
 pub(super) async fn get_in_snapshot(mut call: HttpCall, volume: VolumePath, name: String) -> Reply {
-    // Only checks the access, and forwards the request if another member is the owner.
+    // This call only checks the access, and forwards the request if another member is the owner.
     local_tree(&mut call, &volume).await?;
     let volume = volume.find(&call)?;
     let tree = Tree::Snapshot(volume.id, snapshot::find(volume, &name)?.id);

@@ -6,8 +6,9 @@ use basalt_types::profile as wire;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. `Access::Projects` admits all trusted clients. `Access::ProjectWithOwn` admits a restricted
-/// client only if its project has its own profiles instead of sharing those of the default project.
+/// Returns the routes. `Access::Projects` admits all trusted clients. `Access::ProjectWithOwn` admits a client that is
+/// restricted to certain projects only if the project has its own profiles instead of sharing those of the default
+/// project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/profiles", Access::Projects, Need::View, list, "Profiles.")

@@ -7,9 +7,13 @@ use basalt_types::project as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
+/// Returns the routes. `Access::Projects` admits all trusted clients, including those that are restricted to certain
+/// projects. `Need::Tenancy` is the right to manage restricted projects. With that need, `Access::Admin` admits
+/// unrestricted clients, and also clients that have the right only in some projects.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        // `incus remote add` fails without this list, so it needs no rights: a new OpenID Connect user has none yet.
+        // This route needs no rights: `incus remote add` fails without the list, and a new OpenID Connect user has no
+        // rights yet.
         Route::get("/1.0/projects", Access::Projects, Need::Nothing, list, "Projects that the caller may view.")
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Project>(),

@@ -8,8 +8,8 @@ use basalt_step::StepError;
 
 use crate::context::Context;
 
-/// Returns the command that makes this member the owner. It lists the snapshots that the copies here have; all others
-/// are lost.
+/// Returns the command that makes this member the owner. It lists the snapshots that the standby copies on this
+/// member have; all other snapshots of these volumes are lost.
 pub(crate) async fn completion_command(
     ctx: &Context,
     view: &ClusterState,

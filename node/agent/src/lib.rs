@@ -1,4 +1,4 @@
-//! The agent: brings this host to its part of the desired state in the replicated state, and reports only changes.
+//! The agent: brings this host to the desired state that the cluster has recorded for it, and reports only changes.
 //!
 //! ```text
 //!  Cluster --view--> loop --wakes--> one task per instance (serial)  --plan--> steps --> drivers, pools, networks
@@ -77,27 +77,28 @@ pub struct Context {
     pub drivers: Drivers,
     pub pools: Arc<Pools>,
     pub networks: Arc<Networks>,
-    /// `None` if this host has no switch for logical networks.
+    /// This host's part of the logical networks; `None` if the host has no Open vSwitch for them.
     pub overlay: Option<Arc<Overlay>>,
     pub images: Arc<ImageCache>,
     pub volume_sender: Arc<VolumeSender>,
     pub volume_transport: Arc<dyn VolumeTransport>,
     pub vm_transport: Arc<dyn VmTransport>,
     pub incoming_volumes: Arc<IncomingVolumes>,
+    /// The latest measurements of the running guests.
     pub samples: Arc<Samples>,
     /// Lease deadlines of the guests that other members may take over.
     pub leases: Arc<Leases>,
     /// Locks that let one task at a time pause and resume a guest.
     pub pause_locks: Arc<PauseLocks>,
-    /// The lease guard.
     pub lease_guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,
+    /// Identifies the current boot of the host.
     pub host_boot: HostBoot,
     pub metrics: AgentMetrics,
-    /// The host's CPUs, for `limits.cpu` counts.
+    /// The number of the host's CPUs, which is needed to apply `limits.cpu`.
     pub host_cpu_count: u32,
-    /// The host's memory, for `limits.memory` shares.
+    /// The size of the host's memory, to which a percentage in `limits.memory` refers.
     pub host_memory_bytes: u64,
     /// Whether instance tasks may touch the network (false with the fake driver).
     pub manages_host_network: bool,
@@ -110,7 +111,9 @@ pub struct Agent {
     migration_context: basalt_migration::Context,
     instance_tasks: Tasks<InstanceId>,
     custom_volumes: custom_volume::CustomVolumes,
+    /// The ranges of user and group IDs that this agent has chosen for containers.
     id_maps: id_map::IdMaps,
+    /// Instances that wait for their automatic start after a boot of the host.
     pending_starts: autostart::PendingStarts,
     root_sizes: instance::root_size::RootSizes,
     /// When each guest was restarted automatically, within the last minute.
@@ -152,13 +155,14 @@ impl Agent {
             update_permits: Semaphore::new(concurrency),
             background: background::BackgroundTasks::new(),
         });
+        // While the volume sender copies the last changes of a volume, the agent pauses the guests that write to it.
         let freezer: Arc<dyn basalt_transfer::volume::Freezer> = agent.clone();
         agent.ctx.volume_sender.freezer.get_or_init(|| Arc::downgrade(&freezer));
         agent
     }
 
-    /// Starts the task that passes this member's lease on to the guard process. [`Agent::run`] depends on it. On its own,
-    /// it only keeps the guard from killing running guests while the lease is renewed.
+    /// Starts the task that passes this member's lease on to the lease guard. [`Agent::run`] depends on this task. If
+    /// the agent is not run, the task only keeps the guard from killing running guests as long as the lease is renewed.
     pub fn spawn_lease_task(self: &Arc<Self>) {
         self.ctx.supervisor.spawn(instance::shutdown::LEASE_TASK, OnPanic::Fatal, fencing::run(self.for_migration()));
     }
@@ -183,13 +187,13 @@ impl Agent {
             self.ctx.supervisor.spawn("changed firewall tables", OnPanic::Log, watcher);
             self.ctx.supervisor.spawn("host addresses", OnPanic::Log, background::watch_addresses(Arc::clone(&self)));
         }
-        // Resume the guests that a killed agent has left paused, and end its migrations. Some containers need no quorum
-        // for that.
+        // Resume the guests that a killed agent has left paused, and end its migrations. Containers without failover
+        // are thawed before there is a quorum, because no other member can have taken them over.
         basalt_migration::pause::thaw_containers(&self.migration_context).await;
         let Some(mut view) = self.wait_for_latest_state().await else { return };
         basalt_migration::pause::resume_all(&self.migration_context).await;
         vm::resume_all(&self.migration_context, &view).await;
-        // Guests need open pools and existing networks to start. Those on shared pools wait for them on their own.
+        // Guests need open pools and existing networks to start. A guest on a shared pool waits for that pool itself.
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = self.check_pools(&view, background::first_pools_pass_timeout()) => {}
@@ -220,7 +224,7 @@ impl Agent {
                         self.background.wake_pools_and_networks();
                     }
                     self.background.wake_bridge_updates();
-                    // Images that the state now has need no more protection from the cache's cleanup.
+                    // The cache protects a new image from its cleanup only until the image is recorded in the state.
                     self.ctx.images.release_registered(&new_view);
                     let has_removed_images = view.images.keys().any(|image| !new_view.images.contains_key(image));
                     let instances = digests.update_and_list_changed(&view, &new_view);
@@ -286,7 +290,8 @@ impl Agent {
         self.pending_updates.wait_until_applied(version).await;
     }
 
-    /// Checks that this host applies network changes. It does not while it runs guests that the cluster does not know.
+    /// Checks that this host applies network changes. The host applies none while it runs unknown guests: guests that
+    /// are missing from the cluster's state until `basalt recover` adds them.
     pub async fn check_applies_network_changes(&self) -> Result<(), String> {
         let unknown_guests = &self.ctx.networks.unknown_guests;
         // Before the first pass, guests can seem unknown only because the local state is not up to date.
@@ -309,13 +314,15 @@ impl Agent {
         if self.ctx.manages_host_network {
             if !self.ctx.networks.unknown_guests.check_and_allow_pass(&self.ctx).await {
                 self.ctx.networks.restore_tables().await;
-                // A recovery creates the networks of these guests first, and must not wait for them.
+                // Record the skipped pass as done: `basalt recover` creates the networks of the unknown guests before
+                // it adds those guests, and must not wait until the networks are applied.
                 self.ctx.networks.applied_versions.record_networks_pass(view.version, errors);
                 tokio::time::sleep(network::unknown_guests::CHECK_INTERVAL).await;
                 self.background.repeat_networks_pass();
                 return;
             }
-            // Confine first, so that a reloaded host firewall does not get its NAT back before its filters.
+            // Load the confinement first: after a reload of the host's firewall has removed Basalt's rules, the packet
+            // filters must be restored before the NAT rules.
             self.ctx.networks.confine_all(&self.ctx, CheckScope::Everything).await;
             errors = self.ctx.networks.reconcile_all(&self.ctx, view).await;
             self.ctx.networks.confine_all(&self.ctx, CheckScope::Changes).await;
@@ -326,7 +333,7 @@ impl Agent {
         self.ctx.networks.applied_versions.record_networks_pass(view.version, errors);
     }
 
-    /// Subscribes to the guests that end without a request.
+    /// Subscribes to notifications of guests that stop or are deleted without an API request.
     pub fn subscribe_to_guest_exits(&self) -> broadcast::Receiver<instance::end::GuestExit> {
         self.guest_exits.subscribe()
     }
@@ -336,20 +343,21 @@ impl Agent {
         self.ctx.pools.free_and_total_bytes()
     }
 
-    /// Wakes every instance that is assigned to this host or has left traces on it, and every volume with work to do.
+    /// Wakes every instance that is assigned to this host or has a guest or data on it, and every volume with work.
     async fn full_pass(self: &Arc<Self>, view: &StateView) {
         let started_at = Instant::now();
         let mut ids: std::collections::BTreeSet<InstanceId> =
             view.instances_on_or_moving_to(self.ctx.local_member).map(|instance| instance.id).collect();
         let inventory = observe::list_host_inventory(&self.ctx).await;
         ids.extend(inventory.instances);
-        // Leftovers are the disks of instances that were deleted while this member was fenced.
+        // Leftover root disks are the disks of instances that were deleted while this member was fenced.
         ids.extend(
             view.leftover_root_disks.iter().filter(|(_, (node, _))| *node == self.ctx.local_member).map(|(id, _)| *id),
         );
         for id in ids {
             self.wake(id);
         }
+        // A former owner preserves its disks as storage volumes after a failover. Create their missing records.
         basalt_migration::failover::preserve::register_unrecorded(&self.migration_context, &inventory.volumes).await;
         self.wake_volumes_with_work(inventory.volumes);
         self.ctx.metrics.full_passes.inc();
@@ -371,8 +379,8 @@ impl Agent {
     }
 }
 
-/// Whether pools, networks or objects that belong to networks differ, so that the host's side must be checked. The
-/// generation alone is not enough: an object that replaces another one of the same name starts with the same generation.
+/// Whether pools, networks or objects that belong to networks differ, so that the host must be checked again. The
+/// generation alone is not enough: an object that replaces another of the same name starts with the same generation.
 fn host_objects_changed(old_view: &StateView, new_view: &StateView) -> bool {
     let is_same_pool = |old: &Pool, pool: &Pool| {
         old.name == pool.name

@@ -33,7 +33,7 @@ pub(crate) use command::{
 
 /// How long QEMU may take to answer. Its main loop may be held up by a slow disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Delay between attempts to connect: the queue of waiting clients is short.
+/// Delay between attempts to connect. An attempt fails while the short listen backlog of QEMU's socket is full.
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest line in bytes, far above any answer to the commands used here.
 const MAX_LINE: u64 = 1 << 20;
@@ -81,7 +81,7 @@ impl QmpError {
         self.refusal_matches(|text| text.ends_with("is busy"))
     }
 
-    /// Whether QEMU refused a processor because the firmware for secure boot would not take it.
+    /// Whether QEMU refused to hot-plug a vCPU because the secure boot firmware has not enabled CPU hot-plug.
     pub(crate) fn is_barred_by_firmware(&self) -> bool {
         self.refusal_matches(|text| text.contains("with SMI wasn't enabled"))
     }
@@ -100,7 +100,7 @@ impl QmpError {
 #[derive(Debug)]
 pub(crate) struct Qmp {
     stream: BufReader<UnixStream>,
-    /// The beginning of the next message.
+    /// The bytes of the next message that have been received so far.
     partial_line: Vec<u8>,
     /// The ids and paths of the devices that the guest has released since this connection was opened.
     released_devices: BTreeSet<String>,
@@ -120,7 +120,7 @@ impl Qmp {
             };
             let mut qmp =
                 Qmp { stream: BufReader::new(stream), partial_line: Vec::new(), released_devices: BTreeSet::new() };
-            // The greeting: commands sent before it would be lost.
+            // Wait for the greeting, because commands that are sent before it would be lost.
             qmp.next_message().await?;
             qmp.send_and_receive(&command::Capabilities {}, None).await?;
             Ok(qmp)
@@ -135,7 +135,7 @@ impl Qmp {
         self.run_with_descriptor(command, None).await
     }
 
-    /// Runs a command that takes a file.
+    /// Runs a command, and passes the descriptor of `file`, if any, to QEMU with it.
     pub(crate) async fn run_with_descriptor<C: Command>(
         &mut self,
         command: &C,
@@ -149,7 +149,7 @@ impl Qmp {
         Err(QmpError::Timeout { command: C::NAME, after: RESPONSE_TIMEOUT })
     }
 
-    /// Runs a command that removes an object. A missing one is a success.
+    /// Runs a command that removes an object. Succeeds if the object does not exist.
     pub(crate) async fn run_removal<C: Command>(&mut self, command: &C) -> Result<(), QmpError> {
         let started_at = Instant::now();
         loop {
@@ -184,7 +184,8 @@ impl Qmp {
         response
     }
 
-    /// Asks the guest to release a device, named by its ID or path, and waits until it has. A missing device is a success.
+    /// Asks the guest to release a device, named by its ID or path, and waits until the guest has done so. Succeeds if
+    /// the device does not exist.
     pub(crate) async fn unplug(&mut self, id: &str, time_limit: Duration) -> Result<(), QmpError> {
         self.released_devices.remove(id);
         let started_at = Instant::now();
@@ -209,7 +210,7 @@ impl Qmp {
         Ok(())
     }
 
-    /// The next event. Skips answers.
+    /// Returns the name of the next event, and skips all other messages.
     pub(crate) async fn next_event(&mut self) -> Result<String, QmpError> {
         loop {
             if let Message::Event { event, .. } = self.next_message().await? {

@@ -1,5 +1,5 @@
-//! Downloads the files of an image into the store: counts and hashes the bytes, and aborts as soon as they exceed the
-//! limit.
+//! Downloads the files of an image into this member's image store. It counts and hashes the bytes, and aborts as soon
+//! as they exceed the size limit.
 
 use basalt_model::Fingerprint;
 use basalt_port::remote::{Offer, OfferedFile, ProgressCallback};
@@ -23,11 +23,12 @@ pub(super) struct Download<'a> {
 
 impl<'a> Download<'a> {
     /// Writes at most `size_limit` bytes to `import`.
-    pub(super) fn new(import: Import, size_limit: u64, notify: ProgressCallback<'a>) -> Self {
-        Download { import, size_limit, on_progress: notify }
+    pub(super) fn new(import: Import, size_limit: u64, on_progress: ProgressCallback<'a>) -> Self {
+        Download { import, size_limit, on_progress }
     }
 
-    /// Downloads all files of the offer, in the order that the fingerprint covers them.
+    /// Downloads all files of `offer`, the image that the server offers, in the order in which they are hashed for the
+    /// image's fingerprint. A split image has two files: the metadata, and then the root file system.
     pub(super) async fn download_all(
         &mut self,
         fetcher: &Fetcher,
@@ -107,7 +108,7 @@ impl<'a> Download<'a> {
         Ok(())
     }
 
-    /// Reads a split image as other servers export it: metadata and root file system in one multipart form.
+    /// Reads a split image as an LXD or Incus server sends it: metadata and root file system in one multipart form.
     async fn read_multipart(&mut self, response: OpenResponse) -> Result<(), Error> {
         let url = response.url.clone();
         let total_bytes = response.content_length();

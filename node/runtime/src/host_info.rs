@@ -56,7 +56,7 @@ pub fn meminfo(key: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Returns how many bytes of memory ZFS uses as a cache and gives back when they are needed; 0 without ZFS in the kernel.
+/// Returns how many bytes of memory ZFS uses as a cache and gives back when they are needed; 0 without the ZFS module.
 pub fn zfs_cache_bytes() -> u64 {
     crate::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| reclaimable_arc_size(&text))
 }
@@ -65,6 +65,7 @@ pub fn zfs_cache_bytes() -> u64 {
 fn reclaimable_arc_size(arcstats: &str) -> u64 {
     let read_statistic = |name: &str| -> Option<u64> {
         let line = arcstats.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+        // The columns are name, type and value.
         line.split_whitespace().nth(2)?.parse().ok()
     };
     read_statistic("size").unwrap_or(0).saturating_sub(read_statistic("c_min").unwrap_or(0))
@@ -78,7 +79,7 @@ pub fn load_average() -> f64 {
 
 /// Returns the time since the host's boot, including the time for which it was suspended.
 pub fn uptime() -> std::time::Duration {
-    // Every kernel that we run on has this clock.
+    // The call does not fail in practice, because every supported kernel has this clock.
     nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).map_or(std::time::Duration::MAX, Into::into)
 }
 
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zfs_keeps_the_least_size_of_its_cache() {
+    fn the_minimum_size_of_the_zfs_cache_is_not_reclaimable() {
         let text = "13 1 0x01 147 39984 4102 905\nname                            type data\n\
                     c                               4    900\nc_min                           4    200\n\
                     size                            4    700\nhdr_size                        4    5\n";

@@ -27,13 +27,14 @@ impl Panicked {
     }
 }
 
-/// Runs `future` in place, and turns a panic into an error.
+/// Runs `future` in the calling task, and turns a panic into an error.
 pub(crate) async fn catch_panic<T>(name: &'static str, future: impl Future<Output = T>) -> Result<T, Panicked> {
     // Unwind safety: the future is dropped after a panic and never polled again.
     AssertUnwindSafe(future).catch_unwind().await.map_err(|payload| Panicked::new(name, &*payload))
 }
 
-/// The result of a task. Tokio generates several kilobytes of code for each type of task, so all have the same type.
+/// The result of a task. Tokio generates several kilobytes of code for each type of task, so the types of the results
+/// are erased to give all tasks the same type.
 type ErasedOutput = Box<dyn Any + Send>;
 
 fn erase<T: Send + 'static>(value: T) -> ErasedOutput {
@@ -86,10 +87,11 @@ async fn run_blocking<T: 'static>(
     tokio::task::spawn_blocking(work).await.map(downcast_output).map_err(|error| join_error(name, error))
 }
 
-/// Runs short blocking work, such as a few file calls, on the calling thread. If that is an async worker, its other tasks
-/// move to another thread first, so a hanging disk stops only the calling task.
+/// Runs short blocking work, such as a few file calls, on the calling thread. If that is an async worker, its other
+/// tasks move to another thread first, so a hanging disk stops only the calling task.
 ///
-/// All futures of that task wait, including its timeouts. Use [`spawn_blocking`] for work that must not delay them.
+/// All futures of the calling task wait, including its timeouts. Use [`spawn_blocking`] for work that must not delay
+/// them.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     let mut result = None;
     block_in_place_erased(Box::new(|| result = Some(work())));
@@ -111,7 +113,7 @@ impl<T> Task<T> {
         self.name
     }
 
-    /// Whether it has ended.
+    /// Whether the task has ended.
     pub fn is_finished(&self) -> bool {
         self.handle.is_finished()
     }

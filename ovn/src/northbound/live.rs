@@ -30,15 +30,15 @@ impl LiveNorthbound {
     /// Starts to connect in the background, and reconnects as needed. In a clustered database only the leader is used.
     ///
     /// # Errors
-    /// There is no remote, or a remote with TLS but no certificates.
+    /// `remotes`, the addresses of the database servers, is empty, or an address requires TLS and `tls` is `None`.
     pub fn connect(remotes: Vec<Remote>, tls: Option<Tls>) -> Result<Self, Error> {
         let column_names =
             |table: &Table| table.columns().iter().map(|column| Name::from(column.name)).collect::<Vec<_>>();
         let required_columns = Table::ALL.iter().map(|table| (table.name().into(), column_names(table))).collect();
         let options = SessionOptions { leader_only: true, tls, required_columns, ..SessionOptions::new(DATABASE) };
         let session = Session::connect(remotes, options)?;
-        // Monitors all rows, not only those with this cluster's owner tag: a row whose tag was removed must still be
-        // found.
+        // Monitor all rows, not only those that are tagged as belonging to this cluster: a row whose tag was removed
+        // must still be found.
         let to_monitor_table = |table: &Table| MonitorTable {
             table: table.name().into(),
             columns: column_names(table),
@@ -49,7 +49,7 @@ impl LiveNorthbound {
         Ok(LiveNorthbound { session, monitor })
     }
 
-    /// Traffic counters.
+    /// Returns the counters of the session's traffic with the database.
     pub fn traffic_counts(&self) -> Counts {
         self.session.traffic_counts()
     }
@@ -78,7 +78,7 @@ impl Northbound for LiveNorthbound {
         match self.monitor.current_tables() {
             Some(tables) => Ok(Snapshot {
                 version: tables.generation(),
-                // The epoch is the number of the connection from which the tables were read.
+                // The session numbers its successive connections to the database, which it calls links.
                 epoch: tables.link_number(),
                 northd_release: northd_release(&tables),
                 tables: tables as Arc<dyn RowSource>,

@@ -1,5 +1,8 @@
 //! The follower's side of a connection on which the leader sends entries and heartbeats in the protocol of
 //! [`crate::transport::frames`].
+//!
+//! In this module, the engine is the Raft library. `Core` holds the running engine of this member, and `Service`
+//! checks the callers of the cluster's TCP port.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -25,7 +28,7 @@ use crate::transport::frames::Frames;
 use crate::transport::proto::{FrameReply, Message, Refusal, frame_reply::Outcome};
 use crate::transport::{MAX_UNANSWERED_MESSAGES, PeerCertificate, Progress, removed};
 
-/// How long the caller has to read its last answer.
+/// How long the leader may take to read the last answer when the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RaftCluster {
@@ -63,8 +66,8 @@ async fn serve(service: Service, core: Arc<Core>, mut stream: TlsStream<TcpStrea
     Ok(())
 }
 
-/// Passes messages to the consensus engine and sends its answers, until the engine rejects a message. The error is the
-/// refusal of the first message that was not passed on.
+/// Passes messages to the consensus engine and sends its answers, until the engine rejects a message. If a message
+/// cannot be passed to the engine, the error is the refusal to send to the leader.
 async fn process_frames(
     service: &Service,
     core: &Core,
@@ -83,6 +86,7 @@ async fn process_frames(
             answer = answers.next() => {
                 let Some(answer) = answer else { return requests.map(drop) };
                 let progress: Progress = answer.map_err(engine_stopped_error)?.map_err(Into::into);
+                // `HigherVote` means that the sender is an outdated leader.
                 if !matches!(progress, Err(openraft::raft::StreamAppendError::HigherVote(_))) {
                     core.record_leader_contact();
                 }

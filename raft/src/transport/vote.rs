@@ -1,8 +1,8 @@
 //! A vote request as it is sent between members.
 //!
-//! The consensus engine's request names the leader that has authorized a leadership transfer, but the wire protocol has
-//! only a flag. The voter derives the leader from the terms: a successor always campaigns in the term after that of its
-//! leader.
+//! The request of the Raft library names the leader that has authorized a leadership transfer, but the wire protocol
+//! has only a flag. The voter derives that leader from the terms: the chosen successor always campaigns in the term
+//! that follows the leader's term.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub(crate) struct VoteMessage {
 
 impl From<VoteRequest> for VoteMessage {
     fn from(request: VoteRequest) -> Self {
-        // Every field is named, so that the compiler reports one that a later version of the engine adds.
+        // Every field is named, so that the compiler reports one that a later version of the library adds.
         let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
         VoteMessage { vote, last_log_id, leadership_transfer: leadership_transfer_from.is_some() }
     }

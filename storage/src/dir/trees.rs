@@ -1,5 +1,5 @@
 //! Operations on whole trees: volumes, snapshots and images, each in a directory of its own. Plain directories are
-//! copied and removed file by file; some file systems can do that atomically.
+//! copied and removed file by file; some file systems can copy and remove a whole tree atomically.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -42,7 +42,7 @@ pub(crate) trait Trees: Debug + Send + Sync {
     /// Bytes that a tree occupies, excluding blocks shared with other trees. `None` if that is not known.
     fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>>;
 
-    /// Size and use of the file system that holds the pool.
+    /// Size and use of the file system that holds `base`, the pool's directory.
     fn space(&self, base: &Path) -> io::Result<Space>;
 }
 
@@ -52,6 +52,7 @@ pub(super) fn allocated_bytes(path: &Path) -> io::Result<u64> {
     let mut counted_inodes = HashSet::new();
     let mut count_node = |_: &Path, node: &Node, visit: Visit| {
         let attributes = node.attributes();
+        // A file with several hard links is counted once.
         let is_counted = attributes.link_count < 2
             || attributes.kind == NodeKind::Dir
             || counted_inodes.insert(attributes.device_and_inode);

@@ -1,5 +1,5 @@
-//! Human-readable descriptions of records. They are generated on reading, so that a search matches the text that
-//! clients show, also in records written by earlier releases.
+//! Human-readable descriptions of audit records. They are generated when the log is read, so that a search matches the
+//! text that clients show, also in records written by earlier releases.
 
 use basalt_types::audit::{Kind, Record};
 
@@ -45,10 +45,12 @@ pub(super) fn add_description_and_credential(record: &mut Record) {
 fn description(record: &Record) -> String {
     let summary = match record.kind {
         Kind::Login => "Login".to_owned(),
+        // The cluster acted on its own, as in `instance-failover`.
         Kind::Cluster => capitalized(&record.action.replace('-', " ")),
         Kind::Request | Kind::Operation if record.action.is_empty() => describe_request(&record.verb, &record.route),
         Kind::Request | Kind::Operation => record.action.clone(),
     };
+    // `keys` are the changed configuration keys, and `program` is the program of an exec request.
     let details = record.keys.iter().chain([&record.program, &record.detail]).filter(|text| !text.is_empty());
     let details: Vec<&str> = details.map(String::as_str).collect();
     if details.is_empty() { summary } else { format!("{summary}: {}", details.join(", ")) }
@@ -68,12 +70,12 @@ fn describe_request(verb: &str, route: &str) -> String {
         Some((_, noun)) => (*noun).to_owned(),
         None => segment.trim_suffix('s').replace('-', " "),
     };
-    let names_object = route.ends_with('}') && !route.ends_with("{kind}");
+    let is_single_object_route = route.ends_with('}') && !route.ends_with("{kind}");
     match verb {
         "GET" | "HEAD" => format!("Read {noun}"),
         "PUT" | "PATCH" => format!("Change {noun}"),
         "DELETE" => format!("Delete {noun}"),
-        "POST" if names_object => format!("Rename or move {noun}"),
+        "POST" if is_single_object_route => format!("Rename or move {noun}"),
         "POST" if segment.ends_with('s') => format!("Create {noun}"),
         "POST" => capitalized(&noun),
         _ => format!("{verb} {noun}"),
@@ -81,8 +83,9 @@ fn describe_request(verb: &str, route: &str) -> String {
 }
 
 fn describe_credential(record: &Record) -> String {
-    let method = record.identity.split_once('/').map_or("", |(method, _)| method);
-    let credential_kind = match method {
+    // An identity has the form `METHOD/ID`. `record.method` is how the caller was authenticated, which can differ.
+    let identity_method = record.identity.split_once('/').map_or("", |(method, _)| method);
+    let credential_kind = match identity_method {
         "bearer" if record.owner_name.is_empty() => "API token".to_owned(),
         "bearer" => format!("API token of {}", record.owner_name),
         "tls" => "certificate".to_owned(),
@@ -91,7 +94,7 @@ fn describe_credential(record: &Record) -> String {
         "cluster" => "certificate of a member".to_owned(),
         _ => String::new(),
     };
-    if record.method.is_empty() || record.method == method {
+    if record.method.is_empty() || record.method == identity_method {
         credential_kind
     } else if credential_kind.is_empty() {
         format!("login by {}", record.method)

@@ -13,6 +13,7 @@ const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
     waiting_requests: BTreeMap<String, Record>,
+    /// Each record is stored with the time at which it was added.
     waiting_ends: BTreeMap<String, (Instant, Record)>,
 }
 
@@ -61,6 +62,8 @@ impl Operations {
     }
 }
 
+/// Joins the two records. `limit` is the project limit that made the operation fail, if any. `keys`, the names of the
+/// changed configuration keys, is left empty.
 fn operation_record(request: Record, end_record: Record) -> Record {
     let Record { time, status, error, limit, .. } = end_record;
     Record { kind: Kind::Operation, time, status, error, limit, keys: Vec::new(), ..request }
@@ -93,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn no_half_waits_for_ever() {
+    fn records_without_a_counterpart_expire() {
         let mut operations = Operations::default();
         let now = Instant::now();
         operations.add_end(end("scheduled"), now);

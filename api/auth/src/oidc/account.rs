@@ -9,7 +9,7 @@ use super::settings::Settings;
 
 /// Length limit of a subject, a name and a group, in bytes.
 const MAX_TEXT_BYTES: usize = 255;
-/// Number of groups that a user may have. They are part of the replicated state.
+/// Maximum number of groups of a user. It is limited because the groups are stored in the replicated state.
 const MAX_GROUPS: usize = 1000;
 
 /// Claims of a token, or of the `userinfo` endpoint.

@@ -4,6 +4,9 @@
 //!  pull    the target connects to the source       push    the source connects to the target
 //!  relay   this program connects to both, and passes everything on
 //! ```
+//!
+//! The type `Target` holds the details for connecting to an operation on either server: its URL, the server's
+//! certificate, and the secrets of its websockets. `migration_targets` returns these details for each server address.
 
 use anyhow::Result;
 use basalt_client::Client;
@@ -44,7 +47,7 @@ pub(crate) fn with_remote_prefix(argument: Option<&str>, name: &str) -> String {
 
 /// Copies an instance or volume between clusters, and shows the progress. `send` starts the source operation; in push
 /// mode it gets the target's connection details. `receive` starts the target operation, given the transfer mode and, in
-/// pull mode, the source's connection details.
+/// pull mode, the source's connection details. `activity` is the label of the progress display.
 pub(crate) async fn copy(
     context: &Context,
     from: &Client,
@@ -83,7 +86,8 @@ pub(crate) async fn copy(
     tokio::try_join!(context.wait_for(to, &target_operation, activity), source_completion, relay_task).map(drop)
 }
 
-/// Calls `start` with each address in turn, until one is reachable.
+/// Calls `start` with each address in turn, until one is reachable. A server answers 503 if it cannot reach the
+/// address.
 async fn try_addresses(
     addresses: Vec<Target>,
     start: impl AsyncFn(Target) -> basalt_client::Result<Operation>,
@@ -105,7 +109,7 @@ async fn cancel_on_error(
     start_result: basalt_client::Result<Operation>,
 ) -> basalt_client::Result<Operation> {
     if start_result.is_err() {
-        // A failure is harmless: the operation times out soon.
+        // A failure to cancel is harmless: the operation times out soon.
         let _ = client.cancel_operation(&waiting_operation.id).await;
     }
     start_result

@@ -1,8 +1,11 @@
-//! Evacuation of a member for maintenance, and its restore.
+//! Evacuation of a member for maintenance, and the restore of the member, which undoes the evacuation.
 //!
 //! The order to evacuate or restore is stored in the replicated state, and the leader executes it (see
-//! `basalt_model::evacuation`). The operation only monitors it: if the member that runs the operation or the leader
-//! dies, the order is still executed.
+//! `basalt_model::evacuation`). The operation only monitors the order, which is still executed if the leader or the
+//! member that runs the operation dies.
+//!
+//! A client can first fetch a plan of what would happen to each instance, and send the reviewed plan back with its
+//! request. The module `confirmed` checks that such a plan is still valid.
 
 mod events;
 mod results;
@@ -101,6 +104,7 @@ fn render_plans<'a>(
             }
             GuestEffect::KeepsRunning => wire::Plan { guest: wire::Guest::Runs, ..base_plan },
             GuestEffect::Stops => wire::Plan { guest: wire::Guest::Stops, ..base_plan },
+            // `Down` means that the guest is not running in the first place.
             GuestEffect::Down => wire::Plan { guest: wire::Guest::Down, ..base_plan },
         };
         let target_name = prediction.to.map_or_else(String::new, |target| render::member_name(view, Some(target)));

@@ -27,6 +27,7 @@ pub struct RightsLease {
     cluster: Arc<dyn Cluster>,
     caller: Principal,
     need: Need,
+    /// The caller's login, if that login exists only in this member's memory.
     local_login: Option<LocalLogin>,
     opened_at: Instant,
 }
@@ -52,6 +53,7 @@ impl RightsLease {
         if is_on_unix_socket || self.caller.trust == Trust::Untrusted {
             return local_login::wait_until_ended(self.local_login.clone()).await;
         }
+        // These three needs allow only reading. `Protocol::Cluster` means that the caller is another member.
         if matches!(self.need, Need::Nothing | Need::View | Need::Inspect) || self.caller.protocol == Protocol::Cluster
         {
             return self.wait_until_revoked().await;
@@ -72,7 +74,7 @@ impl RightsLease {
             };
             view = confirmed_view;
         }
-        // Parsing the certificate is too slow for every change of the state.
+        // Parsing the certificate is too slow to be repeated after every change of the state.
         let mut next_certificate_check = Instant::now();
         while let Some(remaining_time) = self.remaining_validity(&view) {
             if Instant::now() >= next_certificate_check {
@@ -101,6 +103,7 @@ impl RightsLease {
 
     /// Returns how long the caller keeps its rights unless the state changes; `None` if it has lost them.
     fn remaining_validity(&self, view: &StateView) -> Option<Duration> {
+        // `trust` is the scope in which the caller has the need: everywhere, in some projects, or nowhere.
         let (trust, rights) = self.caller.trust_and_rights(self.need, view);
         let remaining_time =
             rights.expires_at.map(|expires_at| Duration::from_micros(expires_at.0.saturating_sub(clock::now().0)));

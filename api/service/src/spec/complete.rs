@@ -1,7 +1,7 @@
 //! Final validation of a whole spec, whose type, keys, devices and profiles must be consistent.
 //!
-//! A spec often replaces a current one. Values that stay the same are not checked, as in
-//! [`ConfigInput`](super::ConfigInput).
+//! A spec often replaces a current one. Values that stay the same are not checked, because an earlier release may have
+//! accepted values that are invalid in this one.
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
@@ -13,7 +13,8 @@ use basalt_types::{Devices, Map};
 use rand::RngExt;
 
 // `clash` finds devices with the same path or interface name. `unenforced` finds limits that a pool cannot enforce.
-// `standby_gaps` finds data that standby copies omit.
+// `standby_gaps` finds data that standby copies omit. `nat` checks proxy devices with `nat=true`, and `taken_port`
+// finds proxy devices whose port is already redirected.
 use super::{
     changed_devices, changed_values, check_exclusive_settings, clash, fixed_address, invalid_device_error, nat,
     root_disk, standby_gaps, taken_port, unenforced, vm,
@@ -44,6 +45,7 @@ pub fn complete(
         .is_none_or(|current_spec| (&current_spec.devices, &current_spec.profiles) != (&spec.devices, &spec.profiles))
     {
         check_engine(view, project, &spec, old_devices)?;
+        // A disk from a profile is hidden if one of the instance's own disks has the same path.
         check_exclusive_settings(
             clash::without_hidden_disks(parsed_devices.clone(), &spec.devices),
             &spec.devices,
@@ -74,8 +76,8 @@ pub fn check_ineffective_settings(
     unenforced::check(state, project, spec, previous_instance)
 }
 
-/// Returns warnings for an accepted spec that replaces that of `current_instance`: values that have no effect, or no immediate
-/// effect.
+/// Returns warnings about the values in an accepted spec that have no effect, or no immediate effect.
+/// `current_instance` is the instance whose spec is replaced, or `None` for a new instance.
 pub fn warnings(
     state: &ClusterState,
     project: &ProjectName,
@@ -115,7 +117,7 @@ fn replaced_config_and_devices(current_spec: Option<&Spec>) -> (&Map, &Devices) 
     current_spec.map_or((&NO_CONFIG, &NO_DEVICES), |current_spec| (&current_spec.config, &current_spec.devices))
 }
 
-/// Checks that the instance's engine supports its own devices. Devices of its profiles, which containers and virtual
+/// Checks that the engine supports the instance's own devices. Devices from profiles, which containers and virtual
 /// machines share, are not checked: an engine leaves out those that it does not support.
 fn check_engine(
     state: &ClusterState,
@@ -153,6 +155,7 @@ fn check_processors(state: &ClusterState, changed_config: &Map) -> Result<(), Er
 
 fn generate_unused_mac(view: &StateView) -> Mac {
     loop {
+        // 00:16:3e is the vendor prefix that LXC uses too.
         let mut bytes = [0x00, 0x16, 0x3e, 0, 0, 0];
         rand::rng().fill(&mut bytes[3..]);
         if !view.instances.has_mac(Mac(bytes)) {

@@ -1,4 +1,10 @@
-// The interface of this directory to the pages. The editors are loaded on first use.
+// Exports what the pages use from this directory. The editors are loaded on first use.
+//
+// An `Action` describes something that a user can do to an object, its `Target`: the fields of its form, whose values
+// are the `Input`, its API requests, and the equivalent command line (`commandOf`). `shell` formats arguments as a
+// `basalt` command line. An `OfferedAction` is an action with the additions of one page, such as a preview. `useRun`
+// runs an action from a form, and `fieldOf` returns the form field that an error is about. `Inherited` holds the
+// configuration values that apply unless an object sets its own, such as those from profiles.
 import { lazy, Suspense } from "react";
 import { Skeleton } from "../ui";
 import type { KeysFormProps } from "./editor/KeysForm";

@@ -11,8 +11,8 @@ use basalt_storage::{RECORD_FILE, Store};
 use serde::Deserialize;
 use uuid::{Uuid, Version};
 
-/// The recovery record that this member stored next to the volume. The cluster has dropped the snapshots that the
-/// standby copy lacked, so only this record has their names.
+/// The description of the volume that this member stored next to it for `basalt recover`. At the failover, the cluster
+/// dropped the snapshots that the standby copy lacked, so only this record has their names.
 #[derive(Debug, Deserialize)]
 struct RecoveryRecord {
     /// A single entry, whose key is the kind of the volume.
@@ -36,7 +36,10 @@ struct RecordedSnapshot {
 /// id is unchanged.
 fn translate_id(snapshot: SnapshotId, preserved_id: VolumeId) -> SnapshotId {
     let (high, low) = snapshot.0.as_u64_pair();
-    SnapshotId(Uuid::from_u64_pair(high, low ^ ((preserved_id.0.as_u64_pair().1 >> 8) | 1)))
+    let (_, volume_low) = preserved_id.0.as_u64_pair();
+    // The shift leaves the UUID's variant bits unchanged, and the lowest bit ensures that the two ids differ.
+    let mask = (volume_low >> 8) | 1;
+    SnapshotId(Uuid::from_u64_pair(high, low ^ mask))
 }
 
 /// Returns the old and the new id of each snapshot to keep: all except the temporary snapshots of transfers.
@@ -50,14 +53,15 @@ pub(super) async fn select_to_keep(
     let mut snapshot_ids = store.snapshots.list(original_id).await?;
     snapshot_ids.retain(|id| {
         let is_named = recorded_snapshots.contains_key(id) || view.snapshot((original_id, *id)).is_some();
-        // Snapshots that have records get time-ordered ids (UUID version 7), and the temporary ones of transfers random
-        // ids.
+        // Snapshots that have records get time-ordered ids (`SortRand`, UUID version 7), whereas the temporary
+        // snapshots of transfers get random ids.
         is_named || id.0.get_version() == Some(Version::SortRand)
     });
     Ok(snapshot_ids.into_iter().map(|id| (id, translate_id(id, preserved_id))).collect())
 }
 
-/// Returns the records for the snapshots that a preserved volume has. They never expire.
+/// Returns the records for the snapshots that a preserved volume has. These snapshots never expire. They are in the
+/// stage `Receiving`, like all snapshots that are created together with their volume.
 pub(super) async fn records(
     view: &ClusterState,
     store: &Store,
@@ -92,17 +96,18 @@ pub(super) async fn records(
     Ok(records)
 }
 
-/// Reads the record beside a volume. If that is missing or damaged, the snapshots only lose their names.
+/// Reads the snapshots in a volume's recovery record. If the record is missing or damaged, the result is empty, and the
+/// snapshots only lose their names.
 async fn read_recorded_snapshots(
     store: &Store,
     id: VolumeId,
 ) -> Result<BTreeMap<SnapshotId, RecordedSnapshot>, StepError> {
-    let Some(attached) = store.volumes.open(id).await? else { return Ok(BTreeMap::new()) };
-    let text = tokio::fs::read(attached.volume_directory().join(RECORD_FILE)).await.unwrap_or_default();
-    let Ok(RecoveryRecord { volume_by_kind: volumes_by_kind }) = serde_json::from_slice(&text) else {
+    let Some(open_volume) = store.volumes.open(id).await? else { return Ok(BTreeMap::new()) };
+    let text = tokio::fs::read(open_volume.volume_directory().join(RECORD_FILE)).await.unwrap_or_default();
+    let Ok(RecoveryRecord { volume_by_kind }) = serde_json::from_slice(&text) else {
         return Ok(BTreeMap::new());
     };
-    Ok(volumes_by_kind
+    Ok(volume_by_kind
         .into_values()
         .flat_map(|volume| volume.snapshots)
         .map(|snapshot| (snapshot.id, snapshot))

@@ -1,8 +1,8 @@
 //! Resizes the root volumes of stopped containers, whose files can still be written through the API.
 //!
-//! A running or starting container gets its size with the rest of its configuration. That also covers a failure here,
-//! and a change while the agent was down. A VM's disk is not resized here, but grows at its start, because it could not
-//! shrink again.
+//! A running or starting container gets its size with the rest of its configuration. So the next start makes up for a
+//! resize that failed here, or that was missed while the agent was down. A VM's disk grows only when the VM starts,
+//! because the growth of a disk cannot be undone.
 
 use std::collections::BTreeMap;
 
@@ -60,6 +60,7 @@ impl RootSizes {
         let Some(store) = ctx.pools.get(&root.pool).ok().filter(|store| store.volumes.can_limit_files()) else {
             return;
         };
+        // The accounting says whether snapshots count towards the size, and whether the space is reserved.
         let accounting = layout::root_size_accounting(view, &root.pool);
         if let Err(error) = store.volumes.resize(instance.id.into(), root.size, accounting).await {
             tracing::warn!(instance = %instance.name, %error, "its root disk keeps the old size");
@@ -78,10 +79,10 @@ impl RootSizes {
         let Some(history) = histories.get_mut(&instance.id) else { return resize_result };
         match resize_result {
             Ok(()) => history.last_accepted_size = size,
-            Err(StepError::Refused(cause)) if history.last_accepted_size == size => {
-                tracing::warn!(instance = %instance.name, why = cause, "its root disk keeps the old size");
+            Err(StepError::Refused(reason)) if history.last_accepted_size == size => {
+                tracing::warn!(instance = %instance.name, why = reason, "its root disk keeps the old size");
             }
-            Err(cause) => return Err(cause),
+            Err(error) => return Err(error),
         }
         Ok(())
     }

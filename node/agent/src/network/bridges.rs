@@ -4,11 +4,12 @@ mod acls;
 // Detects firewall rules of other programs that block guests' traffic.
 mod blocked;
 mod confine;
-// Keeps bridges current between two passes.
+// Updates bridges between two passes, when instances or members are added, removed or moved.
 mod follow;
 mod forwards;
 // Announces that an IP address has passed to another interface.
 mod owners;
+// Reattaches guests to a bridge that was recreated.
 mod reconnect;
 // Restores the saved firewall tables.
 mod saved_tables;
@@ -45,10 +46,10 @@ pub struct Networks {
     /// Locations of the guests on bridges that span the cluster. Locked during a pass, so that no bridge is updated
     /// after it was removed.
     guest_locations: tokio::sync::Mutex<follow::GuestLocations>,
-    /// Locked while the rules are applied, so that the latest ones win.
+    /// Locked while the rules are loaded into the host, so that older rules cannot overwrite newer ones.
     interface_rules: tokio::sync::Mutex<InterfaceRules>,
-    /// Instances that may have interface rules on the host; `None` before the first load. Other instances need not wait
-    /// for a load.
+    /// Instances that may have interface rules on the host; `None` until rules are first loaded. An instance that is
+    /// not in this set and needs no rules does not have to wait for the lock of `interface_rules`.
     instances_with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
     acls: acls::Acls,
     applied_forwarding: tokio::sync::Mutex<forwards::AppliedForwarding>,
@@ -56,7 +57,7 @@ pub struct Networks {
     address_assignments: Mutex<BTreeMap<IfName, owners::MacByAddress>>,
     /// The firewall rules that isolate the guests of restricted projects.
     confinement: tokio::sync::Mutex<confine::Enforcement>,
-    /// Background maintenance of those rules.
+    /// Background maintenance of the confinement rules.
     pub(crate) confinement_upkeep: confine::Upkeep,
     pub(crate) nat_proxies: NatProxies,
     /// The cached list of guests on this host that the cluster state does not know.
@@ -89,7 +90,7 @@ impl InterfaceRules {
 }
 
 impl Networks {
-    /// Does not create any bridge yet.
+    /// Creates the value without changing the host: bridges are created later.
     pub fn new(host: Arc<Host>) -> Self {
         Networks {
             nat_proxies: NatProxies::new(Arc::clone(&host)),
@@ -167,8 +168,8 @@ impl Networks {
     ) -> Result<(), String> {
         for (_, device) in view.parsed_devices(&instance.project, &instance.spec) {
             let Some(nic) = device.nic() else { continue };
-            if let Some((link, parent, vlan)) = nic.shared_vlan() {
-                self.ensure_vlan_interface(link, parent, vlan).await?;
+            if let Some((vlan_interface, parent, vlan_id)) = nic.shared_vlan() {
+                self.ensure_vlan_interface(vlan_interface, parent, vlan_id).await?;
             }
             let Some(network) = view.network_of_nic(&instance.project, nic) else {
                 match nic.network() {
@@ -285,8 +286,8 @@ impl Networks {
         }
         let mut interface_rules = self.interface_rules.lock().await;
         if interface_rules.version == Version::default() {
-            // A recovery or an incoming migration can come before the first pass. Loading only these rules would remove
-            // those of the other guests.
+            // `basalt recover` or an incoming migration can call this before the first pass. Loading only the rules of
+            // this instance would remove the rules of the other guests.
             interface_rules.rebuild_from_state(ctx);
         }
         let is_unchanged = interface_rules.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
@@ -355,7 +356,7 @@ impl Networks {
     /// Removes host ends of veth pairs whose instance no longer has such a device here.
     async fn remove_leaked_ports(&self, ctx: &Context) {
         let Ok(links) = self.host.list_links().await else { return };
-        // Read after the links: a device may have been plugged in since the pass began.
+        // Read the state after listing the links: a device may have been plugged in since the pass began.
         let view = ctx.cluster.view();
         // An incoming instance may have its interfaces before it is placed here.
         let expected_names: Vec<String> = view
@@ -384,10 +385,11 @@ impl Networks {
     }
 }
 
-/// Whether guests that wait for `basalt recover` may be running here. An interface's name does not identify its
-/// instance.
+/// Whether guests may be running here that are missing from the cluster state until `basalt recover` adds them. Any
+/// interface could belong to such a guest, because the instance cannot be derived from an interface's name.
 async fn may_have_unknown_guests(ctx: &Context, view: &StateView) -> bool {
     let is_unknown = |guest: &GuestStatus| {
+        // `may_remove_volume_data` is true for an instance that the cluster knows to be deleted.
         let is_known =
             view.instances.contains_key(&guest.id) || view.may_remove_volume_data(guest.id.into(), guest.epoch);
         guest.state != State::Stopped && !is_known

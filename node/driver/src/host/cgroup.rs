@@ -4,7 +4,8 @@
 //!   <mount of a hierarchy>/<prefix of this node>/<instance id>           weights relative to other instances
 //!                                                             /payload   the guest: limits, usage, freezer
 //!                                                             /monitor   the engine's monitor process
-//!                                                             /pivot     the monitor moves here to remove the other groups
+//!                                                             /pivot     where LXC's monitor moves, so that it
+//!                                                                        can remove the other two groups
 //! ```
 //! A controller belongs to one hierarchy: a version 1 mount of its own, or the unified one.
 
@@ -38,9 +39,9 @@ pub enum Version {
 /// The cgroup hierarchies mounted on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Layout {
-    /// Version 1 hierarchies by controller, also `name=systemd`.
+    /// Mount points of the version 1 hierarchies, by controller. Named hierarchies have keys such as `name=systemd`.
     v1_hierarchies: BTreeMap<String, PathBuf>,
-    /// The unified hierarchy and its controllers.
+    /// The mount point of the unified hierarchy, and its controllers.
     v2_hierarchy: Option<(PathBuf, BTreeSet<String>)>,
     /// Sizes of the huge pages that this kernel can have, in KiB.
     huge_page_sizes_kib: BTreeSet<u64>,
@@ -55,7 +56,7 @@ impl Layout {
         if let Some((mount, controllers)) = &mut layout.v2_hierarchy {
             let names = fs::read_to_string(mount.join("cgroup.controllers"))?;
             controllers.extend(names.split_whitespace().map(str::to_owned));
-            // The root group has no such file, so look in its children.
+            // The root group never has `memory.swap.max`, so look for that file in its children.
             let has_limit = |group: std::fs::DirEntry| fs::exists(group.path().join("memory.swap.max"));
             layout.can_limit_swap = fs::read_dir(mount)?.flatten().any(has_limit);
             if !layout.v1_hierarchies.is_empty() {
@@ -75,6 +76,8 @@ impl Layout {
         let mut layout = Layout::default();
         for line in mountinfo.lines() {
             let Some((mount_fields, type_fields)) = line.split_once(" - ") else { continue };
+            // See proc_pid_mountinfo(5): the fifth field is the mount point, and the fields after the separator are the
+            // file system type, the source and the options.
             let Some(mount) = mount_fields.split(' ').nth(4).map(PathBuf::from) else { continue };
             let mut type_fields = type_fields.split(' ');
             match (type_fields.next(), type_fields.next(), type_fields.next()) {

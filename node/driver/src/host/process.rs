@@ -10,7 +10,13 @@ use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A process; valid until the host reboots.
+// Indexes into the fields that `stat_fields` returns.
+const PARENT_PID_INDEX: usize = 1;
+const PROCESS_GROUP_INDEX: usize = 2;
+const FLAGS_INDEX: usize = 6;
+const START_TICKS_INDEX: usize = 19;
+
+/// Identifies a process until the host reboots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub pid: u32,
@@ -37,11 +43,11 @@ impl Process {
         parse_stat(&stat) == Some(('S', self.start_ticks))
     }
 
-    /// Whether the process still runs the program of its parent, as it has not called `execve` since it was forked.
+    /// Whether the process has not called `execve` since it was forked, and so still runs the program of its parent.
     pub fn is_before_exec(self) -> bool {
         const PF_FORKNOEXEC: u32 = 0x40;
         let stat = read(self.pid, "stat").unwrap_or_default();
-        let flags = stat_fields(&stat).and_then(|mut fields| fields.nth(6)?.parse::<u32>().ok());
+        let flags = stat_fields(&stat).and_then(|mut fields| fields.nth(FLAGS_INDEX)?.parse::<u32>().ok());
         flags.is_some_and(|flags| flags & PF_FORKNOEXEC != 0) && self.is_alive()
     }
 
@@ -51,7 +57,8 @@ impl Process {
         let pid = pid.ok_or_else(|| io::Error::other("not a pid"))?;
         let fd = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
             Ok(fd) => fd,
-            // Not only ESRCH: Linux says EINVAL while the pid still names a session, a process group or a thread.
+            // The error for an ended process is not always ESRCH: Linux returns EINVAL while the pid still names a
+            // session, a process group or a thread.
             Err(_) if !self.is_alive() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
@@ -127,13 +134,13 @@ impl Process {
     /// The parent process.
     pub fn parent(self) -> Option<Process> {
         let stat = read(self.pid, "stat").ok()?;
-        stat_fields(&stat)?.nth(1)?.parse().ok().and_then(Process::find)
+        stat_fields(&stat)?.nth(PARENT_PID_INDEX)?.parse().ok().and_then(Process::find)
     }
 
     /// Id of the process group.
     pub fn process_group_id(self) -> Option<u32> {
         let stat = read(self.pid, "stat").ok()?;
-        stat_fields(&stat)?.nth(2)?.parse().ok()
+        stat_fields(&stat)?.nth(PROCESS_GROUP_INDEX)?.parse().ok()
     }
 }
 
@@ -151,14 +158,15 @@ impl PidFd {
     }
 
     pub async fn wait_for_exit(self) -> io::Result<()> {
-        // Becomes readable when the process ends, and stays so.
+        // A pidfd becomes readable when the process ends, and stays readable.
         #[expect(deprecated, reason = "its replacement is unsafe; this descriptor is owned only here")]
         let fd = AsyncFd::with_interest(self.0, Interest::READABLE)?;
         fd.readable().await.map(drop)
     }
 }
 
-/// Reads a file of a process. Such files claim to be empty, so `read_to_string` alone would begin with tiny reads.
+/// Reads a file in `/proc/PID`. These files report a size of 0, so the buffer is allocated in advance: otherwise
+/// `read_to_string` would begin with tiny reads.
 fn read(pid: u32, file: &str) -> io::Result<String> {
     block_in_place(|| {
         let mut text = String::with_capacity(4096);
@@ -167,16 +175,15 @@ fn read(pid: u32, file: &str) -> io::Result<String> {
     })
 }
 
-/// Fields of `/proc/PID/stat` from the third on. The name before them may contain any character.
+/// Fields of `/proc/PID/stat` from the third on. The program name before them may contain any character.
 fn stat_fields(stat: &str) -> Option<std::str::SplitWhitespace<'_>> {
     Some(stat.rsplit_once(')')?.1.split_whitespace())
 }
 
 /// Returns the state letter and the start time in clock ticks.
 fn parse_stat(stat: &str) -> Option<(char, u64)> {
-    let mut fields = stat_fields(stat)?;
-    let state = fields.next()?.chars().next()?;
-    Some((state, fields.nth(18)?.parse().ok()?))
+    let state = stat_fields(stat)?.next()?.chars().next()?;
+    Some((state, stat_fields(stat)?.nth(START_TICKS_INDEX)?.parse().ok()?))
 }
 
 fn status_value<'a>(status: &'a str, key: &str) -> Option<&'a str> {
@@ -203,7 +210,7 @@ mod tests {
         assert_eq!(parse_stat("12 (a"), None);
     }
 
-    /// To the kernel, a thread is such a process.
+    /// The test uses a thread, which the kernel also marks as forked without a later `execve`.
     #[test]
     fn a_forked_process_is_before_its_exec() {
         let is_before = |link: &str| {

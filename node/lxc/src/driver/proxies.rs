@@ -18,7 +18,8 @@ use crate::proxy::{Listener, Proxy, stop_all};
 pub(super) type LoggedFaults = Mutex<BTreeMap<InstanceId, String>>;
 
 impl LxcDriver {
-    /// Begins to listen for all proxies of a config: an address that is taken must be an error before the guest starts.
+    /// Opens the listeners of all proxies in a container's LXC configuration. This precedes the start of the guest, so
+    /// that an address that is already in use fails the start.
     pub(super) fn open_proxy_listeners(&self, id: InstanceId, config: &str) -> Result<Vec<Listener>, Error> {
         let listeners =
             proxies_in_config(config).map(|proxy| proxy.listen().map_err(|error| with_device_name(&proxy, &error)));
@@ -35,10 +36,12 @@ impl LxcDriver {
     ) -> Result<(), Error> {
         for listener in listeners {
             let proxy = listener.proxy.clone();
-            let side = listener.side;
+            let listen_side = listener.side;
             let result = listener.spawn_forwarder(&*self.runner, self.directory(id).path(), init).await;
             match result.map_err(|error| with_device_name(&proxy, &error)) {
-                Err(error) if side == Side::Instance => tracing::info!(instance = %id, %error, "a proxy must wait"),
+                Err(error) if listen_side == Side::Instance => {
+                    tracing::info!(instance = %id, %error, "a proxy must wait")
+                }
                 result => result.map_err(step_error(id, "start its proxies"))?,
             }
         }
@@ -46,7 +49,7 @@ impl LxcDriver {
     }
 
     /// Starts the proxies that a running guest lacks because it has rebooted from inside or their processes were
-    /// killed. Does nothing during another operation on the guest.
+    /// killed. Does nothing while another task holds the lock of the guest.
     pub(super) async fn restart_missing_proxies(&self, status: &GuestStatus) {
         let id = status.id;
         let Some(init) = status.pid.and_then(Process::find) else { return };

@@ -22,10 +22,11 @@ const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MicroDriver {
     /// Returns the last start, and its monitor process if that is alive. Begins to watch a monitor that this driver did
-    /// not know. An interrupted start is resolved only with `may_resolve_start`, which requires that no other operation
-    /// works on the guest.
+    /// not know. The outcome of an interrupted start is determined only if `may_resolve_start` is set, which requires
+    /// that no other task works on the guest.
     ///
-    /// In the record of a start, `init` is the `basalt-vmm` process, and `monitor` is the shell that started it.
+    /// `Run` is the stored record of an instance's starts, and `Started` describes one successful start. In `Started`,
+    /// `init` is the `basalt-vmm` process, and `monitor` is the shell that started it.
     pub(super) async fn discover(
         &self,
         id: InstanceId,
@@ -41,13 +42,14 @@ impl MicroDriver {
         });
         if let Some((last_start, process)) = last_start.as_ref().zip(process) {
             self.watcher.watch(WatchTarget { id, process: last_start.monitor.unwrap_or(process), init: Some(process) });
-            self.running_guests.supervise(id, process, None);
+            let saved_memory = None;
+            self.running_guests.supervise(id, process, saved_memory);
         }
         Ok((last_start, process))
     }
 
-    /// Determines the outcome of a start that a crash interrupted. A VM that has run, or has its memory, is adopted;
-    /// any other is removed. A VM whose monitor does not answer counts as running, so that it can be killed.
+    /// Determines the outcome of a start that a crash interrupted. A VM that is running or paused is adopted, and any
+    /// other VM is killed. A VM whose monitor does not answer counts as running, so that it can be killed.
     async fn resolve_start(
         &self,
         id: InstanceId,
@@ -78,7 +80,7 @@ impl MicroDriver {
         self.discover(id, lock.is_some()).await
     }
 
-    /// The monitor of a guest that runs, or is paused.
+    /// Returns the monitor process of a running or paused guest. Fails for any other guest.
     pub(super) async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
         self.host.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         self.discover_unlocked(id).await?.1.ok_or(Error::NotRunning { id })
@@ -124,7 +126,8 @@ impl MicroDriver {
                     .as_deref()
                     .map(sanitize_message)
             };
-            // A stop because the guest's identity was missing has its own record.
+            // A copy of a VM that resumes with the memory of its source is stopped if it cannot be given its own
+            // identity (host name, machine ID and addresses). The module `identity` records that failure separately.
             problem = identity::read_failure(&directory).or_else(monitor_failure).map(Problem::other);
         }
         Ok(GuestStatus {

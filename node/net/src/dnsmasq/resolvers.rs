@@ -23,7 +23,7 @@ use crate::error::command_error;
 use crate::state::{self, StateDirectory};
 use crate::{DnsName, Error, IfName, Link, Scope, netlink};
 
-/// Above the ports that Linux gives to outgoing connections.
+/// The ports on which the processes listen. They are above the ports that Linux gives to outgoing connections.
 const PORTS: RangeInclusive<u16> = 61_000..=65_535;
 /// How many ports are tried for a new process: another program may be using one.
 const PORT_ATTEMPTS: usize = 3;
@@ -31,7 +31,8 @@ const PORT_ATTEMPTS: usize = 3;
 const GROUP_FILE: &str = "owner";
 /// Maximum number of processes for groups without running guests. Each takes about 0.5 MB and a port.
 const MAX_IDLE_RESOLVERS: usize = 1000;
-/// Maximum number of such processes that one call starts: running guests must not wait for hundreds after a boot.
+/// Maximum number of processes for idle groups that one call of [`Resolvers::ensure`] starts. After a boot, running
+/// guests must not have to wait until hundreds of them have started.
 const MAX_NEW_IDLE_RESOLVERS: usize = 4;
 
 /// What the processes on one bridge have in common.
@@ -59,8 +60,8 @@ pub struct Resolvers {
     has_read_recorded_ports: bool,
     ports: ResolverPorts,
     running_resolvers: BTreeMap<GroupId, Resolver>,
-    /// The most recently allocated port. Ports are reused as late as possible, because tracked connections may still
-    /// lead to them.
+    /// The most recently allocated port. Ports are reused as late as possible, because conntrack entries may still
+    /// redirect the queries of a port's former group to it.
     last_port: u16,
     has_deferred_work: bool,
 }
@@ -78,8 +79,8 @@ impl Resolvers {
         }
     }
 
-    /// Starts, updates and stops processes, and returns their ports. A group without a process resolves nothing, which is
-    /// safe, so failures of a process are only logged.
+    /// Starts, updates and stops processes, and returns their ports. A group without a process resolves nothing, which
+    /// is safe, so failures of a process are only logged.
     pub async fn ensure(&mut self, policy: &Policy, scope: CheckScope) -> Result<ResolverPorts, Error> {
         if !self.has_read_recorded_ports {
             self.ports = recorded_ports(&self.state_directory).await;
@@ -132,6 +133,7 @@ impl Resolvers {
         self.has_deferred_work
     }
 
+    /// Makes sure that the process of a group runs. `has_changed` makes a running process reload its names.
     async fn serve(&mut self, id: &GroupId, resolver: Resolver, has_changed: bool) {
         self.running_resolvers.remove(id);
         for _ in 0..PORT_ATTEMPTS {
@@ -263,7 +265,8 @@ fn arguments(state: &StateDirectory, bridge: &IfName, settings: &BridgeSettings,
         "--no-resolv".to_owned(),
         "--cache-size=0".to_owned(),
         format!("--addn-hosts={}", names.display()),
-        // Names without a dot are those of the default project.
+        // Do not forward queries for names without a dot: the bridge's dnsmasq would answer them with the guests of
+        // the default project.
         "--local=//".to_owned(),
     ];
     arguments.extend(settings.domain.iter().map(|domain| format!("--local=/{domain}/")));
@@ -282,7 +285,8 @@ async fn start_or_adopt(
     has_changed: bool,
 ) -> Result<(), Error> {
     let group_text = format!("{} {}", id.bridge, id.project);
-    // The environment tag must not begin with the name of the bridge, which identifies the bridge's own dnsmasq.
+    // The tag is stored in the environment of the process, and shows later which settings it was started with. It must
+    // not begin with the name of the bridge, because such a tag identifies the bridge's own dnsmasq.
     let tag = format!(".resolver {} {:?}", resolver.settings.interface_index, resolver.settings.gateways);
     let bridge = id.bridge.clone();
     let settings = resolver.settings.clone();

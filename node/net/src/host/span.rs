@@ -7,7 +7,7 @@
 
 // Tests the tunnels to other members with real packets.
 mod probe;
-// Blocks reassigned IP addresses for their former holders.
+// Keeps a guest from using an IP address that has been reassigned to another interface.
 mod reassigned;
 // A routed VXLAN link between all members, for the traffic of network forwards.
 mod relay;
@@ -35,21 +35,24 @@ use crate::{BridgeSpec, Error, HwAddr, IfName, Link, Span, sysctl};
 pub use reassigned::Assignment;
 pub use relay::Relay;
 
-/// The file with the name of the interface. It is written first and removed last.
+/// The file in a bridge's state directory that holds the name of the tunnel interface. It is written before the
+/// interface and its firewall rules are created, and removed after them.
 const INTERFACE_FILE: &str = "span";
-/// The name of the interface, before its identifier.
+/// The tunnel interface is named with this prefix and its VXLAN ID.
 const INTERFACE_PREFIX: &str = "bsx";
 /// Time limit for resolving a member's name. It is short, because starting guests wait for the lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A bridge silently drops frames that are too large for a port, whereas the tunnel reports its path MTU. With this
-/// minimum, frames of guests that have not learned the network's MTU still reach the tunnel.
+/// Minimum MTU of the tunnel interface. A bridge silently drops frames that are too large for one of its ports, whereas
+/// the tunnel reports its path MTU to the sender. With this minimum, the frames of guests that have not learned the
+/// network's MTU still reach the tunnel, so those guests get that report.
 const MIN_MTU: u32 = 1500;
 
 /// What a host remembers about its tunnels. It is the field `tunnel_state` of `Host`.
 #[derive(Debug, Default)]
 pub(super) struct TunnelState {
+    /// What is wrong with the tunnel of each bridge.
     problems: Mutex<BTreeMap<IfName, String>>,
-    /// The last address of each member: an outage of DNS must not take the tunnel down.
+    /// The last resolved address of each member: an outage of DNS must not take the tunnel down.
     addresses: Mutex<BTreeMap<String, IpAddr>>,
     /// This host's own address. It is remembered because it disappears briefly when the host restarts its network.
     own_address: Mutex<Option<IpAddr>>,
@@ -144,7 +147,7 @@ impl Host {
         reassigned::remove(&*self.runner, state, bridge).await
     }
 
-    /// Removes the interface, and then its rules.
+    /// Removes the tunnel interface, and then its firewall rules.
     async fn remove_tunnel(&self, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
         let Some(recorded_name) = state.read(INTERFACE_FILE)? else { return Ok(()) };
         if let Ok(name) = IfName::new(recorded_name) {
@@ -207,7 +210,7 @@ impl Host {
             let own_address = self.tunnel_state.resolve(&span.own_endpoint).await;
             local = match own_address.filter(|ip| !ip.is_loopback() && self.tunnel_state.is_own(*ip, links)) {
                 Some(own_address) => Some(own_address),
-                // Debian resolves a host's own name to a loopback address.
+                // The host's own name may not give a usable address: Debian resolves it to a loopback address.
                 None => source_towards(peer).await,
             };
         }
@@ -279,7 +282,8 @@ async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) ->
     find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })
 }
 
-/// Makes the interface send broadcasts to exactly these hosts, and nothing to any other.
+/// Makes the interface send broadcasts to all `peers`, and no frames to any other host. Forwarding entries with
+/// `FLOOD_MAC` apply to broadcasts and to frames for unknown addresses.
 async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result<(), Error> {
     let entries = fdb::entries(index).await.map_err(netlink_error(name, "list its forwarding entries"))?;
     for entry in entries.iter().filter(|entry| entry.remote_host.is_some_and(|host| !peers.contains(&host))) {

@@ -1,7 +1,8 @@
 //! Accepts the connections to the guest API, which guest agents open to their host over vsock(7).
 //!
-//! The vsock helper forwards the connections of one guest to that guest's Unix socket. With the kernel's vsock, one
-//! socket serves all guests, which are distinguished by their addresses.
+//! The guest API is the API that a member offers to its guests (`/dev/incus` in Incus). If the host's kernel has no
+//! vsock, a helper program forwards the connections of one guest to that guest's Unix socket. With the kernel's vsock,
+//! one socket serves all guests, which are distinguished by their addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,7 +43,8 @@ impl QemuDriver {
     }
 
     /// Enables or disables the guest API in a running guest. The setting (`Access`) is sent to the guest agent, and
-    /// written to the guest's configuration share, from which an agent that does not respond reads it at its start.
+    /// written to the configuration share, a host directory that the guest mounts. A guest agent that does not respond
+    /// reads the setting from there when it starts.
     pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
         let update = async {
             let state_directory = self.host.read_vm_record(guest.id)?.state_directory;
@@ -114,7 +116,8 @@ impl GuestCalls for QemuDriver {
     }
 }
 
-/// Accepts connections over the kernel's vsock. Drops those of a guest at its connection limit, so others do not wait.
+/// Accepts connections over the kernel's vsock. A connection from a guest that has reached its connection limit is
+/// dropped, so that other guests do not have to wait.
 async fn accept_kernel_vsock(host: Arc<Host>, calls: mpsc::Sender<Call>) {
     let listener = match Listener::bind(HOST_PORT) {
         Ok(listener) => listener,

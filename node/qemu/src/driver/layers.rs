@@ -1,9 +1,12 @@
 //! Switches running VMs to the [layers](basalt_layers) that the pool has listed for their root disk.
 //!
+//! A layer is one image file in a qcow2 backing chain. The guest writes only to the top layer; the layers below it are
+//! frozen, and never change. The pool changes the list of layers, and this module changes QEMU's block nodes to match.
+//!
 //! ```text
 //!   guest --> raw node, with the disk's name --> top layer --> frozen layers, read-only
 //! ```
-//! The raw node stays when layers change, and with it the dirty bitmap of a migration and the NBD export.
+//! The raw node is kept when layers change, so the dirty bitmap of a migration and the NBD export are kept too.
 //!
 //! **Failure.** The state is read from QEMU each time, so the next call completes an interrupted one.
 
@@ -64,7 +67,8 @@ impl QemuDriver {
     }
 }
 
-/// Switches a VM to `chain`. The caller holds the lock of its layers.
+/// Switches a VM to `chain`. The caller holds the lock of its layers. Returns `LayerSwitch::Current` if the VM uses the
+/// listed layers afterwards.
 pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain) -> Result<LayerSwitch, BoxError> {
     let layers = chain.layers();
     let cache = drive.cache();
@@ -86,21 +90,25 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
         | RunState::GuestPanicked
         | RunState::Halted => {}
     }
+    // `frozen_node_name(count)` is the name of the read-only node that presents the lowest `count` layers.
     let frozen_node_names = (1..layers.len()).filter_map(|count| chain.frozen_node_name(count));
     if open_nodes == frozen_node_names.chain([chain.top.top_node_name(), chain.top.file_node_name()]).collect() {
         return Ok(LayerSwitch::Current);
     }
     chain.refuse_external_data()?;
     for (lower_layer, layer) in layers[writable_index..].iter().zip(&layers[writable_index + 1..]) {
-        qmp.add_disk(&open_layer(chain, layer, true, cache)?, |filename| layer.file_node(filename, cache)).await?;
+        let writable = true;
+        qmp.add_disk(&open_layer(chain, layer, writable, cache)?, |filename| layer.file_node(filename, cache)).await?;
+        // The new node has no backing node (`None`) until `BlockdevSnapshot` puts it on top of the lower layer.
         qmp.run(&BlockdevAdd { node: layer.top_node(None, cache) }).await?;
         qmp.run(&BlockdevSnapshot { node: lower_layer.top_node_name(), overlay: layer.top_node_name() }).await?;
     }
-    // Reopen all lower layers read-only, including the one just frozen: copies may share it, so QEMU must not keep a
-    // writable descriptor.
+    // Reopen all lower layers read-only, including the one just frozen: copies of the volume may share its file, so
+    // QEMU must not keep a writable descriptor.
     for (index, layer) in chain.lower_layers.iter().enumerate() {
         if chain.frozen_node_name(index + 1).is_some_and(|name| !open_nodes.contains(&name)) {
-            let file = open_layer(chain, layer, false, cache)?;
+            let writable = false;
+            let file = open_layer(chain, layer, writable, cache)?;
             qmp.add_disk(&file, |filename| chain.frozen_node(index, filename, cache)).await?;
         }
     }

@@ -1,11 +1,12 @@
 //! Processors as VMs see them.
 //!
 //! With KVM, a VM sees the processor of its host. On another host, it keeps the model that it was first started on, and
-//! sees no features beyond that model's: its operating system stays activated, and the VM can be live-migrated back.
-//! The module `features` chooses among those features at each boot.
+//! sees no features beyond that model's. So the license of its operating system stays activated, and the VM can be
+//! live-migrated back. The module `features` chooses among those features at each boot.
 //!
-//! The record also has the flags of `/proc/cpuinfo`. For a VM or saved memory without recorded features, these flags
-//! are the only description.
+//! A `Processor` is stored with each VM as the record of its model. "Features" are CPU capabilities by QEMU's names,
+//! and "flags" are those in `/proc/cpuinfo`. For a VM or saved memory without recorded features, the flags are the only
+//! description of its processor.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use basalt_model::cpu::CpuModel;
 use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
-/// Flags that do not distinguish processors. KVM provides some of them everywhere. Others come with microcode updates
-/// and protect the VM.
+/// Flags that a VM may see even if its recorded processor lacks them. KVM provides some of them on every host. The
+/// others are security mitigations that come with microcode updates.
 const COMMON_FLAGS: [&str; 14] = [
     "amd_psfd",
     "arat",
@@ -38,8 +39,8 @@ pub(crate) struct Processor {
     vendor: String,
     /// The flags in `/proc/cpuinfo`.
     flags: BTreeSet<String>,
-    /// The width of physical addresses. Firmware places devices at the end of the address space. 0 in records of
-    /// earlier releases.
+    /// The width of physical addresses. It matters because the firmware places devices at the end of the address space.
+    /// It is 0 in records of earlier releases.
     #[serde(default)]
     address_bits: u32,
     /// `None` in records of earlier releases.
@@ -109,7 +110,8 @@ impl Processor {
 
     /// Records the features of a VM that boots on the processor `host`, for which QEMU offers `offered_features`. If
     /// the host has the VM's own model, the VM gets all of them, because updates of microcode and kernel add
-    /// mitigations. On another model, the VM keeps its recorded features, unless they lack `required_feature`.
+    /// mitigations. On another model, the VM keeps its recorded features, unless they lack `required_feature`, such as
+    /// the feature for nested virtualization.
     pub(crate) fn with_recorded_features(
         self,
         host: &Self,
@@ -195,7 +197,8 @@ impl Processor {
     }
 }
 
-/// Returns a flag's name without punctuation, in which QEMU and the kernel differ, as in `sse4.1` and `sse4_1`.
+/// Returns a flag's name without punctuation, because QEMU and the kernel punctuate names differently, as in `sse4.1`
+/// and `sse4_1`.
 pub(super) fn normalized_flag(flag: &str) -> String {
     flag.chars().filter(char::is_ascii_alphanumeric).collect()
 }

@@ -1,4 +1,5 @@
 //! The guest agent's port in a guest, reached through the Unix socket of a program that provides vsock(7).
+//! For QEMU, that program is the helper vhost-device-vsock. In this module, "agent" always means the guest agent.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -13,8 +14,8 @@ pub(super) const PORT: u32 = 8443;
 const MAX_LINE_LENGTH: usize = 64;
 /// Delay between attempts to connect to the program.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long an abandoned connection attempt is kept open. The vsock device of a running guest that does not answer is
-/// replaced much earlier.
+/// How long a connection attempt is kept open for a caller that may have stopped waiting. This is long enough, because
+/// the vsock device of a running guest that does not answer is replaced much earlier.
 const ABANDONED_CONNECT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// State of the agent's port in a guest, as seen through vhost-device-vsock.
@@ -30,15 +31,15 @@ pub enum PortState {
     Silent,
 }
 
-/// Connects to the agent's port through `socket`, which vhost-device-vsock got as `uds-path`. Waits for an answer for at most
-/// `time_limit`.
+/// Connects to the agent's port through `socket`, which vhost-device-vsock got as `uds-path`. Waits for an answer for
+/// at most `time_limit`.
 pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
     let probe = async {
         loop {
             let Err(error) = connect_through_helper(socket).await else { break PortState::Open };
             match error.kind() {
                 // Without a guest driver, the program closes the connection unread. It reports a refusal only after
-                // reading the line.
+                // reading the `CONNECT` line.
                 ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => break PortState::NoDriver,
                 ErrorKind::UnexpectedEof | ErrorKind::Other => break PortState::Closed,
                 // The program recreates its socket after QEMU disconnects.
@@ -49,8 +50,8 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
     tokio::time::timeout(time_limit, probe).await.unwrap_or(PortState::Silent)
 }
 
-/// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that its caller has closed, so the
-/// socket stays open until the guest has answered, even if this future is dropped.
+/// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that the host side has
+/// already closed, so the socket stays open until the guest has answered, even if this future is dropped.
 pub(super) async fn connect_through_helper(socket: &Path) -> io::Result<UnixStream> {
     let socket = socket.to_owned();
     #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and terminates on its own")]
@@ -82,9 +83,9 @@ mod tests {
 
     use super::*;
 
-    /// Nobody waits for that long.
+    /// A time limit that is not expected to expire.
     const LONG: Duration = Duration::from_secs(60);
-    /// Long enough for an answer that never comes.
+    /// A time limit for probes that get no answer.
     const SHORT: Duration = Duration::from_millis(50);
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! The effective rights of an identity at a given time, computed from its groups and credentials. A need is a right
-//! that an API route requires.
+//! that an API route requires. A permission is a role, which is a set of needs, on one project or on the whole server
+//! (the cluster). The provider is the OpenID Connect identity provider.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,8 @@ impl Rights {
         }
     }
 
-    /// Returns the rights of a restricted certificate.
+    /// Returns the rights of the operator role in `projects`. A client certificate that is restricted to these projects
+    /// has these rights.
     pub fn operator(projects: &BTreeSet<ProjectName>) -> Self {
         let needs = Role::Operator.needs();
         let projects = projects.iter().map(|project| (project.clone(), needs)).collect();
@@ -51,6 +53,7 @@ impl Rights {
             let mut needs = role.needs();
             match (project, role) {
                 (Some(project), _) => rights.add(project.clone(), needs),
+                // This role applies to all restricted projects, except the default project.
                 (None, Role::ProjectManager) => {
                     facts.tenant_projects().into_iter().for_each(|name| rights.add(name, needs))
                 }
@@ -88,7 +91,7 @@ impl Rights {
         self.needs_of_all_roles.has(need)
     }
 
-    /// Returns these rights, ending at `expiry` at the latest; `None` if that has passed.
+    /// Returns these rights, ending at `expiry` at the latest; `None` if they have expired by `now`.
     pub fn with_expiry(mut self, expiry: Timestamp, now: Timestamp) -> Option<Self> {
         if expiry != Timestamp::NEVER {
             self.expires_at = Some(self.expires_at.map_or(expiry, |until| until.min(expiry)));
@@ -143,8 +146,8 @@ impl Access {
     }
 
     /// Returns the rights of an identity. Returns `None` if the identity is unknown, is disabled, has expired or
-    /// belongs to a former provider, and for a token whose creator has no rights or that [awaits a
-    /// login](Access::awaits_login).
+    /// belongs to a provider that is no longer configured. Also returns `None` for a token whose creator has no rights,
+    /// and for a token that [awaits a login](Access::awaits_login).
     pub fn rights(&self, id: &IdentityId, facts: &dyn ClusterFacts, now: Timestamp) -> Option<Rights> {
         let record = self.identities.get(id);
         if !self.has_identity(id, facts) || record.is_some_and(|identity| identity.disabled) {
@@ -168,7 +171,8 @@ impl Access {
         .with_expiry(token.expires_at, now)
     }
 
-    /// Whether a token is refused only because it descends from a user of the identity provider who is not logged in.
+    /// Whether a token is refused only because it was created, directly or through other tokens, by a user of the
+    /// identity provider who is not logged in.
     pub fn awaits_login(&self, id: &IdentityId, facts: &dyn ClusterFacts, now: Timestamp) -> bool {
         let Some(identity) = self.identities.get(id) else { return false };
         let Credential::Bearer(token) = &identity.credential else { return false };

@@ -1,5 +1,9 @@
 //! Updates the records that refer to a renamed object by its name. This happens only from feature level 10 or 11,
 //! because members of earlier releases leave these records unchanged, and all members must have the same state.
+//!
+//! Saved configurations are the specs that an instance can get later: those of its snapshots and backups, the spec to
+//! which it reverts if a restore fails, and the spec that it gets after a move. A placement target is the member or the
+//! cluster group that was requested for an instance.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +54,7 @@ pub(super) fn update_member_references(state: &mut ClusterState, name: MemberNam
     }
 }
 
-/// Renames a profile in images, and in the configurations that instances get after a move or a failed restore.
+/// Renames a profile in images and in saved configurations.
 pub(super) fn update_profile_references(
     state: &mut ClusterState,
     project: &ProjectName,
@@ -131,6 +135,7 @@ pub(super) fn update_network_references(state: &mut ClusterState, id: &NetworkKe
 pub(super) fn update_acl_references(state: &mut ClusterState, id: &AclKey, to: &AclName) {
     let old_state = state.clone();
     change_saved_specs(state, |using_project, spec| {
+        // The names of ACLs are resolved in the same project as those of networks.
         if old_state.resolve_network_name(using_project, &id.name) == *id {
             for device in spec.devices.values_mut() {
                 rename_in_list(device, SECURITY_ACLS.name(), id.name.as_str(), to.as_str());
@@ -153,8 +158,7 @@ pub(super) fn update_volume_references(state: &mut ClusterState, old_volume: &Cu
     });
 }
 
-/// Changes the configurations that instances can get later: those of snapshots, backups, restores and moves. `change`
-/// also gets the project in which the configuration would be used.
+/// Calls `change` with each saved configuration, and with the project in which that configuration would be used.
 fn change_saved_specs(state: &mut ClusterState, change: impl Fn(&ProjectName, &mut Spec)) {
     if state.feature_level < LEVEL_11 {
         return;

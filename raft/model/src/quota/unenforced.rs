@@ -1,8 +1,8 @@
 //! Keeps a tenant from escaping `limits.disk` through a `dir` pool.
 //!
 //! A `dir` pool does not limit the root disk of a container. It limits a filesystem volume only on members whose file
-//! system has project quotas, which the state does not record. At feature level 10, such a pool is still allowed if the
-//! project has a limit for that pool, or if no other kind of pool is available.
+//! system has ext4 or XFS project quotas, which the state does not record. At feature level 10, a `dir` pool is still
+//! allowed if the project has a limit for that pool, or if no other kind of pool is available.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +44,8 @@ fn required_alternative_pool<'a>(state: &'a ClusterState, project: &Project, poo
     state.pools.values().find(is_alternative).map(|other| &other.name)
 }
 
-/// Refuses disks that were added to such a pool since `old_state`. Existing disks keep working, and can move to other
-/// members. A new quota is refused if it would cover such a disk.
+/// Refuses disks that were added since `old_state` to a pool that cannot enforce the project's quota. Existing disks
+/// keep working, and can move to other members. A new quota is refused if it would cover a disk in such a pool.
 pub(super) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     if state.feature_level < LEVEL_11 {
         return check_at_level_10(old_state, state, project);
@@ -58,9 +58,9 @@ pub(super) fn check(old_state: &ClusterState, state: &ClusterState, project: &Pr
         let Some(pool) = state.pools.get(&volume_and_pool.1).filter(|pool| escapes_quota(project, pool)) else {
             continue;
         };
-        let was_limited =
+        let had_unenforced_quota =
             old_state.projects.get(&project.name).is_some_and(|old_project| escapes_quota(old_project, pool));
-        if was_limited && old_file_systems.contains_key(&volume_and_pool) {
+        if had_unenforced_quota && old_file_systems.contains_key(&volume_and_pool) {
             continue;
         }
         let is_alternative =
@@ -107,7 +107,7 @@ fn check_at_level_10(old_state: &ClusterState, state: &ClusterState, project: &P
     Ok(())
 }
 
-/// Describes the root disks of a project's containers and its filesystem volumes, by the pool that they are in or move to.
+/// Describes the root disks of a project's containers and its filesystem volumes, by their current or planned pool.
 fn file_systems(state: &ClusterState, project: &Project) -> BTreeMap<(VolumeId, PoolName), String> {
     let mut descriptions = BTreeMap::new();
     for instance in state.instances.values().filter(|instance| instance.spec.kind == Kind::Container) {

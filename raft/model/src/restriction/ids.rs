@@ -8,7 +8,8 @@ use crate::keys::{instance, project};
 use crate::project::Project;
 use crate::rejected::{Rejected, invalid};
 
-/// Whether `raw.idmap` in `config` is exempt from the ban on low-level keys, because the project lists allowed IDs.
+/// A restricted project normally forbids low-level keys such as `raw.idmap`. Returns whether `raw.idmap` in `config` is
+/// exempt from that rule because the project lists allowed IDs.
 /// Refuses a mapping with IDs that are not listed.
 pub(super) fn check_idmap_exemption(
     project: &Project,

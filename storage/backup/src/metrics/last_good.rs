@@ -17,7 +17,8 @@ use super::BackupMetrics;
 use crate::repository::Repository;
 use crate::targets::BackupTargets;
 
-/// Time after which a series is read again, because restores and other clusters may have found damage in the meantime.
+/// Time after which a series is read again, because a restore, or another cluster that uses the same backup target, may
+/// have found damaged backups in the meantime.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time after which a series that could not be read is retried, and the longest time between two checks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -39,7 +40,7 @@ impl BackupMetrics {
                 let view = targets.cluster.view();
                 self.check_due_series(&targets, &view, &mut checked_series).await;
                 tokio::time::sleep(MIN_CHECK_INTERVAL).await;
-                // Series can fall due without a state change.
+                // The wait has a timeout, because a series can become due for a check without a change of the state.
                 let _ = tokio::time::timeout(RETRY_INTERVAL, targets.cluster.changed_since(view.version)).await;
             }
         };
@@ -84,6 +85,7 @@ impl BackupMetrics {
                     if targets.record_contents(key, contents).await {
                         checked_series.checked_contents = contents;
                     } else if view.feature_level >= LEVEL_11 {
+                        // Retry soon. Below feature level 11, the result cannot be recorded at all.
                         recheck_delay = RETRY_INTERVAL;
                     }
                 }
@@ -93,7 +95,8 @@ impl BackupMetrics {
         }
     }
 
-    /// Reads the series into `last_good`. Returns the volumes whose series could be read.
+    /// Reads each of `due_series` from the repository, and stores the results in `self.last_good`. Returns the volumes
+    /// whose series could be read.
     async fn read(
         &self,
         repository: &Repository,

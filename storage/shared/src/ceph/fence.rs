@@ -1,5 +1,8 @@
-//! Fencing through Ceph's blocklist. No other method is safe, because a client that has lost its lock or its watch
-//! still writes when it resumes.
+//! Fences Ceph clients through Ceph's blocklist, so that they can no longer write to RBD images. No other method is
+//! safe, because a suspended client that has lost its lock or its watch on an image still writes when it resumes.
+//!
+//! A client whose process has ended is blocked for an hour, because only its last writes can still be in flight. Other
+//! clients could resume at any time, and are blocked for ten years.
 
 use async_trait::async_trait;
 use basalt_storage::{Error, filesystem};
@@ -28,6 +31,7 @@ impl Blocklist for Ceph {
         let Some(json) = self.run_if_exists(step, self.rbd_command(&["status", image, "--format=json"])).await? else {
             return Ok(Vec::new());
         };
+        // `self.link` is the connection to the Ceph cluster.
         Ok(self.link.parse_json::<Status>(step, &json)?.watchers.into_iter().map(|watcher| watcher.address).collect())
     }
 
@@ -48,6 +52,7 @@ impl Blocklist for Ceph {
         for address in addresses {
             // Each line of the list has an address, and then its expiry time, which begins with the year.
             let expiry_year = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
+            // An entry that expires within about two years existed before, and was not extended by the addition above.
             match expiry_year.and_then(|year| year.parse::<i64>().ok()) {
                 Some(year) if year > this_year + 2 => {}
                 Some(_) => self.extend_blocklist_entry(address).await?,

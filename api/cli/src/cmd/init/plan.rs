@@ -16,8 +16,8 @@ use serde::Deserialize;
 /// Default name of the bridge.
 pub(crate) const DEFAULT_BRIDGE_NAME: &str = "basaltbr0";
 pub(crate) const DEFAULT_POOL_NAME: &str = "default";
-/// Storage drivers, the best first. The shared ones come after `dir`, which every host has, so they are used only on
-/// request.
+/// Storage drivers, the best first. `ceph` and `shared` come after `dir`, which every host has, so they are used only
+/// on request.
 pub(crate) const DRIVERS: [&str; 5] = ["zfs", "btrfs", "dir", "ceph", "shared"];
 /// Key that every Ceph pool needs.
 pub(crate) const CEPH_USER_KEY: &str = "ceph.user.name";

@@ -53,7 +53,7 @@ struct ClusterSection {
     server_address: String,
     cluster_token: String,
     member_config: Vec<MemberKey>,
-    /// These four fields are not used: `cluster_token` replaces them.
+    /// This field and the next three are not used: `cluster_token` replaces them.
     cluster_address: String,
     cluster_certificate: String,
     cluster_certificate_path: String,
@@ -74,7 +74,7 @@ impl Preseed {
         Ok(preseed)
     }
 
-    /// Refuses the values that would have no effect here.
+    /// Refuses the values that would have no effect in Basalt.
     fn check(&self) -> Result<()> {
         for Volume { name, pool, source, restore, .. } in &self.storage_volumes {
             ensure!(!pool.is_empty(), "storage volume {name} has no pool");

@@ -75,6 +75,7 @@ impl ImportDestination<'_> {
         self.keep_security_settings(&mut spec, foreign_spec, &mut omissions);
         let broken_devices = adapt::devices_with_deleted_targets(self.view, self.project, &spec);
         set_aside::disable_own_devices(self.view, self.project, &mut spec, broken_devices.keys());
+        // The list of omitted profiles is empty, because `existing_profiles` has already described them.
         omissions.extend(adapt::describe_omissions(&[], &broken_devices));
         self.add_root_disk(&mut spec, foreign_spec, &mut omissions);
         Translated { spec, omissions }
@@ -152,15 +153,15 @@ impl ImportDestination<'_> {
         }
         let inherited_root = self.view.root_device(self.project, spec);
         if inherited_root.as_ref().is_none_or(|(_, profile_root)| *profile_root != root_device) {
-            // Use the name of the profile's root disk to override it, because there can be only one.
+            // Use the name of the profile's root disk to override it, because an instance has only one root disk.
             let name = inherited_root.map_or(name, |(name, _)| name);
             spec.devices.insert(name, root_device);
         }
     }
 
-    /// Keeps the UUIDs and MAC addresses of the saved instance, or generates new ones if the instance is renamed or the
+    /// Keeps the UUIDs and MAC addresses from `foreign_spec`, or generates new ones if the instance is renamed or the
     /// original is still in the cluster. Keeps the fixed addresses that are free, and returns descriptions of the
-    /// others.
+    /// fixed addresses that it removes.
     pub(crate) fn assign_identity(
         &self,
         spec: &mut Spec,
@@ -172,6 +173,7 @@ impl ImportDestination<'_> {
             [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
         volatile::generate_identity(&mut spec.config);
         let unavailable_addresses = address::unavailable_addresses(self.view, self.project, &spec.devices);
+        // Remove the unavailable addresses. The instance is new, so it has no current devices to take others from.
         address::remove_source_addresses(&mut spec.devices, &unavailable_addresses, &Devices::new());
         if is_renamed || exists_in_cluster(self.view, foreign_spec.config) {
             return address::describe_unavailable(&unavailable_addresses);
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_name_costs_only_the_addresses_that_are_taken() {
+    fn a_renamed_instance_loses_only_the_addresses_that_are_taken() {
         let nic = |mac: &str| map(&[("type", "nic"), ("nictype", "p2p"), ("hwaddr", mac)]);
         let taken = nic("00:16:3e:00:00:01");
         let free = nic("00:16:3e:00:00:02");

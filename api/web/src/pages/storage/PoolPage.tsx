@@ -8,13 +8,14 @@ import { Badge, bytes, Empty, Meter, Panel, parseBytes, Select, Table, Time, use
 import { History } from "../history/History";
 import { ObjectPage } from "../objects/ObjectPage";
 import { usePoolSpace } from "./space";
-import { contentsOf, volumeActions } from "./volume";
+import { contentsOf as contentTypeLabelOf, volumeActions } from "./volume";
 
 const sizeOf = ({ config }: Schema<"Volume">) => parseBytes(config.size ?? "");
 
 function Volumes({ pool }: { pool: string }) {
   const { project, allProjects, scope } = useProject();
   const query = useList("/1.0/storage-pools/{name}/volumes/{kind}", { name: pool, kind: "custom", ...scope });
+  // Names with a slash are those of snapshots.
   const data = query.data
     ?.filter(({ name }) => !name.includes("/"))
     .map((row) => ({ ...row, pool, project: allProjects ? row.project : project }));
@@ -37,9 +38,10 @@ function Volumes({ pool }: { pool: string }) {
       }
       menu={(row) => <ActionMenu compact actions={volumeActions} target={row} />}
       columns={[
+        // `grow` is a column's share of the spare width. A narrow table hides the highest `optional` first.
         { title: "Name", value: (row) => row.name, grow: 1 },
         allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 4 },
-        { title: "Contents", value: contentsOf, width: 110 },
+        { title: "Contents", value: contentTypeLabelOf, width: 110 },
         { title: "Member", value: memberOf, width: 90, optional: 2 },
         {
           title: "Size",
@@ -114,6 +116,7 @@ export default function PoolPage() {
       status={({ driver }) => <Badge>{driver}</Badge>}
       tabs={() => [
         { id: "volumes", label: "Volumes", content: <Volumes pool={name} /> },
+        // "inspect" is the right to read objects that belong to no project, such as members.
         can("inspect") && { id: "usage", label: "Usage", content: <Usage name={name} /> },
       ]}
     />

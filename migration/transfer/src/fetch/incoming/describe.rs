@@ -17,18 +17,20 @@ use crate::scratch::TemporarySnapshots;
 /// Content that the sender needs a description of.
 pub(super) enum ContentToDescribe {
     Nothing,
-    /// A snapshot or volume that does not change during the transfer.
+    /// The files of a snapshot or volume (a `State`) that do not change during the transfer.
     State(State),
     /// A temporary file with the description of content that the transfer will change.
     File(File),
 }
 
 impl ContentToDescribe {
-    /// Writes the description to a temporary file, which `scratch` creates.
+    /// Writes the description of the open volume `content` to a temporary file. `scratch` only provides the directory
+    /// for that file.
     pub(super) async fn describe_to_file(content: &Attached, scratch: &TemporarySnapshots) -> Result<Self, Error> {
         let mut file = scratch.temporary_file().await?;
+        // `is_live` means that the files may change while they are read.
         let state = State { view: Arc::new(TreeView::of(content)), is_live: true };
-        // Cache the checksums. Otherwise all files would have to be read again if the next session is lost too.
+        // Cache the checksums. Otherwise all files would have to be read again if the transfer is interrupted later.
         store_checksums(state.clone()).await;
         delta::describe(state, &mut file).await?;
         file.seek(SeekFrom::Start(0)).await?;

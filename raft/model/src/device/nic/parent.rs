@@ -31,7 +31,7 @@ pub enum Parent {
 /// Settings of an interface with `nictype=routed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routed {
-    /// The host interface on which the member answers for the instance's addresses.
+    /// The host interface on which the member answers ARP and NDP requests for the instance's addresses.
     pub parent: Option<String>,
     /// Whether the instance's default route uses this interface.
     pub is_ipv4_default_route: bool,
@@ -68,7 +68,8 @@ const GATEWAY_AND_MODE_KEYS: &[&str] = &[nic::IPV4_GATEWAY.name(), nic::IPV6_GAT
 /// Keys that interfaces on managed networks do not accept.
 const VLAN_KEYS: &[&str] = &[nic::VLAN.name(), nic::VLAN_TAGGED.name()];
 
-/// Only a container has a network namespace, in which the member sets up such interfaces.
+/// The requirement of `ipvlan`, `macvlan`, `physical` and `routed` interfaces. The member sets them up in the guest's
+/// network namespace, which only a container has. `Ability::Interfaces` is an engine's support for these four types.
 const NAMESPACE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Interfaces,
     config_key: nic::NICTYPE.name(),
@@ -120,11 +121,17 @@ impl Parent {
                 device_config,
                 "nictype=physical needs an interface of the member",
             )?)),
-            "routed" => Ok(Parent::Routed(Routed {
-                parent: nic::PARENT.text(device_config).map(validate_interface_name).transpose()?,
-                is_ipv4_default_route: Gateway::parse(&nic::IPV4_GATEWAY, device_config, true)? == Gateway::Member,
-                is_ipv6_default_route: Gateway::parse(&nic::IPV6_GATEWAY, device_config, true)? == Gateway::Member,
-            })),
+            "routed" => {
+                let parent = nic::PARENT.text(device_config).map(validate_interface_name).transpose()?;
+                let is_routed = true;
+                let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, device_config, is_routed)?;
+                let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, device_config, is_routed)?;
+                Ok(Parent::Routed(Routed {
+                    parent,
+                    is_ipv4_default_route: ipv4_gateway == Gateway::Member,
+                    is_ipv6_default_route: ipv6_gateway == Gateway::Member,
+                }))
+            }
             other => {
                 let why = format!("{other:?} is not supported; use bridged, ipvlan, macvlan, p2p, physical or routed");
                 Err(key_error(nic::NICTYPE.name(), why))
@@ -148,7 +155,7 @@ impl Parent {
     }
 
     /// Returns the network, or the resource of the member, that the interface refers to. `Reference::Member` is the
-    /// member's own network.
+    /// network stack of the member itself.
     pub(super) fn reference(&self) -> Reference<'_> {
         match self {
             Parent::Network(network) => Reference::Network(network),
@@ -161,7 +168,7 @@ impl Parent {
         }
     }
 
-    /// Returns the lowest feature level at which all members know such interfaces.
+    /// Returns the lowest feature level at which all members support interfaces with this parent.
     pub(crate) fn required_feature_level(&self) -> u32 {
         match self {
             Parent::Network(_) | Parent::Bridge(_) => 0,
@@ -171,7 +178,7 @@ impl Parent {
         }
     }
 
-    /// Returns the engine ability that such interfaces require, if not all engines have it.
+    /// Returns the engine ability that interfaces with this parent require, if not all engines have it.
     pub(super) fn engine_requirement(&self) -> Option<&'static Requirement> {
         match self {
             Parent::Network(_) | Parent::Bridge(_) | Parent::PointToPoint => None,
@@ -189,7 +196,7 @@ impl Parent {
         }
     }
 
-    /// Whether the member routes to the interface's addresses, though it is on no network.
+    /// Whether the member routes to the interface's addresses although the interface is on no managed network.
     pub fn is_routed(&self) -> bool {
         match self {
             Parent::Routed(_) => true,

@@ -1,6 +1,6 @@
 //! Addresses of interfaces that have no network, but to which their members route (`nictype=routed` and `ipvlan`). Each
-//! address must be unique in the cluster, or two members would answer for it. An address in the subnet of a bridge
-//! would divert the traffic of an interface there, and the address of a member would divert cluster traffic.
+//! address must be unique in the cluster, or two members would claim it. An address in the subnet of a bridge
+//! would divert the traffic of an interface on that bridge, and the address of a member would divert cluster traffic.
 //!
 //! Only the addresses that a command adds are checked.
 
@@ -57,7 +57,6 @@ fn routed_addresses(state: &ClusterState, instance: &Instance) -> Vec<(String, I
 /// Whether the address is routed to another instance.
 fn is_used_by_other_instance(state: &ClusterState, instance: &Instance, ip: IpAddr) -> bool {
     let address = Address::Ip(ip);
-    // `in_device` returns the addresses that are fixed in the configuration of a device.
     let profiles_with_address =
         state.profiles.values().filter(|p| p.devices.values().flat_map(in_device).any(|a| a == address));
     let profile_users = profiles_with_address.flat_map(|profile| state.profile_users(&profile.project, &profile.name));

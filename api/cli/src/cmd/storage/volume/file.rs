@@ -109,6 +109,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
 }
 
 impl MemberArgs {
+    /// Returns a client that addresses the member named by `--target`, which has the volume.
     fn client(&self, client: &Client) -> Client {
         client.with_target(self.target.as_deref())
     }
