@@ -1,4 +1,5 @@
-//! Creates an image from an instance or a snapshot. The instance's owner, which has the root file system, does the work.
+//! Creates an image from an instance or a snapshot. The instance's owner does the work, because it has the root file
+//! system.
 
 use basalt_model::image::Compression;
 use basalt_model::instance::{Instance, Kind};
