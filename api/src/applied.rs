@@ -5,24 +5,25 @@
 //!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or owner of the instance
 //!  client <-- 200 ---- has applied version 7 <-- 200, version 7 ----- has applied version 7
 //! ```
-//! Events relayed from other members are preceded by a version in the same way. A forwarded request carries the version
-//! of the forwarding member, so that the response is not older than what the client has already seen there. Clients
-//! never see these versions.
+//! In the same way, another member sends its version before the events that this member relays to a client. A forwarded
+//! request carries the version of the forwarding member, so that the response is not older than the state that the
+//! client has already seen on the forwarding member. Clients never see these versions.
 
 use std::time::Duration;
 
 use basalt_model::{Cluster, Version};
 use http::{HeaderMap, HeaderValue};
 
-/// Header with which a member asks for the version that another has applied, and receives it.
+/// In a request, this header asks the other member for the version that it has applied. In the response, it holds that
+/// version.
 pub(crate) const APPLIED_VERSION_HEADER: &str = "x-basalt-applied";
 /// Header of a forwarded request, with the version that its sender has applied.
 pub(crate) const SENDER_VERSION_HEADER: &str = "x-basalt-seen";
-/// Time that a forwarded request waits for the version in `SENDER_VERSION_HEADER`. It is short, because guests must
-/// stay accessible on a member that cannot write its log.
+/// Time that a forwarded request waits for the version in `SENDER_VERSION_HEADER`. It is short, because a member that
+/// cannot write its Raft log never reaches that version, and its guests must stay accessible.
 const SENDER_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that this member may take to apply a version. The change is made in any case, so the client is answered even if
-/// this member takes longer.
+/// How long this member waits until it has applied the version in another member's response. The other member has
+/// already made the change, so the client is answered even if this time runs out.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the version in the headers of a response, and removes it.
@@ -34,10 +35,10 @@ fn parse_version(value: &HeaderValue) -> Option<Version> {
     value.to_str().ok()?.parse().ok().map(Version)
 }
 
-/// Waits until this member has applied the version in the `SENDER_VERSION_HEADER` header. Does not wait without a quorum.
+/// Waits until this member has applied the version in `SENDER_VERSION_HEADER`. Does not wait without a quorum.
 pub(crate) async fn catch_up_with_sender(cluster: &dyn Cluster, headers: &HeaderMap) {
     if let Some(version) = headers.get(SENDER_VERSION_HEADER).and_then(parse_version)
-        // The status is stale if there is no leader, or the leader has been silent for longer than an election timeout.
+        // The view is stale if there is no leader, or the leader has been silent for longer than an election timeout.
         && !cluster.raft_status().is_view_stale
     {
         wait_for_version(cluster, version, SENDER_VERSION_TIMEOUT).await;

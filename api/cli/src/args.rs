@@ -28,8 +28,8 @@ fn manual_hint() -> String {
 /// Hint for `--restricted`, an option of the LXD and Incus clients.
 const RESTRICTED_HINT: &str = "`--projects NAME` restricts the client to these projects, and needs no other option";
 
-/// Hints for commands of the LXD and Incus clients that have another name, meaning or options here: the command's first
-/// words, and the hint.
+/// Hints for commands of the LXD and Incus clients whose name, meaning or options differ in `basalt`. Each pair has the
+/// first words of the command, and the hint.
 const COMMAND_HINTS: &[(&str, &str)] = &[
     ("init", "`basalt create IMAGE [NAME]` creates an instance; `basalt init` creates a cluster"),
     ("snapshot", "`basalt snapshot create INSTANCE [NAME]` takes a snapshot"),
@@ -52,7 +52,8 @@ impl Cli {
     pub(crate) fn read(program: &mut clap::Command, words: &[OsString]) -> Result<Self, ExitCode> {
         let parse_result = program.try_get_matches_from_mut(words).and_then(|matches| {
             let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
-            // Note whether the project was given on the command line, as opposed to the environment.
+            // `selection` holds the global options, such as `--remote` and `--project`. `names_project` records whether
+            // the project was given on the command line, as opposed to the environment.
             cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
             if cli.selection.names_project
                 && let Some(refusal) = crate::cluster_wide::project_option_error(&matches)
@@ -65,7 +66,7 @@ impl Cli {
             let is_unknown = [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument].contains(&error.kind());
             let hint = if is_unknown { command_hint(words) } else { None };
             if hint.is_some() {
-                // clap would suggest a command that only has a similar name.
+                // The hint replaces clap's suggestion, which is only a command with a similar name.
                 error.remove(ContextKind::SuggestedSubcommand);
             }
             // Fails only when standard error is closed.
@@ -112,7 +113,7 @@ mod tests {
         let Command::Exec(exec) = cli.command else { panic!("not exec") };
         assert_eq!(exec.command, ["ls", "-l", "--project", "x"]);
         assert_eq!(cli.selection.project, None);
-        // Also without the two dashes.
+        // The program's options are also passed on without the separator `--`.
         let cli = Cli::try_parse_from(["basalt", "exec", "c1", "ls", "-l"]).unwrap();
         let Command::Exec(exec) = cli.command else { panic!("not exec") };
         assert_eq!(exec.command, ["ls", "-l"]);

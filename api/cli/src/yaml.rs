@@ -1,8 +1,9 @@
 //! Reads YAML and JSON files that people write.
 //!
 //! An unknown field is an error: if a misspelt field were ignored, the intended field would be emptied. Read-only
-//! fields are accepted, so that the output of `show` is valid input. A number is read as text where text is expected,
-//! and an empty value as an empty text, list or map. Errors include the line and the path of the field.
+//! fields are accepted, so that the output of a `basalt ... show` command is valid input. A number is read as text
+//! where text is expected, and an empty value as an empty text, list or map. Errors include the line and the path of
+//! the field.
 //!
 //! `ValueDeserializer` wraps the YAML deserializer, and so learns the field names of each target type.
 
@@ -18,7 +19,8 @@ use serde_saphyr::{Error, MessageFormatter, UserMessageFormatter};
 /// The field names of a type.
 type FieldNames = &'static [&'static str];
 
-/// Reads an object. `full_object` is the complete object as `show` prints it: its other fields are read-only.
+/// Reads an object of type `T`. `full_object` is the complete object as `show` prints it. The fields that `full_object`
+/// has and `T` lacks are read-only: they are accepted, but ignored.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, full_object: &Value) -> Result<T> {
     let text = without_empty_documents(text);
     let state = ParseState::default();
@@ -60,7 +62,7 @@ fn documented_names(names: &[&'static str]) -> impl Iterator<Item = &'static str
 /// State that is collected during deserialization, for error messages.
 #[derive(Default)]
 struct ParseState {
-    /// Names of the fields that lead to the current value; after an error, to the bad one.
+    /// Names of the fields that lead to the current value. After an error, they lead to the invalid value.
     path: RefCell<Vec<String>>,
     /// The first top-level field in the document, if the object is a struct.
     first_field: RefCell<Option<String>>,
@@ -82,7 +84,8 @@ impl<'a> Position<'a> {
         Self { full_object: self.full_object.get(name).unwrap_or(&Value::Null), ..self }
     }
 
-    /// Returns the position of a list's items. They all have the same fields, so the first item stands for all.
+    /// Returns the position of a list's items. All items have the same fields, so the first item in `full_object` is
+    /// used for each of them.
     fn item(self) -> Self {
         Self { full_object: self.full_object.get(0).unwrap_or(&Value::Null), ..self }
     }
@@ -110,6 +113,7 @@ enum ValueKind {
     List,
     /// A map with arbitrary keys.
     Map,
+    /// A struct with these fields.
     Fields(FieldNames),
     /// An `Option`.
     Optional,
@@ -281,9 +285,11 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Wrapper<'_, A> {
     }
 }
 
-/// Reads the name of a field, and refuses an unknown one where the parser still knows its line.
+/// Reads the name of a field. An unknown name is refused here, while the parser is at that name, so that the error has
+/// the name's line number.
 struct FieldNameSeed<'a> {
     position: Position<'a>,
+    /// The fields of the struct, or `None` for a map, which may have any keys.
     names: Option<FieldNames>,
 }
 
@@ -450,11 +456,12 @@ mod tests {
             ("config: &a {b: c}\ndescription: *a", "line 2: description: must be a single value, not a list or group"),
         ];
         for (text, expected) in cases {
-            let said = read::<Profile>(text, &Value::Null).unwrap_err().to_string();
-            assert_eq!(said, expected, "{text:?}");
+            let message = read::<Profile>(text, &Value::Null).unwrap_err().to_string();
+            assert_eq!(message, expected, "{text:?}");
         }
-        let said = |text| read::<basalt_types::instance::Put>(text, &Value::Null).unwrap_err().to_string();
-        assert_eq!(said("ephemeral: perhaps"), "line 1: ephemeral: must be true or false");
-        assert!(said("confg: {}").contains("(known fields: architecture, config, devices, "), "{}", said("confg: {}"));
+        let error_for = |text| read::<basalt_types::instance::Put>(text, &Value::Null).unwrap_err().to_string();
+        assert_eq!(error_for("ephemeral: perhaps"), "line 1: ephemeral: must be true or false");
+        let message = error_for("confg: {}");
+        assert!(message.contains("(known fields: architecture, config, devices, "), "{message}");
     }
 }

@@ -16,7 +16,7 @@ use crate::session::Session;
 /// Output and exit code of a program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Output {
-    /// 0 to 255; 128 plus the number of the signal that ended it.
+    /// The exit code, from 0 to 255. If a signal has ended the program, it is 128 plus the number of the signal.
     pub exit_code: i32,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,
@@ -27,7 +27,8 @@ fn path(name: &str) -> Path {
 }
 
 impl Client {
-    /// Instances with their state; with `filter`, those that match this expression of the API's filter language.
+    /// Lists the instances with their state. If `filter` is given, lists only the instances that match this expression
+    /// of the API's filter language.
     pub async fn instances(&self, filter: Option<&str>, all_projects: bool) -> Result<Vec<Full>> {
         let mut list_path =
             Path::of_collection("instances").with_query("recursion", "2").with_optional_query("filter", filter);
@@ -49,7 +50,7 @@ impl Client {
         self.get(path(name).with_query("recursion", "1")).await
     }
 
-    /// Creates an instance, on the client's target if it has one.
+    /// Creates an instance, on the member or cluster group that was set with [`Client::with_target`], if any.
     pub async fn create_instance(&self, request: &Post) -> Result<Operation> {
         self.start_operation(Method::POST, Path::of_collection("instances"), Some(request)).await
     }
@@ -70,7 +71,7 @@ impl Client {
         self.replace(path(name), request, etag).await
     }
 
-    /// Renames an instance, or moves it to the client's target.
+    /// Renames an instance, or moves it to the member or cluster group that was set with [`Client::with_target`].
     pub async fn move_instance(&self, name: &str, request: &Rename) -> Result<Operation> {
         self.start_operation(Method::POST, path(name), Some(request)).await
     }
@@ -99,15 +100,17 @@ impl Client {
         let session = self.exec(name, &Exec { command, ..Exec::default() }).await?;
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
+        // No control messages, such as signals, are sent to the program.
         let (_control_sender, control) = mpsc::channel(1);
         let final_operation = session.run(input, &mut stdout, &mut stderr, control).await?;
         Ok(Output { exit_code: exit_code(&final_operation)?, stdout, stderr })
     }
 
-    /// Attaches to the text console of an instance; `force` disconnects another user.
+    /// Attaches to the text console of an instance. If `request.force` is set, disconnects a user who is attached.
     pub async fn attach_console(&self, name: &str, request: &Console) -> Result<Session> {
         let operation = self.start_operation(Method::POST, path(name).segment("console"), Some(request)).await?;
-        Session::attach(self.clone(), operation, true).await
+        let is_interactive = true;
+        Session::attach(self.clone(), operation, is_interactive).await
     }
 
     /// Attaches to the screen of a virtual machine; `force` disconnects another user.
@@ -133,7 +136,7 @@ impl Client {
     }
 }
 
-/// The exit code from a final exec operation.
+/// Returns the program's exit code from an exec operation that has finished.
 pub fn exit_code(operation: &Operation) -> Result<i32> {
     let value = operation.metadata.as_ref().and_then(|metadata| metadata.get("return"));
     // LXD and Incus send the number as a float.

@@ -1,4 +1,4 @@
-//! Reports a client's requests, and the warnings of members, to an observer.
+//! Reports a client's requests, and the warnings in the responses, to an observer.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -25,9 +25,9 @@ pub struct RequestSummary<'a> {
     pub method: &'a Method,
     /// Path and query, without secrets.
     pub path: &'a str,
-    /// `None` if there was no response, also when the caller did not wait for it.
+    /// `None` if no response arrived, or if the caller stopped waiting for the response.
     pub status: Option<StatusCode>,
-    /// Time until the headers of the response.
+    /// Time until the response's headers arrived, or until the request ended without a response.
     pub time_to_headers: Duration,
 }
 
@@ -101,7 +101,8 @@ fn parse_quoted(quoted_text: &str) -> (String, &str) {
     (text, chars.as_str())
 }
 
-/// Returns the warning in the metadata of a finished operation, which takes the place of the `Warning` header.
+/// Returns the warning in the metadata of a finished operation. An operation continues after its response, so it
+/// reports a warning in its metadata instead of in the `Warning` header.
 pub(crate) fn warning_of(operation: &Operation) -> Option<&str> {
     operation.metadata.as_ref()?.get("warning")?.as_str()
 }

@@ -22,8 +22,11 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Ports and registries that all long-running work of a member shares.
 pub struct TaskContext {
     pub cluster: Arc<dyn Cluster>,
+    /// The image files on this member.
     pub images: Arc<dyn Images>,
+    /// The client for image servers.
     pub remotes: Arc<dyn Remotes>,
+    /// Reports the progress of volume and memory transfers on any member.
     pub transfers: Arc<dyn Transfers>,
     pub events: EventHub,
     pub operations: Operations,

@@ -11,8 +11,8 @@ const BINARY_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Longest header of version 1, with its line break.
 const MAX_TEXT_HEADER_BYTES: usize = 107;
 
-/// Reads the header, if the connection begins with one. Returns the client's address; `None` if the header has none, as
-/// for the load balancer's own health checks.
+/// Reads the header, if the connection begins with one, and returns the client's address. Returns `None` if there is no
+/// header, or if the header has no address, as for the load balancer's own health checks.
 pub(super) async fn read_client_address(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut first_byte = [0];
     stream.peek(&mut first_byte).await?;
@@ -49,6 +49,8 @@ async fn read_text_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<O
 async fn read_binary_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut head = [0; 16];
     stream.read_exact(&mut head).await?;
+    // The signature is followed by a byte with the version (high 4 bits) and the command (low 4 bits), a byte with the
+    // address family and the transport, and the length of the address block in two bytes.
     let [.., command, family, high_byte, low_byte] = head;
     if !head.starts_with(&BINARY_SIGNATURE) || command >> 4 != 2 {
         return Err(invalid_header_error());

@@ -1,4 +1,6 @@
-//! The composition root: builds every component and passes it its dependencies, in reading order.
+//! Builds every component of `basaltd` and passes it its dependencies. `build` is the entry point, and each function
+//! below it builds the component after which it is named. The types named `Node*` are mostly adapters, which implement
+//! the API's ports on this member. The types named `Peer*` send requests to other members.
 
 use std::sync::Arc;
 
@@ -54,6 +56,7 @@ use crate::peer::transfers::PeerTransfers;
 use crate::recover::search::Search;
 use crate::recover::serve::Recovery;
 
+/// Receives this member's identity in the Raft group, which is `None` until the host has created or joined a cluster.
 pub(super) type IdentityReceiver = tokio::sync::watch::Receiver<Option<Arc<basalt_raft::NodeIdentity>>>;
 
 /// A fully built node that is not listening yet.
@@ -70,8 +73,9 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let registry = prometheus::Registry::new();
     let clock = Clock::default();
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
-    // Must run before anything is written to the state directory. It assigns the directory a name, which is chosen
-    // differently for an empty directory and for one left by an older release.
+    // This call must run before anything is written to the state directory. It gives the directory the name that is
+    // recorded in its pools, and chooses that name differently for an empty directory and for one left by an older
+    // release.
     let storage = StorageHost::open(&config.state_dir, runner.clone())?;
     let raft = RaftCluster::open(raft_options(config), &supervisor, &registry)
         .await
@@ -80,28 +84,34 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let engine = engine::build(config, runner.clone(), &supervisor)?;
     let pools = engine.create_pools(storage);
+    // `capabilities` are announced to the cluster, and `facts` describe the host in the response to `GET /1.0`.
     let (capabilities, facts) = engine::probe_capabilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.uses_host_network, runner.clone())?;
     let ovn_connections = diagnostics.connections.clone();
+    // The features that this host lacks, each with a remedy.
     let missing_facilities = facts.missing_facilities.clone();
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
     let backup_targets = backup_targets(config, &cluster, &peers, &clock);
     let samples = Arc::new(Samples::default());
+    // These locks let only one task at a time pause and resume a guest.
     let pause_locks = Arc::new(PauseLocks::default());
     let heartbeats = Arc::new(Heartbeats::default());
     let space = Arc::new(PoolSpace::default());
 
+    // A live state is the latest measurement of a running guest: its resource usage and its interfaces.
     let peer_live_states = Arc::new(PeerLiveStates::new(peers.clone()));
     let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
     let telemetry = telemetry(config, peer_live_states, standbys, &networks, &samples, &heartbeats, &space);
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &capabilities);
+    // The client for image servers and for other outbound HTTPS requests.
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
-    // The API uses a view of the cluster that is corrected to show the actual phase of this member's guests.
+    // A member without a quorum cannot report that its guests have stopped. The API therefore reads the cluster's state
+    // through a wrapper that overrides the outdated reports with the actual state of this member's guests.
     let corrector = Arc::new(CorrectedCluster::new(cluster.clone()));
     let watch_task = corrector.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
     supervisor.spawn("own guests", basalt_runtime::OnPanic::Fatal, watch_task);
@@ -109,6 +119,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let tasks = tasks(&corrected_cluster, &pools, &peers, &image_cache, &remotes, shutdown);
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &pause_locks),
+        // The metadata and templates that instances have from their images.
         image_parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened_directory: None }),
         volumes: volumes(&volume_sender, &peers, &clock, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
@@ -149,9 +160,11 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         telemetry,
         peers,
         supervisor,
-        // Stops the writer of volume records, which outlasts the other tasks.
+        // The task that writes the volumes' records has its own shutdown signal. It must outlast the other tasks,
+        // because requests that are still running can create volumes.
         record_writer_shutdown: Shutdown::new(),
         clock,
+        // The id of the host's current boot, and the file in which the agent records it.
         boot: engine.boot,
         host_info: capabilities.host_info.clone(),
         registry,
@@ -173,7 +186,7 @@ fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     spawner.spawn("usage history", level_guard::run_after_level_rise(api.tasks.cluster.clone(), recorder.run()));
 }
 
-/// Builds the source of measurements, from what the agent and the heartbeats keep current.
+/// Builds the adapter through which the API reads the measurements that the agent and the members' heartbeats update.
 fn telemetry(
     config: &Config,
     peer_live_states: Arc<PeerLiveStates>,
@@ -193,11 +206,13 @@ fn telemetry(
         measured_pool_space: space.clone(),
         ovn_log: config.ovn.controller_log.clone(),
         northbound_version: Arc::default(),
+        // The agent is created later, and is then stored here.
         agent: std::sync::OnceLock::new(),
     })
 }
 
-/// Builds the component that makes this host a member of a cluster; the receiver reports each identity it gets.
+/// Builds the component with which this host creates or joins a cluster. The returned receiver is notified whenever the
+/// host gets a new identity as a member.
 fn membership(
     config: &Config,
     raft: &Arc<RaftCluster>,
@@ -216,14 +231,15 @@ fn membership(
         identity_dir: config.state_dir.join("identity"),
         api_listen_address: config.listen,
         cluster_listen_address: config.cluster_listen,
+        // Allows only one attempt at a time to create or join a cluster.
         attempt_lock: tokio::sync::Mutex::default(),
         identity_sender,
     };
     (Arc::new(membership), identity_receiver)
 }
 
-/// Builds this host's networking: bridges, the connection to logical networks if the host has Open vSwitch, and
-/// diagnostics.
+/// Builds this host's networking: the bridges (`Networks`), the connection to logical networks (`Overlay`) if the host
+/// has Open vSwitch, and diagnostics.
 fn networking(
     config: &Config,
     cluster: &Arc<dyn Cluster>,
@@ -259,12 +275,14 @@ fn volumes(
     Arc::new(NodeVolumes {
         cluster: sender.cluster.clone(),
         pools: sender.pools.clone(),
+        // Asks a volume's owner for the bytes that a move would send, and for the smallest size of a root disk.
         estimates: Estimates { sender: sender.clone(), peers: peers.clone(), clock: clock.clone() },
         image_cache: image_cache.clone(),
         incoming_volumes: incoming_volumes.clone(),
     })
 }
 
+/// Builds the adapter for migrations with the protocol of LXD and Incus.
 fn migrations(
     config: &Config,
     runner: Arc<dyn CommandRunner>,
@@ -283,6 +301,7 @@ fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, pause_locks: &Arc<Pause
     Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), pause_locks: pause_locks.clone() })
 }
 
+/// Builds the adapter for access to the files in guests, storage volumes and snapshots.
 fn files(
     cluster: &Arc<dyn Cluster>,
     pools: &Arc<Pools>,
@@ -307,7 +326,7 @@ fn volume_sender(
         pools,
         drivers: drivers.clone(),
         supervisor: supervisor.clone(),
-        // The agent sets this later; it pauses the guests that write to a volume.
+        // The freezer pauses the guests that write to a volume. The agent, which is created later, sets it.
         freezer: Default::default(),
     })
 }
@@ -339,12 +358,14 @@ fn backup_targets(
     Arc::new(BackupTargets { cluster, peers, s3: s3_client, key_directory, started_at: clock.now() })
 }
 
+/// Builds the adapter through which the API reaches the backups in backup targets.
 fn stored_backups(
     targets: &Arc<BackupTargets>,
     pools: &Arc<Pools>,
     incoming_volumes: &Arc<IncomingVolumes>,
 ) -> Arc<NodeBackupTargets> {
     Arc::new(NodeBackupTargets {
+        // A cache of the file browsers of recently read backups.
         browsers: Default::default(),
         backup_targets: targets.clone(),
         pools: pools.clone(),
@@ -352,6 +373,7 @@ fn stored_backups(
     })
 }
 
+/// Builds the server side of `basalt recover`, which searches the pools for volumes that the cluster does not know.
 fn recovery(
     cluster: &Arc<dyn Cluster>,
     pools: &Arc<Pools>,

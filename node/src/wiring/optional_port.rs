@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Service {
     /// The member's configuration key that holds the address.
     pub(super) address_key: &'static OptionalKey<String>,
-    /// The port if the key names none.
+    /// The TCP port that is used if the configured address has no port.
     pub(super) default_port: u16,
     pub(super) router: Router,
     pub(super) accept_settings: AcceptSettings,
@@ -40,7 +40,7 @@ pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown:
             () = listen(address, service.clone(), stop_token.clone()) => {}
             () = wait_for_address_change(&*cluster, address, &service) => {}
         }
-        // Ends the connections to the old address, each after its running request.
+        // Close each connection to the old address as soon as its current request has been answered.
         stop_token.cancel();
     }
 }
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// Waits until the port accepts connections, or refuses them.
+    /// Waits until the TCP port accepts connections if `open` is true, or until it refuses them if `open` is false.
     async fn becomes(port: u16, open: bool) {
         let changed = async {
             while TcpStream::connect(("127.0.0.1", port)).await.is_ok() != open {
@@ -102,7 +102,8 @@ mod tests {
     #[tokio::test]
     async fn the_listener_follows_the_key() {
         let cluster = LocalCluster::initialised_with(testing::init());
-        let notify = |port: u16| {
+        // Port 0 clears the address.
+        let configure_port = |port: u16| {
             let member = testing::member(NodeId(1), "node1");
             let address = if port == 0 { String::new() } else { format!("127.0.0.1:{port}") };
             let command = MemberCommand::Update {
@@ -126,12 +127,12 @@ mod tests {
             limits: Limits { drain_timeout: Duration::ZERO, ..Limits::default() },
         };
         let serving = basalt_runtime::spawn("metrics", serve(cluster.clone(), service, shutdown.clone()));
-        notify(first);
+        configure_port(first);
         becomes(first, true).await;
-        notify(second);
+        configure_port(second);
         becomes(second, true).await;
         becomes(first, false).await;
-        notify(0);
+        configure_port(0);
         becomes(second, false).await;
         shutdown.cancel();
         serving.join().await.unwrap();

@@ -1,4 +1,6 @@
-//! Chooses the limits on the CPU of a booting VM, from its cluster group and the CPUs that members announce.
+//! Chooses the CPU baseline of a booting VM: the CPU model and features to which the VM is limited, so that it can be
+//! migrated live to other members. The baseline comes from the VM's cluster group (a named set of members), and from
+//! `best_vm_cpu`, the most capable CPU that each member has announced that it can give to a VM.
 
 use crate::cpu::{Baseline, CpuModel};
 use crate::instance::Instance;
@@ -17,7 +19,8 @@ impl ClusterState {
         };
         let group = self.cpu_group(instance, owner);
         let model = group.and_then(|group| CPU_BASELINE.of(&group.config));
-        // A bound device depends on the instance's current member, so the VM cannot move and needs no common CPU.
+        // A common CPU is computed only if the group names no model. A VM with a device that depends on its current
+        // member, such as a directory of the host, cannot move, and so needs no common CPU either.
         let is_automatic =
             model.is_none() && self.first_member_bound_device(&instance.project, &instance.spec).is_none();
         Baseline {
@@ -28,7 +31,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns the group that is the VM's target, or else the first group of its owner that defines a CPU.
+    /// Returns the cluster group on which the user has placed the VM, or else the first group of the VM's owner that
+    /// sets a CPU model or CPU flags.
     fn cpu_group(&self, instance: &Instance, owner: &Member) -> Option<&Group> {
         let defines_cpu = |group: &&Group| {
             CPU_BASELINE.text(&group.config).is_some() || CPU_BASELINE_FLAGS.text(&group.config).is_some()
@@ -76,7 +80,8 @@ mod tests {
         GroupName::new("fast").unwrap()
     }
 
-    /// Members 1 and 2 are the group `fast`, and 3 is older. The VM is on member 1.
+    /// Members 1 and 2 are the group `fast`. Member 3 has an older CPU, member 4 has a CPU of another vendor, and
+    /// member 5 announces no CPU. The VM is on member 1.
     fn cluster() -> (ClusterState, Instance) {
         let mut state = ClusterState::default();
         let cpus = [
@@ -101,9 +106,9 @@ mod tests {
     #[test]
     fn a_vm_gets_what_all_members_that_may_take_it_have() {
         let (mut state, vm) = cluster();
-        let all = Some(cpu("AMD", 43, "aes avx"));
+        let common_to_all = Some(cpu("AMD", 43, "aes avx"));
         let newer = Some(cpu("AMD", 48, "aes avx avx512f svm"));
-        assert_eq!(state.cpu_baseline(&vm), Baseline { common_cpu: all, ..Baseline::default() });
+        assert_eq!(state.cpu_baseline(&vm), Baseline { common_cpu: common_to_all, ..Baseline::default() });
         assert_eq!(
             state.cpu_baseline(&Instance { placement_target: Target::Group(fast()), ..vm.clone() }).common_cpu,
             newer
@@ -121,14 +126,14 @@ mod tests {
     #[test]
     fn a_group_defines_the_cpu_on_its_members() {
         let (mut state, vm) = cluster();
-        let mut with = |key: &str, value: &str| {
+        let mut baseline_with_group_key = |key: &str, value: &str| {
             let config = map(&[(key, value)]);
             state.cluster_groups.insert(fast(), Group { name: fast(), description: String::new(), config });
             state.cpu_baseline(&vm)
         };
         let named = Baseline { group: Some(fast()), model: Some("EPYC".into()), ..Baseline::default() };
-        assert_eq!(with(CPU_BASELINE.name(), "EPYC"), named);
-        let flagged = with(CPU_BASELINE_FLAGS.name(), "+aes, -AVX");
+        assert_eq!(baseline_with_group_key(CPU_BASELINE.name(), "EPYC"), named);
+        let flagged = baseline_with_group_key(CPU_BASELINE_FLAGS.name(), "+aes, -AVX");
         assert_eq!(flagged.flags, [("aes".to_owned(), true), ("avx".to_owned(), false)].into());
         assert_eq!(flagged.common_cpu, Some(cpu("AMD", 48, "aes avx avx512f svm")));
     }

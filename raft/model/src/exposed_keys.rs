@@ -1,7 +1,8 @@
-//! Private keys that release 0.1.0 stored as part of a certificate, and so exposed to everyone who could read it.
+//! Private keys that release 0.1.0 stored in the PEM text of a certificate, and so exposed to everyone who could read
+//! the certificate. A `ShownCertificate` is one of the certificates that the API shows.
 //!
-//! The keys are removed when the cluster reaches level 11; from then on, no member stores one. A warning stays open
-//! until the key is replaced.
+//! The keys are removed from the certificates when the cluster reaches feature level 11. From then on, no member stores
+//! a private key in a certificate. A warning stays open until the exposed key is replaced.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +54,8 @@ pub(crate) fn remove_private_keys(state: &mut ClusterState) {
     }
 }
 
-/// Adds a warning for the exposed keys that are still in use.
+/// Adds a warning for each exposed key that is still in use. `problems` maps the kind and subject of each warning (its
+/// `Cause`) to its message.
 pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for (certificate, key) in &state.secrets.exposed_keys {
         if key.is_empty() || *key != key_identifier(state, *certificate) {
@@ -112,10 +114,11 @@ mod tests {
     #[test]
     fn stored_keys_go_with_the_upgrade_and_warn_until_they_are_replaced() {
         let mut state = ClusterState { feature_level: LEVEL_10, ..ClusterState::default() };
-        let both = key("T0xE") + CERTIFICATE;
-        set(&mut state, &both, &both);
-        state.config.insert(NETWORK_OVN_CA_CERT.name().into(), both.clone());
-        assert_eq!(state.secrets.api_certificate, both, "members of release 0.1.0 store the same");
+        // The bodies of the keys are "OLD" and "NEW" in Base64.
+        let key_and_certificate = key("T0xE") + CERTIFICATE;
+        set(&mut state, &key_and_certificate, &key_and_certificate);
+        state.config.insert(NETWORK_OVN_CA_CERT.name().into(), key_and_certificate.clone());
+        assert_eq!(state.secrets.api_certificate, key_and_certificate, "members of release 0.1.0 store the same");
 
         state.apply(&Command::Cluster(ClusterCommand::RaiseFeatureLevel { level: LEVEL_11 })).unwrap();
         assert_eq!(state.secrets.api_certificate, CERTIFICATE);

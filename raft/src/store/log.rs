@@ -35,9 +35,12 @@ pub(crate) struct Log(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
+    /// The log in memory: its entries and its hard state, which is the vote and the ids of the last committed and the
+    /// last purged entry.
     content: Mutex<Content>,
     queue: Arc<Queue>,
-    /// The segment that is allocated in advance. It also tracks the free space and write failures.
+    /// The log's next segment file, which a thread allocates in advance. This value also tracks the log's free space
+    /// and its write failures.
     spare: Arc<SpareSegment>,
     metrics: Metrics,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -65,6 +68,8 @@ impl Log {
             reserve::disable_copy_on_write(dir);
             let path = segment_path(dir, 1);
             spare::create_zeroed_file(dir, &path, segment_bytes).map_err(Error::io("create", &path))?;
+            // A segment consists of its head and of numbered frames, each with the records of one write. Every frame
+            // repeats the salt, to show that it belongs to this segment. `first_sequence` numbers the first frame.
             let head = Head { number: 1, salt: rand::random(), first_sequence: 1 };
             let file = open_segment(&path).map_err(Error::io("open", &path))?;
             file.write_all_at(&head.encode(), 0).and_then(|()| file.sync_all()).map_err(Error::io("write", &path))
@@ -74,7 +79,9 @@ impl Log {
     /// Reads the log and starts its writer thread.
     pub(crate) fn open(dir: &Path, segment_bytes: u64, metrics: Metrics) -> Result<Self, Error> {
         block_in_place(|| {
+            // `current` is the segment that is being written, and `next_sequence` is the number of its next frame.
             let ReplayedLog { content, current, full_segments, next_sequence } = replay(dir)?;
+            // Segments are filled with zeros to reserve their space, which has no effect with copy-on-write.
             reserve::disable_copy_on_write(dir);
             reserve::warn_if_on_zfs(dir);
             let (spare, spare_thread) =
@@ -87,7 +94,6 @@ impl Log {
                 current,
                 full_segments: full_segments.into(),
                 next_sequence,
-                // The hard state is the vote, and the ids of the last committed and the last purged entry.
                 hard_state: content.hard_state.clone(),
                 spare: Arc::clone(&spare),
                 metrics: metrics.clone(),
@@ -108,8 +114,8 @@ impl Log {
         self.0.spare.check_space()
     }
 
-    /// Checks whether there is space in the log's reserve, which only commands that free space and a leader's entries
-    /// may use.
+    /// Checks whether there is space in the log's reserve: the rest of the current segment while the disk is too full
+    /// for another segment. Only commands that free disk space, and entries received from the leader, may use it.
     pub(crate) fn check_reserved_space(&self) -> Result<(), String> {
         self.0.spare.check_reserved_space()
     }

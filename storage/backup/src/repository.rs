@@ -1,23 +1,27 @@
-//! A repository of encrypted, incremental backups of volumes. A series is all backups of one volume. A description
-//! lists the content of a backed-up state by checksums. An object is sealed by compressing and encrypting it.
+//! A repository of encrypted, incremental backups of volumes, stored as objects in a directory or on S3.
+//!
+//! A series is all backups of one volume. Each backup holds one state of the volume, which is its content at one point
+//! in time. An incremental backup holds only the changes since an earlier backup, its base. A description lists the
+//! content of a backed-up state by checksums. To seal an object is to compress and encrypt it, and to open an object is
+//! to reverse that.
 //!
 //! ```text
-//!  basalt-vault                                   the marker object: proves the key
-//!  data/SERIES/GUID/c000000, c000001, ...         changes since the state that the backup builds on
-//!                  /d000000, ...                  description of the state, for the next ones to compare with
-//!                  /e000000, ...                  extent map of a disk, so that the next one reads only what has changed
-//!  backups/SERIES/TIME.GUID.BASE.BYTES            the manifest, written last: only now is there a backup
-//!  damaged/SERIES/GUID                            a reader has found this backup damaged
+//!  basalt-vault                                   the marker object, which only the right key can open
+//!  data/SERIES/GUID/c000000, c000001, ...         changes since the base, split into parts
+//!                  /d000000, ...                  description of the state, for later backups to compare with
+//!                  /e000000, ...                  extent map of a disk, so that later backups read only changed data
+//!  backups/SERIES/TIME.GUID.BASE.BYTES            the manifest, written last: without it the backup does not exist
+//!  damaged/SERIES/GUID                            marks a backup that was found damaged when it was read
 //!
 //!  save --compare with the description of a base--> changes --parts, compressed, sealed--> ObjectStore
-//!  restore --the full backup, then its increments--> Build
+//!  restore --the full backup, then its increments--> a new volume
 //! ```
 //!
-//! **Chains** of incremental backups follow the calendar: the first backup of a month is a full backup, the first of a
-//! week is based on that one, the first of a day on that of the week, and any other on that of the day. So a restore
-//! reads at most four backups, and retention keeps the bases longest. The states of a volume are identified by their
-//! [`Guid`], which moves with the volume. A description is enough to find the changes, so no snapshot is kept in the
-//! pool between two backups.
+//! **Chains** of incremental backups follow the calendar. The first backup of a month is a full backup. The first
+//! backup of a week is based on the month's first backup, the first backup of a day on the week's first backup, and any
+//! other backup on the day's first backup. So a restore reads at most four backups, and the bases are the backups that
+//! retention keeps longest. A state is identified by its [`Guid`], which stays the same when the volume moves. A
+//! description is enough to find the changes, so no snapshot is kept in the pool between two backups.
 //!
 //! **Invariants.** A backup is either complete or does not exist. A backup is never removed before those that depend on
 //! it. An object can only be opened with the key, and under its own name: modified, swapped and missing objects are
@@ -25,7 +29,7 @@
 //!
 //! **Failure.** Each call can be repeated. The leftovers of a killed call are removed by the next call for the same
 //! series. Only one call per series may run at a time. A lost or damaged object affects only the backups that need it,
-//! and new backups are not based on those.
+//! and new backups are not based on the affected backups.
 //!
 //! **Out of scope.** The caller decides when backups are made, and how a store is reached.
 
@@ -156,7 +160,7 @@ impl Repository {
     pub async fn read_manifest(&self, series: VolumeId, backup: &BackupEntry) -> Result<Manifest, Error> {
         let name = backup.manifest_name(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
-        // `entry` repeats the information in the manifest's name.
+        // `backup` was parsed from the manifest's object name, and the manifest repeats that information in `entry`.
         if manifest.entry == *backup {
             Ok(manifest)
         } else {
@@ -215,7 +219,8 @@ impl Repository {
     }
 
     /// Reads an object. The outer error is a failure of the store. The inner error concerns only this object: it is
-    /// missing, altered, or cannot be read while others can, as on a disk with bad sectors.
+    /// missing, altered, or cannot be read while other objects can, as on a disk with bad sectors. `ErrorKind::Host` is
+    /// the kind of I/O and network errors.
     async fn fetch(&self, name: &str) -> Result<Result<Vec<u8>, Error>, Error> {
         let error = match self.store.get(name).await {
             Ok(object) => return Ok(self.key.open(name, object).await),

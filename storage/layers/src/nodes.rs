@@ -1,5 +1,6 @@
-//! Layers as nodes of QEMU's block graph. Node names are derived from layer ids, so a restarted agent recognises them.
-//! The top layer is writable; the frozen layers below it are read-only.
+//! Describes the layers of a disk as nodes of QEMU's block graph. A layer is a qcow2 or raw file, and a disk is a chain
+//! of layers, each backed by the one below. The top layer is writable; the frozen layers below it are read-only. Node
+//! names are derived from the layers' ids, so a restarted agent recognises them.
 
 use serde_json::{Value, json};
 
@@ -9,7 +10,7 @@ const FROZEN_PREFIX: &str = "frozen-";
 const TOP_PREFIX: &str = "top-";
 const FILE_PREFIX: &str = "file-";
 
-/// How the files are accessed.
+/// The cache mode with which QEMU accesses the layers' files.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cache {
     /// Whether to bypass the host's page cache.
@@ -36,7 +37,7 @@ pub fn is_layer_node(name: &str) -> bool {
     [FROZEN_PREFIX, TOP_PREFIX, FILE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Builds a node name within QEMU's limit of 31 characters.
+/// Builds a node name from the upper 96 bits of `id`, to stay within QEMU's limit of 31 characters.
 fn node_name(prefix: &str, id: u128) -> String {
     format!("{prefix}{:024x}", id >> 32)
 }
@@ -52,15 +53,15 @@ impl Layer {
         node_name(FILE_PREFIX, self.id.as_u128())
     }
 
-    /// Returns the writable file node. It is defined separately so that the format node can be reopened alone: QEMU has
-    /// no permission to open the file again.
+    /// Returns the writable file node. It is defined separately from the format node, so that the format node can be
+    /// reopened without the file. A running QEMU has dropped its privileges, and could not open the file again.
     pub fn file_node(&self, filename: &str, cache: Cache) -> Value {
         let mut node = cache.file_node(filename);
         node["node-name"] = self.file_node_name().into();
         node["discard"] = "unmap".into();
         if self.format == Format::Qcow2 {
-            // Writes that extend the file complete synchronously, and then the native AIO of QEMU 10.0 recurses: a
-            // series of them overflows its stack.
+            // Avoid native AIO. Writes that extend a qcow2 file complete synchronously, and the native AIO code of
+            // QEMU 10.0 recurses for each such write, so a long sequence of them overflows its stack.
             node["aio"] = "threads".into();
         }
         node
@@ -93,8 +94,8 @@ impl Chain {
         ids.reduce(|combined_id, id| combined_id ^ id).map(|ids| node_name(FROZEN_PREFIX, ids))
     }
 
-    /// The read-only node of the layer with this index. It takes no locks: QEMU opens a layer that it has just frozen
-    /// before it closes the writable node.
+    /// Returns the read-only node of the layer at `index`, counted from the lowest layer. The node takes no file locks,
+    /// because QEMU opens it for a newly frozen layer while the writable node of the same file is still open.
     pub fn frozen_node(&self, index: usize, filename: &str, cache: Cache) -> Value {
         let mut file = cache.file_node(filename);
         file["locking"] = "off".into();

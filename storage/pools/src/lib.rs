@@ -10,7 +10,7 @@
 //!
 //! **Failure.** A pool that cannot be opened does not affect the others, and the next pass tries again.
 
-// Preserves the files of images that a recovered cluster state lacks.
+// Preserves the files of images that no user deleted, but that are missing from the cluster's state after a recovery.
 mod forgotten_images;
 // Changes an open pool: enlarges its loop file, and changes its mount options.
 pub mod grow;
@@ -51,7 +51,8 @@ use snapshot_views::SnapshotViews;
 use standby_copies::StandbyCopies;
 use transfers::Transfers;
 
-/// State of a pool on this host, with the definition it was opened from.
+/// State of a pool on this host. `Store` is the handle of the open pool, and `Pool` is the definition in the replicated
+/// state with which the pool was opened.
 #[derive(Debug, Clone)]
 enum PoolState {
     Open(Store, Pool),
@@ -72,6 +73,7 @@ struct Failure {
 pub struct Pools {
     host: StorageHost,
     states: Mutex<BTreeMap<PoolName, PoolState>>,
+    /// The open pools on storage that all members can reach, such as Ceph.
     shared: Arc<SharedPools>,
     volume_locks: Locks,
     pool_locks: KeyedLocks<PoolName>,
@@ -81,6 +83,7 @@ pub struct Pools {
     reported_pools: Mutex<BTreeSet<PoolName>>,
     /// Volumes in transit to this host.
     pub transfers: Transfers,
+    /// Snapshots that are mounted or otherwise open, so that single files can be read from them.
     pub snapshot_views: SnapshotViews,
     /// Standby copies that are on this host.
     pub standby_copies: StandbyCopies,
@@ -111,7 +114,8 @@ impl Pools {
         &*self.host.runner
     }
 
-    /// Returns the storage host, with which callers can open pools that the cluster does not know.
+    /// Returns the context of the storage drivers, such as the state directory. With it, callers can open pools that
+    /// the cluster does not know.
     pub fn host(&self) -> &StorageHost {
         &self.host
     }
@@ -121,7 +125,8 @@ impl Pools {
         self.shared.all().clone()
     }
 
-    /// Returns the hooks that record QEMU as a client of shared disks.
+    /// Returns the hooks with which the QEMU driver has a shared pool record that QEMU has opened a disk with its own
+    /// storage client.
     pub fn disk_clients(&self) -> Arc<dyn DiskClients> {
         self.shared.clone()
     }
@@ -165,7 +170,7 @@ impl Pools {
         self.volume_locks.for_volume(id.into())
     }
 
-    /// Returns the store of a pool that is ready here; the error says why it is not.
+    /// Returns the handle of a pool that is open on this member. The error says why the pool is not open.
     pub fn get(&self, name: &PoolName) -> Result<Store, String> {
         match self.states.lock().get(name) {
             Some(PoolState::Open(store, _)) => Ok(store.clone()),
@@ -178,7 +183,7 @@ impl Pools {
         }
     }
 
-    /// Returns all pools that are ready here.
+    /// Returns all pools that are open on this member.
     pub fn ready_pools(&self) -> Vec<(PoolName, Store)> {
         let open_store = |(name, state): (&PoolName, &PoolState)| match state {
             PoolState::Open(store, _) => Some((name.clone(), store.clone())),
@@ -187,14 +192,14 @@ impl Pools {
         self.states.lock().iter().filter_map(open_store).collect()
     }
 
-    /// Returns free bytes and size of each pool when it was last checked, which is before the cluster learns that the
-    /// pool is ready.
+    /// Returns the free and total bytes of each pool, as last measured. A pool is measured before it is reported to the
+    /// cluster as ready, so every ready pool has an entry.
     pub fn free_and_total_bytes(&self) -> BTreeMap<String, (u64, u64)> {
         self.space.lock().clone()
     }
 
-    /// Whether a pool lacks the status that this host reported, which means that another pool of the same name has
-    /// replaced it.
+    /// Whether a pool in `view` has no status for this member, although this member has reported one. That means that
+    /// the pool was deleted, and another pool was created with the same name.
     pub fn has_replaced_pool(&self, view: &StateView, local_member: NodeId) -> bool {
         let reported_pools = self.reported_pools.lock();
         view.pools.values().any(|pool| !pool.status.contains_key(&local_member) && reported_pools.contains(&pool.name))
@@ -232,7 +237,8 @@ impl Pools {
             self.remove_data(cluster, local_member, name, &previous_state).await;
             self.states.lock().remove(name);
         }
-        // `None` means that the pool must be opened.
+        // `None` means that the pool must be opened, because it is not open, or because its new definition cannot be
+        // applied while it is open.
         let has_new_config = match self.states.lock().get_mut(name) {
             Some(PoolState::Open(_, definition)) if is_same_definition(definition, pool) => {
                 let has_changed = definition.config != pool.config;
@@ -294,7 +300,8 @@ impl Pools {
             Some(PoolState::Failed(failure, _)) => PoolStatus::Failed { reason: failure.message },
             None => return,
         };
-        // This precedes the check below, so that `has_replaced_pool` notices if the pool loses its status afterwards.
+        // Mark the pool as reported before the loop reads its status from the replicated state, so that
+        // `has_replaced_pool` notices if the pool loses its status right after that read.
         self.reported_pools.lock().insert(pool.name.clone());
         loop {
             let view = cluster.view();
@@ -370,8 +377,8 @@ impl PoolState {
     }
 }
 
-/// Whether a pool was removed and defined again with other storage before this host noticed. An update only ever
-/// increases the generation.
+/// Whether a pool was deleted and created again on other storage before this host noticed. An update always increases a
+/// pool's generation, so a different storage location without a higher generation must belong to a new pool.
 fn has_other_storage(previous_pool: &Pool, pool: &Pool, local_member: NodeId) -> bool {
     let storage_location = |pool: &Pool| {
         let mut config = config_of(pool, local_member);
@@ -409,8 +416,8 @@ fn is_same_definition(previous_pool: &Pool, pool: &Pool) -> bool {
         && fixed_keys(&previous_pool.config) == fixed_keys(&pool.config)
 }
 
-/// Whether two reports are equivalent. Small changes of the total are ignored: it changes constantly if a pool shares
-/// its disk.
+/// Whether two reports are equivalent. Changes of the total size of up to 5% are ignored, because the total changes
+/// constantly if the pool shares its disk with other data.
 fn is_same_status(previous: &PoolStatus, current: &PoolStatus) -> bool {
     match (previous, current) {
         (PoolStatus::Ready { total_bytes: old_value }, PoolStatus::Ready { total_bytes: new_value }) => {

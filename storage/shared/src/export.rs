@@ -1,10 +1,10 @@
-//! An export presents an image of the shared storage on this host: as a file that `qemu-storage-daemon` serves through
-//! FUSE, or as a block device of the kernel ([`Mapping`]).
+//! An export makes a disk image in the shared storage (an RBD image or a file) accessible on this host: as a file that
+//! `qemu-storage-daemon` serves through FUSE, or as a block device of the kernel's RBD client ([`Mapping`]).
 //!
 //! ```text
 //!   <directory>/export   the FUSE mount
-//!               pid      of the daemon, which outlives the agent
-//!               device   a link to `export`, once that or the mapping may be used
+//!               pid      the process id of the daemon, which outlives the agent
+//!               device   a symbolic link to `export`, created when the FUSE mount or the mapping is ready for use
 //! ```
 //! This module accesses the mounts only through child processes, because an access hangs while the storage is
 //! unreachable.
@@ -36,6 +36,7 @@ use crate::mapping::Mapping;
 const DAEMON: &str = "qemu-storage-daemon";
 /// How long the daemon may take to close its image.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `Export::discard` tries to flush and close the export before it kills the daemon.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
 /// Limits for retrying a busy device, which the kernel releases only a moment after the unmount.
 const BUSY_ATTEMPTS: usize = 50;
@@ -46,16 +47,17 @@ pub(crate) struct Export<'a> {
     pub(crate) backend: &'a dyn Backend,
     /// The directory of the export, with the files in the diagram above.
     pub(crate) directory: PathBuf,
-    /// The volume's own directory: the mount point of a file system, or the small files of a disk, such as its firmware
-    /// state.
+    /// The volume's own directory. For a file system, it is the mount point. For a disk, it holds the small files that
+    /// accompany the disk, such as the VM's firmware state.
     pub(crate) volume_directory: PathBuf,
 }
 
 /// What is exported.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Source<'a> {
+    /// The image with this name.
     Writable(&'a str),
-    /// An image, or one of its snapshots.
+    /// The name of an image, and optionally the name of one of its snapshots.
     ReadOnly(&'a str, Option<&'a str>),
     /// An image that stays unchanged: writes go to a local file. `State` has the name and the size of the image.
     Overlay(&'a State),
@@ -70,8 +72,8 @@ impl Export<'_> {
         self.directory.join("export")
     }
 
-    /// Returns the path through which the export is used. It is a symbolic link, so that callers do not detect
-    /// unchanged files by inode number, which is the same for all exports.
+    /// Returns the path through which the export is used. Callers recognise an unchanged regular file by its inode
+    /// number, but all FUSE exports have the same number. The path is a symbolic link, so that they skip this test.
     pub(crate) fn device(&self) -> PathBuf {
         self.directory.join("device")
     }
@@ -108,8 +110,8 @@ impl Export<'_> {
         }
     }
 
-    /// Removes the kernel's devices of the image. Returns `false` if one is being removed, or is in use and not
-    /// `is_forced`.
+    /// Unmaps the kernel's block devices of the image. Returns `false` if a device remains, because its removal is
+    /// still in progress, or because it is in use and `is_forced` is false.
     async fn unmap(&self, is_forced: bool) -> Result<bool, Error> {
         let result = self.mapping().unmap(self.backend.runner(), is_forced).await;
         result.map_err(|error| Error::exec(self.backend.error_context(), "unmap image", error))
@@ -128,8 +130,8 @@ impl Export<'_> {
         };
         node["node-name"] = "image".into();
         node["read-only"] = (!is_writable).into();
-        // `allow-other` is needed because QEMU inspects its disks after dropping privileges. Only root can open the
-        // file.
+        // `allow-other` is needed because QEMU inspects its disks after dropping privileges. Despite this option, only
+        // root can open the file.
         let export = json!({
             "type": "fuse", "id": "image", "node-name": "image", "mountpoint": path_text(&self.fuse_file()),
             "writable": is_writable, "allow-other": "on",
@@ -185,8 +187,8 @@ impl Export<'_> {
         self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).time_limit(LONG_DEADLINE)).await
     }
 
-    /// Whether the client is fenced or has lost its lock, or ext4 has stopped writing after an error. Both are
-    /// permanent.
+    /// Whether the export has failed permanently. Either the storage refuses reads, because it has blocked this
+    /// export's client or the client has lost its lock on the image, or ext4 has stopped writing after an error.
     pub(crate) async fn has_failed(&self, is_writable: bool) -> bool {
         let (device, flag) = match self.mapping().device() {
             Some(device) => (device, Some("iflag=direct")),
@@ -278,7 +280,7 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Removes both directories of an export that is closed.
+    /// Removes `directory` and `volume_directory`. The export must be closed.
     pub(crate) async fn remove(&self) -> Result<(), Error> {
         if self.is_mounted() {
             return Err(Error::Busy {

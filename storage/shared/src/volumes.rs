@@ -1,5 +1,9 @@
-//! Implements `Volumes` for a shared pool. A volume's manifest lists its images and snapshots, and its record is this
-//! member's local copy of the manifest. A member claims a volume before it may write to it.
+//! Implements the trait `Volumes` for a shared pool, which is storage that all members can reach, such as Ceph.
+//!
+//! A volume's data is in disk images (RBD images or files). Its manifest, which is kept in the shared storage, lists
+//! its images and snapshots, and its record is this member's local copy of the manifest. A member must claim a volume,
+//! which makes it the only writer, before it may commit a new manifest. An export presents an image on this host, as a
+//! file that `qemu-storage-daemon` serves or as a block device.
 
 use async_trait::async_trait;
 use basalt_model::VolumeId;
@@ -16,7 +20,8 @@ use crate::manifest::{Manifest, State};
 use crate::records::Record;
 
 impl SharedPool {
-    /// Returns the record of a volume. Unless a claim is due, this waits neither for the storage nor for other calls.
+    /// Returns the record of a volume. If this member owns the volume but has not claimed it yet, claims it first.
+    /// Otherwise the call waits neither for the storage nor for the volume's lock.
     pub(crate) async fn current_record(&self, id: VolumeId) -> Result<Option<Record>, Error> {
         if self.required_claim(id, Access::Read).is_some() {
             self.lock_and_claim(id, Access::Read).await?;
@@ -38,8 +43,8 @@ impl LockedVolume<'_> {
         let image = &manifest.current_state.image;
         self.pool.check_space().await?;
         self.check_claim(self.local_record().epoch).await?;
-        // `is_opened_by_qemu` means that QEMU opens the image with its own client. Otherwise it uses an export: a local
-        // file that a daemon backs with the image.
+        // `is_opened_by_qemu` means that QEMU opens the image with its own storage client. Otherwise QEMU opens the
+        // export's file.
         if !manifest.is_opened_by_qemu {
             self.attach().await?;
             let device = export.device();
@@ -55,8 +60,9 @@ impl LockedVolume<'_> {
             export.force_close().await?;
             let is_unused = !backend.has_writer(image).await?;
             backend.grow_image(image, size).await?;
-            // A running guest moves its backup partition table itself.
+            // Move the backup GPT to the new end of the disk, unless a guest is running: the guest moves it itself.
             if is_unused {
+                // The empty list says that no Ceph client had the image open before this export.
                 let extend_result = match self.export_and_record_client(image, &[]).await {
                     Ok(()) => export.extend_partition_table(size).await,
                     failure => failure,
@@ -67,7 +73,7 @@ impl LockedVolume<'_> {
         // Read the actual size: an interrupted call may have grown the image further.
         let size = backend.image_size(image).await?;
         self.commit(Manifest { current_state: State { size, ..manifest.current_state }, ..manifest }).await?;
-        // The instance driver reads the size from the disk's description.
+        // Attaching again updates the local description of the disk, from which the instance driver reads the size.
         self.attach().await.map(drop)
     }
 
@@ -105,7 +111,8 @@ impl Volumes for SharedPool {
         let record = match self.current_record(id).await? {
             // A volume can be deleted before this member has ever used it, so check whether its register, the key-value
             // map with its claims and manifests in the shared storage, has any keys.
-            // `Custody::Delete` means that, according to the cluster's state, the user is deleting the volume.
+            // The custodian tells from the cluster's state what this member may do with a volume. `Custody::Delete`
+            // means that the user is deleting the volume.
             None if self.member.custodian.custody(id) == Custody::Delete => {
                 (!self.volume_register(id).list_keys().await?.is_empty()).then(Record::default)
             }
@@ -124,8 +131,8 @@ impl Volumes for SharedPool {
             Origin::Empty => {
                 let default_size = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
                 build.reset_to_empty(volume.size.or(default_size)).await?;
-                // `fit_to_volume_size` resizes the content to the volume's size. Its arguments are the minimum size for
-                // a volume without one, and the name of the origin for errors.
+                // The first argument is the minimum size in bytes, which applies if the volume has no configured size.
+                // The second names the source of the content in error messages.
                 build.fit_to_volume_size(0, ORIGIN_IN_ERRORS).await?;
             }
             Origin::Image(fingerprint) => {
@@ -150,8 +157,8 @@ impl Volumes for SharedPool {
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
-        // Return early without a claim if the size is unchanged: every start calls this, even on the target of an
-        // uncommitted live migration.
+        // If the size is unchanged, return without claiming the volume. Every start of a guest calls this function,
+        // even on the target of a live migration, which must not claim the volume before the migration is committed.
         let current_manifest = self.current_manifest(id).await?;
         let is_change = |size: &u64| {
             current_manifest.content == Content::Iso || disk::aligned_size(*size) != current_manifest.current_state.size
@@ -193,7 +200,8 @@ impl Volumes for SharedPool {
         self.measure_space().await
     }
 
-    /// Images and disks of unknown size are staged in the pool's local directory.
+    /// Returns the pool's local directory, which is in the member's state directory. Instance images, and disks of
+    /// unknown size, are written there before they are copied to the shared storage.
     fn directory_on_state_disk(&self) -> Option<&std::path::Path> {
         Some(&self.local_directory)
     }

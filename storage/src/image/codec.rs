@@ -29,8 +29,10 @@ pub enum Compression {
     Lz4,
 }
 
-/// Memory limits of the decoders, because a hostile header can request gigabytes.
+/// Memory limit of the xz and LZMA decoders in bytes. Decoders are limited because a hostile header can request
+/// gigabytes.
 const XZ_MEMORY_LIMIT: u64 = 256 << 20;
+/// Base-2 logarithm of the largest window that the zstd decoder accepts, which is 128 MiB.
 const ZSTD_WINDOW_LOG: u32 = 27;
 
 /// Detects the format of `file` by its first bytes. The inner error says why the format is not supported.
@@ -61,7 +63,8 @@ pub fn classify(head: &[u8]) -> Result<Format, &'static str> {
     }
 }
 
-/// Old tarballs have no magic number, only a checksum.
+/// Whether `head` is a tar header. Old tarballs lack the magic `ustar` at offset 257, so `is_header` recognises them by
+/// the header's checksum.
 fn is_tar(head: &[u8]) -> bool {
     let mut header = tar::Header::new_old();
     head.len() == 512 && {

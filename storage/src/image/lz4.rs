@@ -6,10 +6,12 @@ use lz4_flex::frame::FrameDecoder;
 
 pub(super) struct Lz4Reader<R: Read> {
     decoder: FrameDecoder<FailOnEof<R>>,
+    /// Whether the decoder has begun a frame and has not reached its end.
     in_frame: bool,
 }
 
-/// Reports the end of input as an error. At a block boundary, the decoder would mistake it for the end of the frame.
+/// Reports the end of input as an error. Otherwise, if a stream is truncated at a block boundary, the decoder would
+/// mistake the end of input for the end of the frame.
 struct FailOnEof<R>(R);
 
 impl<R: Read> Read for FailOnEof<R> {
@@ -45,7 +47,7 @@ impl<R: BufRead> Read for Lz4Reader<R> {
 mod tests {
     use super::*;
 
-    /// `lz4 -c` of the text below.
+    /// The output of `lz4 -c` for the text in the test below, in hexadecimal.
     const PACKED: &str = "04224d186440a739000000d5546f20746865207365612c20740c00ff0f21205468652077686974652067756c6c7320617265206372\
                           79696e672e0a340053502e0a656e6400000000d7893dcd";
 

@@ -2,12 +2,13 @@
 //! the data is used.
 //!
 //! ```text
-//! "basalt" version(2)  then blocks:  length u32 | crc32 u32 | payload      an empty block is the end
+//! "basalt" | version u16,  then blocks:  length u32 | crc32 u32 | payload      an empty block ends the stream
 //! ```
 //!
 //! The checksum covers the block's number, its length and its payload, so a missing or misplaced block is detected too.
-//! The blocking ends ([`Writer`], [`Reader`]) are connected to the async ones ([`write`], [`read`]) by a channel of a
-//! few blocks, which limits the memory that a stream takes.
+//! [`Writer`] and [`Reader`] encode and decode the blocks on blocking threads. The async functions [`write`] and
+//! [`read`] move the blocks to and from a connection. A channel of a few blocks joins the two parts, and limits the
+//! memory that a stream takes.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -21,8 +22,8 @@ use crate::Progress;
 use crate::sparse::append_zeros;
 
 const MAGIC: &[u8; 6] = b"basalt";
-/// Raised when older versions can no longer read the stream. Streams of all earlier versions stay readable: backups
-/// (`basalt_backup::repository`) consist of them.
+/// The version of the format. It must be raised for a change that older releases cannot read. Streams of all earlier
+/// versions must stay readable, because stored backups (`basalt_backup::repository`) consist of such streams.
 const VERSION: u16 = 1;
 const MAX_PAYLOAD_BYTES: usize = 256 << 10;
 const BLOCK_HEADER_BYTES: usize = 8;
@@ -30,7 +31,8 @@ const BLOCK_HEADER_BYTES: usize = 8;
 const STREAM_HEADER_BYTES: usize = 8;
 /// Capacity of the channel, in blocks.
 const CHANNEL_CAPACITY: usize = 8;
-/// Maximum number of blocks that a writer holds back, which is enough for the names of more than a million files.
+/// Maximum number of blocks that a writer holds back (see [`Writer::new_held_back`]). The held blocks list unchanged
+/// files, and this many blocks are enough for the names of more than a million files.
 const MAX_HELD_BLOCKS: usize = 128;
 
 /// An encoded block, header first.
@@ -86,7 +88,7 @@ async fn forward(
         let mut block = vec![0; BLOCK_HEADER_BYTES];
         input.read_exact(&mut block).await.map_err(map_eof)?;
         let length = payload_length(&block)?;
-        // Not `read_exact`, for which the block would be filled with zeros first.
+        // `read_buf` is used because `read_exact` would require filling the block with zeros first.
         block.reserve_exact(length);
         let mut payload = (&mut *input).take(length as u64);
         while payload.limit() > 0 {
@@ -139,7 +141,7 @@ fn block_checksum(number: u64, block: &[u8]) -> [u8; 4] {
     hasher.finalize().to_le_bytes()
 }
 
-/// The blocking end that writes blocks.
+/// Splits data into blocks and sends them to a channel. Its methods block the thread.
 pub(super) struct Writer {
     out: mpsc::Sender<io::Result<Block>>,
     block: Block,
@@ -154,7 +156,8 @@ impl Writer {
     }
 
     /// Creates a writer that buffers its blocks until [`release`](Self::release) is called, or [`MAX_HELD_BLOCKS`]
-    /// blocks are buffered.
+    /// blocks are buffered. A comparison of two file trees releases the writer at the first difference, so that equal
+    /// trees produce no stream.
     pub(super) fn new_held_back(out: mpsc::Sender<io::Result<Block>>) -> Self {
         Writer { held_blocks: Some(Vec::new()), ..Writer::new(out) }
     }
@@ -169,7 +172,8 @@ impl Writer {
         self.held_blocks.take().into_iter().flatten().try_for_each(|block| self.send_to_channel(block))
     }
 
-    /// Fails if the receiver is gone, for writers that take long to fill a block.
+    /// Fails if the channel's receiver was dropped. A caller that takes long to fill a block calls this method to
+    /// notice an aborted transfer early.
     pub(super) fn check_receiver(&self) -> io::Result<()> {
         if self.out.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
@@ -229,6 +233,7 @@ impl Writer {
         self.finish_block()
     }
 
+    /// Begins a new block if the current block is full. Returns the number of free bytes in the current block.
     fn ensure_space(&mut self) -> io::Result<usize> {
         if self.block.len() == BLOCK_HEADER_BYTES + MAX_PAYLOAD_BYTES {
             self.finish_block()?;
@@ -262,7 +267,7 @@ fn empty_block() -> Block {
     block
 }
 
-/// The blocking end that reads blocks.
+/// Reads and verifies blocks from a channel or a file, and returns their payload. Its methods block the thread.
 pub(super) struct Reader {
     /// Returns the next block.
     read_block: Box<dyn FnMut() -> io::Result<Block> + Send>,
@@ -326,7 +331,7 @@ impl Reader {
         })
     }
 
-    /// The next bytes. The caller bounds `length`.
+    /// Returns the next `length` bytes. The caller must limit `length`, because this many bytes are allocated.
     pub(super) fn read_vec(&mut self, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.read_exact(&mut bytes)?;
@@ -353,11 +358,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Skips `length` bytes, at least one. Returns the position of the first skipped byte in the stream's payload.
+    /// Skips `length` bytes, which must be at least 1. Returns the position of the first skipped byte in the stream's
+    /// payload.
     pub(super) fn skip(&mut self, length: u64) -> io::Result<u64> {
         let position = self.payload_bytes - (self.block.len() - self.block_offset) as u64;
         self.for_each_part(length, &mut |_| io::Result::Ok(()))?;
-        // `locate_in_stream` relies on the writer, which fills every block but the last.
+        // `locate_in_stream` assumes that every block but the last is full, as `Writer` produces them. Check that here.
         let are_earlier_blocks_full = self.payload_bytes - (self.block.len() - BLOCK_HEADER_BYTES) as u64
             == (self.block_number - 1) * MAX_PAYLOAD_BYTES as u64;
         if are_earlier_blocks_full { Ok(position) } else { Err(malformed_error("contains a block that is too short")) }

@@ -1,4 +1,4 @@
-//! Commands for devices, shared by instances and profiles.
+//! Commands for the devices of instances and profiles. A device's parent is the instance or profile that has it.
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::Client;
@@ -177,7 +177,8 @@ async fn read(client: &Client, parent_kind: DeviceParent, parent_name: &str) -> 
     })
 }
 
-/// Changes the devices of an instance or profile.
+/// Changes the devices of an instance or profile. The parent is read with its `ETag` (`tagged_parent`), and the change
+/// is repeated if another client has changed the parent in the meantime.
 pub(super) async fn change(
     client: &Client,
     parent_kind: DeviceParent,

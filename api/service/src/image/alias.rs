@@ -1,4 +1,4 @@
-//! Image aliases.
+//! Requests for image aliases. An alias is a name for an image, and its `target` is the fingerprint of that image.
 
 use basalt_model::command::ImageCommand;
 use basalt_model::image::Alias;
@@ -23,7 +23,7 @@ fn render(call: &Call, alias: &Alias) -> wire::Alias {
     }
 }
 
-/// Whether the alias points to one of the images that the request covers (`scope`).
+/// Whether the alias points to an image in `scope`, which is the set of images that the request can see.
 fn is_visible(call: &Call, scope: &ImageScope, alias: &Alias) -> bool {
     call.view.images.get(&alias.image()).is_some_and(|image| scope.includes(image))
 }

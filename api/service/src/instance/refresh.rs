@@ -1,4 +1,5 @@
 //! Refreshes a copy of an instance: brings it up to date with its source in this cluster. The copy stays on its member.
+//! In this module, `source` is the original instance, and a parameter named `target` is the copy.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, Instance, Kind, Spec};
@@ -42,7 +43,7 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
         copy_volumes::check_refresh(&call.view, &source, &target, &body)?;
     }
     let without_snapshots = source_snapshot.is_some() || body.source.instance_only || body.source.container_only;
-    let (snapshots, obsolete_snapshots) = if without_snapshots {
+    let (missing_snapshots, obsolete_snapshots) = if without_snapshots {
         Default::default()
     } else {
         snapshot_differences(&call, &source, &target, body.source.refresh_exclude_older)
@@ -51,7 +52,7 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     // Records in the audit log that the source was read.
     call.audit_instance_action("read-for-copy", &source);
     // `source_snapshot` is the snapshot to copy; `None` copies the current content.
-    let content = CopyOf { source: source.id, source_snapshot, snapshot_id_pairs: snapshots };
+    let content = CopyOf { source: source.id, source_snapshot, snapshot_id_pairs: missing_snapshots };
     outcome::with_warnings(
         refresh_in_place(call, target, content, obsolete_snapshots, refreshed_spec, body.source).await,
         warnings,
@@ -90,12 +91,15 @@ fn plan_configuration(
     };
     check_target_member(call, target)?;
     let ignored_warning = ignored_settings_warning(call, source, target, &new_copy_spec);
-    // A key in the request also replaces one that the copy would keep.
+    // A key that the request sets explicitly overrides the copy's value, even if a refresh normally keeps that value.
+    // This does not apply to `volatile.*` keys, for which `wildcard_part` returns `Some`.
     let mut requested_config = new_copy_spec.config.clone();
     requested_config.retain(|key, _| body.config.contains_key(key) && VOLATILE.wildcard_part(key).is_none());
     let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, target, new_copy_spec);
     refreshed_spec.config.extend(requested_config);
     let source_devices = call.view.expanded_devices(&source.project, &source.spec);
+    // `keep_own_disks` removes the source's writable disks from the spec, and keeps the copy's own disks in their
+    // place. It leaves a disk alone if the request asks to share disks, or gives the disk another `source` key.
     let is_requested = |device: &str| {
         let disk_source_in_original = source_devices.get(device).and_then(|properties| SOURCE.text(properties));
         body.source.share_disks
@@ -116,6 +120,7 @@ fn plan_configuration(
         .chain(disk_warnings)
         .chain(refresh_config::lost_settings_warning(target, &refreshed_spec))
         .collect();
+    // Turn failover off, with a warning, if the copy would have neither standby copies nor a shared pool.
     warnings.extend(omission_warnings(Vec::from_iter(drop_unusable_failover(
         &call.view,
         &target.project,
@@ -127,7 +132,7 @@ fn plan_configuration(
 /// Refuses a request that targets a different member than the copy's owner, because a refresh does not move the copy.
 fn check_target_member(call: &Call, copy: &Instance) -> Result<(), Error> {
     let Some(owner) = copy.placement.owner().and_then(|(node, _)| call.view.members.get(&node)) else { return Ok(()) };
-    // A target that begins with `@` is a cluster group, not a member.
+    // `call.target()` is the query parameter `target`. A name that begins with `@` is a cluster group, not a member.
     if call.target().is_some_and(|name| !name.starts_with('@') && name != owner.name.as_str()) {
         let why = format!("{} exists already on another member: move it first, or leave out the target", copy.name);
         return Err(Error::invalid("target", why));
@@ -177,7 +182,7 @@ async fn refresh_in_place(
         None => target.generation,
     };
     call.propose(build_command(Some(generation))).await?;
-    // There is no job if the refresh has already ended.
+    // If the refresh has already ended, the instance has no job. The wait below then gets 0, which is no job's number.
     let job_number = call.latest_view().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
     let operation_spec = call.instance_operation("Refreshing instance", &target);
     call.continue_in_operation(operation_spec, |call, handle| async move {
@@ -208,7 +213,7 @@ fn check_source(call: &Call, source: &Instance, copies_current_state: bool) -> R
     check_owner_online(call, source)
 }
 
-/// Whether the disk copy is a point-in-time copy, unaffected by a running VM.
+/// Whether the pool can copy the root disk of `source` at a single point in time, even while the VM writes to it.
 fn has_atomic_copy(call: &Call, source: &Instance) -> bool {
     let pool = call.view.root_pool(&source.project, &source.spec).and_then(|name| call.view.pools.get(&name));
     source.placement.owner().is_some() && pool.is_some_and(|pool| pool.kind.has_instant_clones())

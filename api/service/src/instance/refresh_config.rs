@@ -1,4 +1,4 @@
-//! Gives a refreshed copy the configuration of its source.
+//! Gives a refreshed copy of an instance the configuration of its source. A refresh changes the copy in this order:
 //!
 //! ```text
 //!   a larger root size --> the new content --> everything else
@@ -20,8 +20,9 @@ use crate::error::Error;
 use crate::spec;
 
 /// Returns the spec of `copy` after a refresh, given `new_spec`, the spec that a new copy would have. The copy keeps
-/// its identity, its pool, its settings for backups, standby copies and deletion protection, and `boot.autostart`.
-/// Disks that cannot shrink, such as those of VMs, keep their size.
+/// its type, origin and `ephemeral` flag, its pool, its settings for backups, standby copies and deletion protection,
+/// and `boot.autostart`. Root disks that cannot shrink, such as those of VMs, keep their size. The source's
+/// `volatile.*` keys are left out: `VOLATILE.wildcard_part` returns `Some` for exactly these keys.
 pub(crate) fn refreshed_spec(view: &StateView, copy: &Instance, mut new_spec: Spec) -> Spec {
     let project = &copy.project;
     let current_spec = &copy.spec;
@@ -65,8 +66,9 @@ pub(crate) fn lost_settings_warning(copy: &Instance, new_spec: &Spec) -> Option<
         .then(|| format!("{} loses what its source does not have: {}", copy.name, lost_settings.join(", ")))
 }
 
-/// Enlarges the root disk of `copy` to its size in `new_spec`, and returns the resulting generation. A refusal is
-/// ignored, because the content may still fit, and [`store_refreshed_spec`] reports the reason.
+/// Enlarges the root disk of `copy` to its size in `new_spec`, and returns the resulting generation of `copy`. If the
+/// cluster refuses the new size, the refresh continues, because the content may still fit. [`store_refreshed_spec`]
+/// later requests the same size again, and reports the refusal.
 pub(crate) async fn grow_root_disk(call: &Call, copy: &Instance, new_spec: &Spec) -> Generation {
     let root_device_of = |spec: &Spec| call.view.root_device(&copy.project, spec);
     let Some(((name, mut current_root), (_, new_root))) = root_device_of(&copy.spec).zip(root_device_of(new_spec))
@@ -89,6 +91,7 @@ pub(crate) async fn store_refreshed_spec(call: &Call, id: InstanceId, mut new_sp
     for (key, value) in copy.spec.config.iter().filter(|(key, _)| instance::VOLATILE.wildcard_part(key).is_some()) {
         new_spec.config.entry(key.clone()).or_insert_with(|| value.clone());
     }
+    // `spec::complete` validates the spec, and gives each interface that has no MAC address an unused one.
     let why = match spec::complete(&view, &copy.project, new_spec, Some(&copy.spec)) {
         Ok(spec) if spec == copy.spec => return None,
         Ok(spec) => propose_spec(call, copy, spec).await.err()?,
@@ -103,9 +106,9 @@ pub(crate) fn unchanged_warning(copy: &Instance, why: &Error) -> String {
 }
 
 async fn propose_spec(call: &Call, copy: &Instance, spec: Spec) -> Result<(), Error> {
-    let expect = Some(copy.generation);
+    let expected_generation = Some(copy.generation);
     let spec = Box::new(volatile::without_unchanged_volatile(&copy.spec, spec));
-    call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expected_generation: expect, spec }))
+    call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expected_generation, spec }))
         .await
         .map(drop)
 }

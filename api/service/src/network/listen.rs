@@ -24,14 +24,15 @@ pub(crate) fn parse_address(field: &str, text: &str) -> Result<IpAddr, Error> {
     text.parse().map_err(|_| Error::invalid(field, format!("{text:?} is not an IP address")))
 }
 
-/// Checks that listening on `ports` of the address `listen_address` would not take a port that the cluster uses.
+/// Checks that listening on `ports` of `listen_address` would not take a TCP or UDP port that the cluster itself uses.
+/// Each `ListenRange` has a transport protocol, an address, and the first and last port.
 pub(crate) async fn check_cluster_ports(
     call: &Call,
     network: &NetworkKey,
     listen_address: IpAddr,
     ports: &BTreeSet<ListenRange>,
 ) -> Result<(), Error> {
-    // The router of a logical network takes the whole address.
+    // On a logical network, the router receives all traffic for the listen address, whichever ports are listed.
     let takes_all_ports = call.view.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Ovn);
     let mut used_ports = cluster_ports::all(&call.view);
     used_ports.retain(|used_port| {

@@ -1,4 +1,5 @@
-//! `POST /1.0/instances` with a backup file as its body, or with all files of an export with volumes.
+//! Imports an instance through `POST /1.0/instances`. The request body is either one backup file, or several: the
+//! backup file of the instance, and one for each of its storage volumes.
 
 mod volumes;
 
@@ -17,13 +18,17 @@ use crate::routes::backup::several;
 /// Imports an instance. The request is forwarded to the member that will own the instance.
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
+    // The member or cluster group in the query parameter `target`.
     let target = new_instance::allowed_target(&call, &project)?;
-    // The lengths of the files, if the body has several: that of the instance, and those of its storage volumes.
+    // If the body has several backup files, the query parameter `files` gives their lengths.
     let file_lengths = call.query("files").map(several::parse_lengths).transpose()?;
+    // Whether to skip the backups of storage volumes that are enclosed in the instance's backup file.
     let without_volumes = call.flag("without-volumes");
-    // If the import is part of a move: the keys, devices and profiles that the move changes.
+    // If the import is part of a move from another cluster, the query parameter `move` has the configuration keys,
+    // devices and profiles that the move changes.
     let changes = call.query("move").map(serde_json::from_str::<Put>).transpose();
     let changes = changes.map_err(|why| Error::invalid("move", why))?;
+    // If the user has not chosen a member or group, use the member that has the instance's existing storage volumes.
     let volume_member = match target {
         Target::Any => volumes::member_with_volumes(&call, &project, file_lengths.is_some(), without_volumes).await?,
         Target::Member(_) | Target::Group(_) => None,
@@ -34,6 +39,7 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
         // Clients prefix these headers with `X-LXD-` or `X-Incus-`.
         let header_text = |name: &str| prefixed_utf8_header(&call.headers, name).map(str::to_owned);
         let purpose = if changes.is_some() { Purpose::Move } else { Purpose::Restore };
+        // Whether the imported instance keeps writable disks that other instances also use.
         let share_disks = call.flag("share-disks");
         ImportOptions {
             project,

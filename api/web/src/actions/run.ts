@@ -1,4 +1,6 @@
 // Runs the actions that `catalog/` declares: checks their availability, sends their requests, and reports the outcome.
+// An action is a change that the user can request, such as stopping an instance. Its target is the object that it
+// applies to, and its input is the values of its form.
 import { type FunctionComponent, useEffect, useRef, useState } from "react";
 import { type Observer, type Operation, perform, recheckSession, refreshQueries, useAccess, useReadOnly } from "../api";
 import { createStore } from "../store";
@@ -15,6 +17,7 @@ export interface PreviewProps<T, I = Input> {
   onPlan: (plan: ShownPlan | undefined) => void;
 }
 
+/** The plan that a preview displays: what the server would do, such as the member to which an instance would move. */
 export interface ShownPlan {
   /** Overrides form values, so that the request contains the plan's choices. */
   input?: Input;
@@ -30,6 +33,7 @@ export interface OfferedAction<T> extends Action<T> {
   /** Overrides the action's initial form values. */
   preset?: Partial<Input>;
   onDone?: () => void;
+  /** Sample form values for the equivalent `basalt` command that can be shown below the action's button. */
   example?: { input?: Partial<Input> };
 }
 
@@ -99,7 +103,11 @@ export const pendingSecrets = createStore<({ title: string } & ReturnType<NonNul
   [],
 );
 
-/** Shows the notification or the secret. The action's next page is opened only if the user is still waiting for it. */
+/**
+ * Shows the action's success message, which `done` returns. If `reveal` finds a secret in the result, such as a token,
+ * shows the message together with that secret. Opens the action's `next` page only if the user still waits for the
+ * action, and has not left its form or page.
+ */
 async function reportSuccess<T>(
   action: OfferedAction<T>,
   target: T,
@@ -111,11 +119,13 @@ async function reportSuccess<T>(
   const secret = action.reveal?.(result, target, input);
   if (secret) pendingSecrets.set([...pendingSecrets.get(), { title, ...secret }]);
   else notify(title);
+  // An action that requires one of these rights may have changed the user's own rights, so the session is read again.
   if (action.need === "tenancy" || action.need === "cluster") await recheckSession();
   const nextPage = isUserWaiting() && action.next?.(target, input);
   if (nextPage) navigate(nextPage);
   if (isUserWaiting()) action.onDone?.();
-  // The refresh is delayed during navigation, because the previous page may show an object that the action has removed.
+  // If the page is about to change, wait 200 ms before the displayed data is reloaded. Otherwise the previous page
+  // could request an object that the action has removed.
   setTimeout(refreshQueries, nextPage || action.onDone ? 200 : 0);
 }
 

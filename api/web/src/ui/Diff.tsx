@@ -36,6 +36,7 @@ export function Diff({ before, after, label }: { before: string; after: string; 
   const lines = diffLines(before.trimEnd().split("\n"), after.trimEnd().split("\n"));
   const isNearChange = (index: number) =>
     lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some((line) => line.sign !== " ");
+  // Each run of lines that are far from any change is replaced by one ellipsis. A line's id is its index.
   const shownLines = lines.flatMap(({ sign, text }, id) => {
     if (isNearChange(id)) return [{ id, sign, text: `${sign} ${escapeInvisible(text)}` }];
     return id === 0 || isNearChange(id - 1) ? [{ id, sign, text: "  …" }] : [];

@@ -1,4 +1,4 @@
-// The colour theme that the user has chosen. This file does not use React, because the manual imports it too.
+// The colour theme that the user has chosen. This file does not use React, because the HTML manual uses it too.
 
 export type ThemeChoice = "system" | "light" | "dark";
 

@@ -4,6 +4,9 @@
 //! The range is stored with the instance as `volatile.idmap.base` and `volatile.idmap.size`. The instance keeps it
 //! across starts, unless its configuration requires a different range, or it has moved to a member where another
 //! instance already has some of the IDs. Automatically chosen ranges never overlap, whatever their sizes.
+//!
+//! An `IdMap` is such a range: `size` host IDs, starting at `base`. If the container's pool has no id-mapped mounts,
+//! its files are shifted on disk: the uid and gid of every file are changed to the corresponding host IDs.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +18,7 @@ use basalt_model::{InstanceId, NodeId, StateView};
 use basalt_step::StepError;
 use parking_lot::Mutex;
 
-/// Size of all ranges of earlier releases, which recorded none.
+/// Size of every range that an earlier release has assigned. Those releases did not record `volatile.idmap.size`.
 const LEGACY_RANGE_SIZE: u32 = 65_536;
 /// First ID of the first range. Lower IDs belong to the host's own users and to the ranges that distributions
 /// assign to them.
@@ -33,11 +36,12 @@ pub(crate) struct IdMaps(Mutex<BTreeMap<InstanceId, IdMap>>);
 pub(super) struct IdMapOptions {
     /// Whether the container uses [`SHARED_RANGE`], regardless of the other fields.
     uses_shared_range: bool,
+    /// The first host ID, if `security.idmap.base` sets it.
     base: Option<u32>,
-    /// Possible sizes, the best first.
+    /// The acceptable sizes of the range, in the order of preference.
     sizes: Vec<u32>,
-    /// Whether a new range requires changing the owners of all files on disk. That takes long, so the current range is
-    /// kept even if a better size is free.
+    /// Whether a new range requires shifting all files on disk. A shift takes long, so the current range is kept even
+    /// if a range of a preferred size is free.
     shifts_on_disk: bool,
     /// The host IDs that `raw.idmap` maps into the container.
     raw_host_ids: Vec<HostIds>,
@@ -66,7 +70,8 @@ impl IdMapOptions {
             && self.base.is_none_or(|base| base == current_range.base)
     }
 
-    /// Whether the range is usable: if owners are shifted on disk, it must lie above all IDs of the guest.
+    /// Whether the range is usable. If files are shifted on disk, the host IDs must not overlap the IDs inside the
+    /// guest, which run from 0 to `size - 1`.
     fn is_usable(&self, range: IdMap) -> bool {
         !self.shifts_on_disk || range.base >= range.size
     }
@@ -169,7 +174,8 @@ impl IdMaps {
         Ok(range)
     }
 
-    /// Reverts a choice, because the instance still runs with `range`.
+    /// Replaces the range that `choose` has chosen with `range`, with which the instance is still running. Returns
+    /// `range`.
     pub(super) fn keep_running_range(&self, id: InstanceId, range: IdMap) -> IdMap {
         self.0.lock().insert(id, range);
         range
@@ -190,7 +196,8 @@ fn describe_range_user(view: &StateView, requester: &Instance, id: InstanceId) -
     }
 }
 
-/// Whether the instance runs or is about to. If not, it can get another range.
+/// Whether the instance runs or is about to start. Otherwise its range may be taken, because the instance can get
+/// another range at its next start.
 fn is_in_use(instance: &Instance) -> bool {
     instance.is_running_or_frozen()
         || (!instance.is_settled() && matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen))
@@ -215,7 +222,8 @@ fn ranges_overlap(first: IdMap, second: IdMap) -> bool {
     u64::from(first.base) < end(second) && u64::from(second.base) < end(first)
 }
 
-/// Picks a range outside `used_ranges`: the `current_range`, which may grow, or else the lowest.
+/// Picks a range outside `used_ranges`: `current_range` if possible, resized to the best size that is free at its base,
+/// or else the lowest free range.
 fn pick_free_range(current_range: Option<IdMap>, options: &IdMapOptions, mut used_ranges: Vec<IdMap>) -> Option<IdMap> {
     used_ranges.sort_by_key(|range| range.base);
     let is_free =
@@ -229,7 +237,8 @@ fn pick_free_range(current_range: Option<IdMap>, options: &IdMapOptions, mut use
     // Prefer the current base to a larger size: host files that the guest uses may be owned by its IDs.
     let resized_range = current_range.and_then(|current_range| {
         let mut ranges = options.sizes.iter().map(|size| IdMap { size: *size, ..current_range });
-        // The base must lie above all IDs of the guest, in case owners are shifted on disk, in this pool or another.
+        // The host IDs must not overlap the IDs inside the guest (0 to `size - 1`), in case the files are shifted on
+        // disk, in this pool or after a move to another pool.
         ranges.find(|range| range.base >= range.size && is_free(range))
     });
     resized_range.or_else(|| options.sizes.iter().find_map(|size| lowest_free_range(*size, &used_ranges)))

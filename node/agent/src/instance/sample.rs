@@ -1,4 +1,5 @@
-//! Resource usage of running guests, kept in memory: sampled at a fixed interval, more often just after a start.
+//! Measures the resource usage of running guests at a fixed interval, and more often just after a start. The latest
+//! measurement of each guest, its `LiveState`, is kept in memory. A link is a network interface.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +21,13 @@ use parking_lot::Mutex;
 use crate::Agent;
 use crate::device::nic;
 
-/// Sampling interval of a guest, and the shorter interval for its first seconds, while it still gets its addresses.
+/// Normal sampling interval of a guest.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Sampling interval during `EARLY_PHASE`, the first seconds of a guest's run, in which it acquires its IP addresses.
 const EARLY_INTERVAL: Duration = Duration::from_millis(500);
 const EARLY_PHASE: Duration = Duration::from_secs(15);
-/// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies. It is
-/// also the shortest interval for a virtual machine, which spends its own CPU time on each answer.
+/// Sampling interval of a guest that has not reported its interfaces yet, until it has run for `BOOT_PHASE`. This is
+/// also the shortest interval for a virtual machine, because its guest agent uses the VM's CPU time for each answer.
 const BOOT_INTERVAL: Duration = Duration::from_secs(2);
 const BOOT_PHASE: Duration = Duration::from_secs(180);
 /// Shortest interval between measurements of disk usage. Some pools must scan every file, so the interval is also at
@@ -39,6 +41,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(9);
 /// Number of guests measured concurrently.
 const MAX_CONCURRENT_SAMPLES: usize = 16;
 
+/// The latest measurement of a running guest, and the times that decide when it is measured again.
 #[derive(Debug, Clone)]
 struct Sample {
     pid: u32,
@@ -85,7 +88,7 @@ impl Samples {
         }
     }
 
-    /// Drops the figures of a guest that was just started: they are from its previous run.
+    /// Drops the sample of a guest that was just started, because the sample is from the guest's previous run.
     pub(crate) fn reset_after_start(&self, id: InstanceId) {
         self.0.lock().remove(&id);
     }
@@ -111,9 +114,9 @@ impl Samples {
             let age = now.duration_since(sample.first_seen_at);
             // Until a VM's guest agent answers, the host sees only interfaces without addresses.
             let is_reported = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
+            // The matched value is true if the guest has not reported any interface yet.
             let period = match !sample.live_state.interfaces.iter().any(is_reported) {
                 _ if age < EARLY_PHASE => EARLY_INTERVAL,
-                // A virtual machine reports its addresses once its agent runs.
                 true if age < BOOT_PHASE => BOOT_INTERVAL,
                 true | false => SAMPLE_INTERVAL,
             };
@@ -147,12 +150,12 @@ impl Samples {
         let now = Instant::now();
         let counters = sum_counters(&measurement);
         let (baseline_time, baseline_counters) = *sample.rate_baseline.get_or_insert((now, counters));
-        let is_due = now - baseline_time >= RATE_WINDOW;
-        if is_due {
+        let has_rate_window_ended = now - baseline_time >= RATE_WINDOW;
+        if has_rate_window_ended {
             sample.rate_baseline = Some((now, counters));
         }
         let rates = match sample.live_state.rates {
-            Some(rates) if !is_due => Some(rates),
+            Some(rates) if !has_rate_window_ended => Some(rates),
             Some(_) | None => counters.rates_since(baseline_counters, now - baseline_time),
         };
         let pid = sample.pid;
@@ -165,8 +168,8 @@ impl Samples {
     }
 }
 
-/// Sums the counters of a guest. Interfaces that it has created itself, which have no host end (`host_interface_name`),
-/// repeat the traffic of its devices, and do not count.
+/// Sums the counters of a guest. If some of its interfaces have a peer on the host (`host_interface_name`), only these
+/// count, because interfaces that the guest has created itself, such as bridges, would count the same traffic again.
 fn sum_counters(live: &LiveState) -> Counters {
     let has_devices = live.interfaces.iter().any(|link| !link.host_interface_name.is_empty());
     let is_counted =
@@ -211,7 +214,7 @@ impl Agent {
         let instance = view.instances.get(&id)?;
         let driver = ctx.drivers.for_instance(instance)?;
         if ctx.samples.pid(id).is_none() {
-            // The guest started a moment ago, and the agent has not looked at it since.
+            // The guest may have started a moment ago, so that the agent has not recorded its status yet.
             ctx.samples.track_guest(id, driver.inspect(id).await.ok()?.as_ref());
         }
         let pid = ctx.samples.pid(id)?;
@@ -257,6 +260,7 @@ impl Agent {
             disk_total,
             disks: disks.into_iter().map(|(name, disk_usage)| (name, to_live_disk(disk_usage))).collect(),
             interfaces: in_guest_state.interfaces,
+            // How long the guest was down when it was moved.
             downtime: downtime::load(&ctx.pools, id),
             ..LiveState::default()
         };
@@ -287,9 +291,9 @@ fn cpu_quota_ns(view: &basalt_model::StateView, instance: &basalt_model::instanc
 struct InGuestState {
     /// Interfaces, each with the name of its host end.
     interfaces: Vec<LiveInterface>,
-    /// `None` if the host counts the processes.
+    /// The number of processes that the guest reports. `None` if it reports none, and the host's count is used.
     process_count: Option<u64>,
-    /// Empty if the host measures everything.
+    /// The measurements that the guest reports. Empty for a guest that is measured only from the host.
     guest_metrics: GuestMetrics,
 }
 
@@ -308,13 +312,13 @@ async fn read_in_guest_state(
             return InGuestState::default();
         }
     };
-    let host_names: BTreeMap<Mac, String> = host_names_by_mac(id, view);
-    let add_host_name = |link: LiveInterface| {
-        let host_name = link.mac.and_then(|mac| host_names.get(&mac).cloned()).unwrap_or_default();
-        LiveInterface { host_interface_name: host_name, ..link }
+    let host_interface_names: BTreeMap<Mac, String> = host_names_by_mac(id, view);
+    let add_host_interface_name = |link: LiveInterface| {
+        let host_interface_name = link.mac.and_then(|mac| host_interface_names.get(&mac).cloned()).unwrap_or_default();
+        LiveInterface { host_interface_name, ..link }
     };
     InGuestState {
-        interfaces: links.into_iter().map(add_host_name).collect(),
+        interfaces: links.into_iter().map(add_host_interface_name).collect(),
         process_count: processes,
         guest_metrics: measured,
     }

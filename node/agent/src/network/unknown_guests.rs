@@ -2,7 +2,8 @@
 //! was lost or restored from a backup. `basalt recover` adds them to the state again.
 //!
 //! Bridges and firewall tables are built from the state, so any update would remove the filters of these guests. The
-//! host's networking stays as it is until they are recovered or have stopped, and the API refuses to change networks.
+//! host's networking therefore stays as it is until the guests are recovered or have stopped. Until then, the API also
+//! refuses to change networks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -17,8 +18,8 @@ use crate::Context;
 /// Interval at which the engines are asked whether unknown guests still run.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Caches the engines' last list of unknown guests. Guests become unknown only while no agent runs, or when the
-/// cluster's state is recovered.
+/// Caches the engines' last list of unknown guests. An empty list stays valid until the cluster's state is recovered by
+/// force, as after the loss of the quorum: nothing else makes a guest unknown while the agent runs.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownGuests {
     listing: Mutex<Option<Listing>>,
@@ -80,8 +81,8 @@ impl UnknownGuests {
         };
         let guests = &mut cached_listing.insert(listing).guests;
         let view = ctx.cluster.view();
-        // A guest whose data may be removed is a leftover of an instance that the cluster has deleted, so it is not
-        // unknown.
+        // If an instance is missing from the state but its data may be removed, the cluster has deleted the instance.
+        // Its guest is a leftover, and does not count as unknown.
         guests.retain(|(id, epoch)| {
             !view.instances.contains_key(id) && !view.may_remove_volume_data((*id).into(), *epoch)
         });

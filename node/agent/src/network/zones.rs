@@ -1,8 +1,8 @@
 //! Serves the DNS zones of networks to their peers (external DNS servers), if this member has `core.dns_address`.
 //!
 //! ```text
-//!  state, live states --zones-> watch --+--> basalt_net::dns::serve
-//!  core.dns_address ---------> watch --'
+//!  replicated state, addresses of running guests --> zones --> watch channel --+--> basalt_net::dns::serve
+//!  core.dns_address -----------------------------------------> watch channel --'
 //! ```
 //!
 //! The address is specific to this member; the zones are the same on every member that serves them. If the address is
@@ -21,9 +21,9 @@ use basalt_port::Telemetry;
 use basalt_runtime::Shutdown;
 use tokio::sync::watch;
 
-/// Minimum interval between zone updates that no zone edit has caused.
+/// Minimum interval between two rebuilds of the zones. It does not apply when a user edits a zone.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum age of the served zones.
+/// Interval at which the zones are rebuilt while the replicated state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before an address that was not available is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ fn listen_address(state: &ClusterState, local_member: NodeId) -> Option<SocketAd
 
 /// Provides guest addresses for the zones, and is notified of the state version that the zones show.
 pub trait ZoneSource: Telemetry {
-    /// Called when the zones of `version` are served.
+    /// Called when the served zones reflect `version` of the replicated state.
     fn on_zones_served(&self, version: Version);
 }
 
@@ -79,8 +79,8 @@ async fn publish_zones_and_address(
     }
 }
 
-/// Waits for the next state to build the zones from. A change of a zone ends the wait at once, because a client waits
-/// for it. Other changes end it at most once per `MIN_UPDATE_INTERVAL`.
+/// Waits for the next state to build the zones from. An edit of a zone ends the wait at once, because the API client
+/// waits until its edit is served. Other changes end the wait only after `MIN_UPDATE_INTERVAL`.
 async fn wait_for_next_state(cluster: &dyn Cluster, view: StateView, is_serving: bool) -> StateView {
     let zone_change = async {
         let mut latest_view = view.clone();
@@ -107,6 +107,7 @@ async fn live_guest_addresses(state: &ClusterState, telemetry: &dyn Telemetry) -
     if !bridges.any(zone::has_zones) {
         return addresses_by_mac;
     }
+    // A live state is the latest measurement of a running guest. Each address in it is paired with its prefix length.
     for interface in telemetry.live_states().await.into_values().flat_map(|live_state| live_state.interfaces) {
         if let Some(mac) = interface.mac {
             let addresses = interface.addresses.into_iter().map(|(ip, _)| ip);

@@ -12,8 +12,8 @@ pub(crate) fn removed_and_added<'a>(
 ) -> (Vec<&'a DeviceEntry>, Vec<&'a DeviceEntry>) {
     let has_equivalent =
         |entries: &[DeviceEntry], entry: &DeviceEntry| entries.iter().any(|e| entry.device.is_same(&e.device));
-    // Only privileged guests have device cgroup rules. If only one side has rules, they are left as they are, because
-    // a guest becomes privileged or unprivileged only when it starts.
+    // Only privileged guests have device cgroup rules. If only one of the two lists has rules, the guest is to become
+    // privileged or unprivileged. That change takes effect only at its next start, so the rules are left as they are.
     let is_rule = |entry: &DeviceEntry| matches!(entry.device, Device::CgroupRule(_));
     let keeps_rules = current_devices.iter().any(is_rule) != desired_devices.iter().any(is_rule);
     let is_unchanged = |entry: &DeviceEntry| {
@@ -36,7 +36,8 @@ pub(crate) fn removed_and_added<'a>(
     (select_changed(current_devices), select_changed(desired_devices))
 }
 
-/// Returns the desired devices, except that each device for whose id `has_failed` holds keeps its current version.
+/// Returns the desired devices, except that a device whose change has failed stays as it is in `current_devices`.
+/// `has_failed` is called with a device's id.
 pub(crate) fn desired_except_failed(
     current_devices: &[DeviceEntry],
     desired_devices: &[DeviceEntry],

@@ -1,16 +1,18 @@
-//! Applies a new config to a running guest, each limit and each device independently.
+//! Applies a new LXC config to a running guest, each limit and each device independently. The change uses these files
+//! in the guest's runtime directory:
 //!
 //! ```text
-//!   config        what the guest has, and gets again when it reboots
-//!   config.begun  the target config of a change of devices; exists until `config` has the result
-//!   spoiled.json  devices that are not retried until the guest restarts: see the module `follow`
+//!   config        the LXC config that the guest has, and gets again when it reboots
+//!   config.begun  the config that a change of devices aims at; exists until the result is written to `config`
+//!   spoiled.json  new devices that failed after the devices that they replace were unplugged. They are not retried
+//!                 until the guest restarts, because each attempt would interrupt the old device
 //! ```
 //! After a crash, a device that is in only one of the two configs may or may not be in the guest, so the interrupted
 //! change is undone first.
 //!
 //! A failed change is not recorded in `config`: a reboot from inside the guest must not fail because of something that
-//! could not be applied. So the file contains settings that are deferred to the next start, but not deferred devices,
-//! because only LXC can determine whether those work.
+//! could not be applied. Settings that take effect only at a start (start-only settings) are recorded. Devices that
+//! could not be hot-plugged are not recorded, because only a start by LXC would show whether they work.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,8 +47,11 @@ pub(super) struct ChangeOutcome {
 
 impl LxcDriver {
     /// Changes the guest whose init process is `init`. The change is complete once the resulting config is written and
-    /// [`clear_pending_change`] was called. `None` if the guest has ended or rebooted meanwhile: the change must then
-    /// be repeated.
+    /// [`clear_pending_change`] was called. Returns `None` if the guest has ended or rebooted meanwhile: the change
+    /// must then be repeated.
+    ///
+    /// `text` is the new config, and `refused_sections` are the parts that it omits because the host or LXC cannot
+    /// provide them, each with the reason.
     pub(super) async fn change_guest(
         &self,
         guest: &GuestSpec,
@@ -71,7 +76,7 @@ impl LxcDriver {
             }
             errors.push(error);
         }
-        // Prepare the bind mounts of disks on the host.
+        // Prepare the host's side of the devices: the bind mounts of disks, and the device files.
         let mount_failures = staged::mount_all(directory.path(), guest).await;
         for (name, error) in device_file::create_all(directory.path(), guest).into_iter().chain(mount_failures) {
             failures.entry(name).or_insert(Failure::Refused(error.to_string()));
@@ -83,7 +88,8 @@ impl LxcDriver {
         errors.extend(self.update_api_socket(guest).err());
         let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &new_parts.devices);
         let has_same_devices = removed_devices.is_empty() && added_devices.is_empty() && failures.is_empty();
-        // A device whose change fails is retained by its name. Without a name, the guest would lose it.
+        // If the change of a device fails, its old version is found by name and kept. The config of an earlier release
+        // has no device names, so the guest would lose such a device. Its devices are therefore left unchanged.
         if old_parts.has_unnamed_devices() && !has_same_devices {
             let detail = "the container was started by an earlier release: restart it to change its devices".to_owned();
             errors.push(Error::StepFailed { id: guest.id, action: LIVE_UPDATE_STEP, detail, source: None });
@@ -105,7 +111,7 @@ impl LxcDriver {
     fn change_limits(&self, guest: &GuestSpec, old_parts: &ConfigParts, new_parts: &mut ConfigParts) -> Vec<Error> {
         let group = self.cgroup(guest.id);
         let Ok(settings) = live_settings(&guest.limits, &self.host.cgroup_layout, &group.all_cpus()) else {
-            // A controller is missing, which rendering the config has already reported.
+            // The host lacks a cgroup controller. This error was already reported when the new config was generated.
             return Vec::new();
         };
         let errors = group.apply_each(&settings).into_iter().map(|(limit, error)| {
@@ -137,14 +143,15 @@ impl LxcDriver {
             failures,
             devices_not_to_retry: no_retry_devices,
         };
+        // Aim at the desired devices, except that a device whose change is known to fail stays as it was.
         new_parts.devices = reconciler.compute_target();
         let (removed_devices, added_devices) = removed_and_added(&reconciler.current, &new_parts.devices);
         if !removed_devices.is_empty() || !added_devices.is_empty() {
             directory
                 .write_if_changed(PENDING_CONFIG_FILE, &new_parts.to_config_text())
                 .map_err(step_error(id, "record the change"))?;
-            // The reboot script is rewritten, because that of an earlier release does not remove hot-plugged
-            // interfaces.
+            // The reboot script starts the guest again when it reboots from inside. It is rewritten, because the script
+            // of an earlier release does not remove hot-plugged interfaces.
             self.write_reboot_script(&directory, id).map_err(step_error(id, "write the reboot script"))?;
         }
         let devices = reconciler.reconcile().await;
@@ -182,7 +189,7 @@ async fn recover_and_read_config(
     let pending_parts = read_parts(PENDING_CONFIG_FILE)?;
     let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &pending_parts.devices);
     let log_failure = |entry: &DeviceEntry, error: &io::Error| {
-        // Only log: the new change may be the one that removes this device.
+        // The failure must not prevent the new change, because that change may remove this very device.
         tracing::error!(instance = %running_guest.id, device = %entry.id(), error = error_chain(error), "cannot restore a device");
     };
     // Unmount nested disks before their parents.

@@ -9,7 +9,7 @@ use super::packet::{Packet, Verdict};
 /// Deepest nesting of chains that the kernel allows.
 const MAX_CHAIN_DEPTH: u8 = 16;
 
-/// Chains of one table, with their rules.
+/// The rules of each chain of one table, by chain name. A rule is a list of statements in nft's JSON format.
 type Chains = BTreeMap<String, Vec<Vec<Value>>>;
 
 /// Rules by table and chain. A table's name includes its family.
@@ -33,6 +33,7 @@ struct BaseChain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     Dropped,
+    /// The chain ends or returns without a verdict, so the calling chain or the base chain's policy decides.
     Undecided,
     Accepted,
 }
@@ -89,8 +90,9 @@ impl Ruleset {
     }
 }
 
-/// Returns the tables of other programs that filter input or forwarded packets, by family and name. The value says
-/// whether all such chains have iptables' names, `INPUT` and `FORWARD`.
+/// Returns the tables of other programs that filter input or forwarded packets, by family and name. `chains` is nft's
+/// JSON listing of chains. A table's value is true if all its chains that filter these packets have the names that
+/// iptables uses, `INPUT` and `FORWARD`.
 pub(super) fn filtering_tables(chains: &Value) -> BTreeMap<(&str, &str), bool> {
     let mut tables = BTreeMap::new();
     for chain in objects(chains).map(|object| &object["chain"]) {
@@ -107,8 +109,8 @@ fn objects(listing: &Value) -> impl Iterator<Item = &Value> {
     listing["nftables"].as_array().into_iter().flatten()
 }
 
-/// Returns the family and the table of a chain or a rule; `None` for Basalt's tables, and for those that see no routed
-/// packets.
+/// Returns the family and the table of a chain or a rule. Returns `None` for Basalt's tables, and for the tables of
+/// families that see no routed packets.
 fn family_and_table(object: &Value) -> Option<(&str, &str)> {
     let family = object["family"].as_str()?;
     let table = object["table"].as_str()?;
@@ -116,7 +118,7 @@ fn family_and_table(object: &Value) -> Option<(&str, &str)> {
 }
 
 /// Returns the best possible outcome for a packet in a chain. If it is uncertain whether a rule matches, both cases are
-/// considered.
+/// considered. `depth` is the number of levels of nested chains that may still be entered.
 fn trace_packet(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Outcome {
     let Some(depth) = depth.checked_sub(1) else { return Outcome::Undecided };
     let mut best_outcome = Outcome::Dropped;

@@ -4,7 +4,9 @@
 //!   starting.json -> cgroup -> vsock -> QEMU, paused -> interfaces attached -> cont -> run.json
 //!   '-------- recovery finds the VM paused and removes it ------------------'  '-- recovery adopts the VM
 //! ```
-//! A VM with saved memory loads it first. From then on, recovery also adopts the VM, and resumes it.
+//! `starting.json` records that a start has begun, `cont` is the QMP command that lets the VM run, and `run.json`
+//! records the completed start. Recovery is the inspection of the VM by the next `basaltd`. A VM with saved memory
+//! loads that memory while it is paused. Once the memory is loaded, recovery adopts this VM too, and resumes it.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
@@ -48,7 +50,7 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// The maximum length of a Unix socket path, and the longest socket path below the runtime directory.
 const MAX_SOCKET_PATH: usize = 107;
 const LONGEST_SOCKET_SUFFIX: &str = "/vsock/guest_65535";
-/// With less memory the firmware stops without a message.
+/// The least memory of a VM, in bytes. With less memory, the firmware stops without a message.
 const MIN_MEMORY: u64 = 64 << 20;
 
 /// The parts of the host that a start needs.
@@ -63,8 +65,8 @@ struct Prerequisites {
 }
 
 impl QemuDriver {
-    /// Writes the runtime directory, after checking the epoch and whether the guest could be started. Applies all
-    /// possible changes to a running guest.
+    /// Checks the epoch and whether the guest could be started, and then writes the guest's stamp to its runtime
+    /// directory. If the guest is running, first applies all changes that are possible without a restart.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let old_stamp = self.read_stamp(id)?;
@@ -72,7 +74,7 @@ impl QemuDriver {
             return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         let is_running = match &old_stamp {
-            // `true` lets the discovery resolve an interrupted start.
+            // `discover` finds the VM's QEMU process. With `true`, it also recovers from an interrupted start.
             Some(old_stamp) => self.discover(old_stamp, true).await?.process.is_some(),
             None => false,
         };
@@ -85,10 +87,11 @@ impl QemuDriver {
                 None
             }
         };
-        let host_names = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
-        // After a partial change, the guest matches neither generation, so none is recorded.
+        let host_interface_names = guest.nics.iter().map(|nic| nic.host_interface_name.clone()).collect();
+        // After a partial change, the guest matches neither the old nor the new generation of its spec. The default
+        // generation stands for none.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
-        let stamp = Stamp { id, epoch: guest.epoch, generation, host_interface_names: host_names };
+        let stamp = Stamp { id, epoch: guest.epoch, generation, host_interface_names };
         if old_stamp.as_ref() != Some(&stamp) {
             let directory = self.directory(id);
             let write_stamp =
@@ -107,7 +110,7 @@ impl QemuDriver {
         let mut errors: Vec<Error> = earlier_error.into_iter().chain(self.apply_cpu_time_limits(guest)).collect();
         errors.extend(self.record_skips_agent_metrics(guest).err());
         errors.extend(self.change_processors(guest).await.err());
-        // Resize the memory while the devices change, because clients wait for both.
+        // Let the guest resize its memory while the devices are changed. Clients wait for both, so this saves time.
         let pending_resize = match check_guest_memory(guest) {
             Ok(()) => Some(self.request_memory_resize(guest).await),
             // The check of the prerequisites has already reported this error.
@@ -130,12 +133,14 @@ impl QemuDriver {
         let version = self.version().await.map_err(Error::Host)?;
         let program = probe::find_qemu().ok_or_else(|| Error::Host(probe::no_qemu_message()))?;
         check_guest_memory(guest)?;
+        // `merges_memory` means that the kernel deduplicates the VM's memory (KSM), which must then be private.
         if vm.merges_memory {
             merge::check_no_shared_memory_users(&guest.disks, &Vsock::of_host())?;
         }
         if vm.tpm_device.is_some() {
             tpm::find_swtpm().map_err(Error::Host)?;
         }
+        // The agent CD is a CD image with the guest agent, for guests that cannot mount a directory of the host.
         if vm.agent_cd_device.is_some() {
             cd::check().map_err(Error::Host)?;
         }
@@ -179,7 +184,8 @@ impl QemuDriver {
         self.resume_guest(id).await
     }
 
-    /// Creates a VM, and runs it unless it must receive its memory first.
+    /// Creates a VM and lets it run. A VM that resumes from memory, either saved or from a live migration, stays
+    /// paused.
     pub(super) async fn create_vm(
         &self,
         guest: &GuestSpec,
@@ -189,6 +195,7 @@ impl QemuDriver {
         let id = guest.id;
         let directory = self.directory(guest.id);
         let vsock = Vsock::of_host();
+        // The lock keeps the qcow2 layers of the root disk from changing during the start.
         let _layers_lock = self.layer_locks.lock(id).await;
         let (command, numa_nodes) = self.prepare_command_line(guest, hardware, &vsock).await?;
         let record = VmRecord {
@@ -217,7 +224,8 @@ impl QemuDriver {
         let process = match startup.await {
             Ok(process) => process,
             Err(error) => {
-                // The start may have failed because the SPICE package was removed.
+                // The start may have failed because the SPICE package was removed. Clear the cached result, so that the
+                // next start probes for SPICE again.
                 self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
                 directory.write_run(previous_start).map_err(step_error(id, "write the record"))?;
@@ -225,9 +233,11 @@ impl QemuDriver {
             }
         };
         let new_start = start_record(&directory, guest.start_number, &self.boot_id, process);
+        // Tells the listener for QEMU's events at which point of the VM's life it begins to listen.
         let events_since = match (hardware.resumes_from_memory, &hardware.saved_memory_directory) {
             (_, Some(_)) => EventsSince::SavedMemory,
-            // An incoming VM has no vsock device yet, as after a missed reboot.
+            // A VM that arrives by live migration has no vsock device yet. `Now` makes the listener check that device
+            // and replace it, as it does for a running VM that may have rebooted unnoticed.
             (true, None) => EventsSince::Now,
             (false, None) => EventsSince::Start,
         };
@@ -282,6 +292,7 @@ impl QemuDriver {
         let layers =
             layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::refuse_external_data).map(|()| layers));
         let layers = layers.map_err(step_error(id, "open the layers of its root disk"))?;
+        // The root disk is remote if QEMU opens it with its own client for shared storage.
         let remote_root = remote::read_remote_root(id, &hardware.devices)?;
         let settings = LaunchSettings {
             runtime_directory: directory.path(),
@@ -338,6 +349,7 @@ impl QemuDriver {
         ignore_missing(fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
             .map_err(step_error(id, "keep the previous log"))?;
         self.take_passthrough_devices(guest, devices).await?;
+        // The helper is the program vhost-device-vsock, which provides the vsock device instead of the host's kernel.
         if let Vsock::Helper(program) = vsock {
             let user = hardware::engine_uid(id);
             let vsock_id = guest.vm()?.vsock_id;
@@ -377,7 +389,8 @@ impl QemuDriver {
             };
             virtiofs_server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
-        // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
+        // QEMU inherits a listening socket. So the driver can connect at once, and the connection fails if QEMU exits
+        // before it answers.
         let socket =
             UnixListener::bind(directory.file("qmp.sock")).map_err(step_error(id, "create the control socket"))?;
         let log = directory.file("qemu.log");
@@ -406,6 +419,7 @@ impl QemuDriver {
     /// Takes the PCI and USB devices of a VM from the host.
     async fn take_passthrough_devices(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
         let plugged_devices = || devices.plugged.iter().map(|plugged| &plugged.device);
+        // The identity under which the VM claims the devices: its id, its name, QEMU's user and its PCI functions.
         let claiming_vm = hardware::claiming_vm_for(guest, plugged_devices());
         for device in plugged_devices() {
             let Some(host_device) = device.as_host_device() else { continue };

@@ -1,4 +1,4 @@
-//! The registers of one processor: at a reset, at the entry of a kernel, and saved.
+//! Sets the registers of a virtual CPU for a reset and for the entry into a Linux kernel, and saves and restores them.
 
 use anyhow::{Context, Result, ensure};
 use kvm_bindings::{
@@ -18,7 +18,7 @@ use crate::sys;
 const MISC_ENABLE: u32 = 0x1a0;
 const MTRR_DEFAULT: u32 = 0x2ff;
 const TSC_DEADLINE: u32 = 0x6e0;
-/// The byte of the local APIC whose lowest bit masks the line of the PICs.
+/// Offset of the byte in the local APIC's registers whose lowest bit masks LINT0, the input from the 8259 PICs.
 const LINT0_MASK_OFFSET: usize = 0x352;
 
 /// The model-specific registers to save, in the order in which they are restored.
@@ -28,7 +28,7 @@ pub(super) fn msrs_to_save(kvm: &Kvm) -> Result<Vec<u32>> {
     let mut indexes: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
     // KVM has MTRRs, but does not list them.
     indexes.extend((0x200..0x210).chain([0x250, 0x258, 0x259]).chain(0x268..0x270).chain([MTRR_DEFAULT]));
-    // The deadline counts from the TSC, which has to be set first.
+    // Restore the TSC deadline last: it is compared with the TSC, so the TSC has to be set first.
     indexes.sort_by_key(|index| *index == TSC_DEADLINE);
     Ok(indexes)
 }
@@ -38,8 +38,8 @@ fn to_kvm_msrs(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
     Ok(Msrs::from_entries(&entries.collect::<Vec<_>>())?)
 }
 
-/// Reads those of the given registers that the processor has, as pairs of index and value. KVM stops at each
-/// unsupported one.
+/// Reads the given MSRs as pairs of index and value, and skips those that the processor lacks. KVM ends a batch at the
+/// first unsupported MSR, so the next batch begins after that MSR.
 fn read_msrs(vcpu: &VcpuFd, mut indexes: &[u32]) -> Result<Vec<(u32, u64)>> {
     let mut values = Vec::new();
     while !indexes.is_empty() {
@@ -65,11 +65,12 @@ fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
     Ok(())
 }
 
-/// Does what firmware would: enables caches and fast string instructions, and masks the PICs, which ACPI does not list.
-/// The guest's `capabilities` (`IA32_ARCH_CAPABILITIES`) replace those of this host: KVM refuses to change them once
-/// the processor has run.
+/// Makes the settings that firmware would make: enables caches and fast string instructions, and masks the interrupts
+/// of the PICs, because the guest's ACPI tables do not list the PICs. Also sets `IA32_ARCH_CAPABILITIES` to the guest's
+/// `capabilities` instead of this host's value, because KVM refuses to change that MSR once the processor has run.
 pub(super) fn apply_firmware_settings(vcpu: &VcpuFd, capabilities: u64) -> Result<()> {
     let capability_msrs = read_msrs(vcpu, &[ARCH_CAPABILITIES])?.into_iter().map(|(index, _)| (index, capabilities));
+    // Bit 0 of `MISC_ENABLE` enables fast string instructions.
     let misc_enable_msrs = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
     // Bit 11 of `MTRR_DEFAULT` enables the MTRRs, and 6 is the memory type write-back.
     write_msrs(
@@ -88,7 +89,8 @@ pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64)
     let write_entries = |address: u64, entries: &mut dyn Iterator<Item = u64>| {
         memory.write_slice(&entries.flat_map(u64::to_le_bytes).collect::<Vec<_>>(), GuestAddress(address))
     };
-    // The first 4 GiB are mapped to themselves, in pages of 2 MiB.
+    // Identity-map the first 4 GiB in pages of 2 MiB. Table 0 is the PML4, table 1 the page directory pointer table,
+    // and tables 2 to 5 are the page directories. Each table has 512 entries.
     let table_address = |number: u64| PAGE_TABLES + number * PAGE_BYTES;
     write_entries(
         table_address(0),
@@ -102,6 +104,8 @@ pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64)
     // Two null descriptors, then a flat 64-bit code segment and a flat data segment.
     write_entries(GDT, &mut [0, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].into_iter())?;
 
+    // The segment registers repeat the descriptors: selector 0x10 is the code segment (type 0xb: executable and
+    // readable), and selector 0x18 is the data segment (type 0x3: readable and writable).
     let flat_segment = kvm_segment { limit: u32::MAX, present: 1, s: 1, g: 1, ..kvm_segment::default() };
     let data_segment = kvm_segment { selector: 0x18, type_: 0x3, db: 1, ..flat_segment };
     let mut special_registers = vcpu.get_sregs()?;
@@ -112,6 +116,7 @@ pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64)
     special_registers.gs = data_segment;
     special_registers.ss = data_segment;
     special_registers.gdt.base = GDT;
+    // The limit is the offset of the last byte of the four 8-byte descriptors.
     special_registers.gdt.limit = 31;
     special_registers.idt.limit = 0;
     // CR0: protected mode and paging. CR4: physical address extension. EFER: long mode.
@@ -124,12 +129,13 @@ pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64)
         rip: entry,
         rsp: BOOT_STACK,
         rsi: BOOT_PARAMETERS,
+        // Bit 1 is reserved and always set. All flags are clear, so interrupts are disabled.
         rflags: 2,
         ..kvm_regs::default()
     })?)
 }
 
-/// All registers of a halted processor.
+/// All registers of a virtual CPU that is not running.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Registers {
     run_state: kvm_mp_state,
@@ -164,17 +170,17 @@ impl Registers {
 
     pub(super) fn write(&self, vcpu: &VcpuFd) -> Result<()> {
         vcpu.set_regs(&self.general).context("set the general registers")?;
-        // Before the APIC, because the special registers hold its mode.
+        // The special registers are set before the APIC, because they hold the APIC's mode.
         vcpu.set_sregs(&self.special).context("set the special registers")?;
-        // After the special registers, because setting those can make the first processor runnable.
+        // The run state is set after the special registers, because setting them can make the boot processor runnable.
         vcpu.set_mp_state(self.run_state).context("set the run state")?;
         sys::set_xsave(vcpu, &self.xsave).context("set the extended registers")?;
         vcpu.set_xcrs(&self.xcrs).context("set the extended control registers")?;
         vcpu.set_debug_regs(&self.debug).context("set the debug registers")?;
-        // Before the MSRs, because the APIC's timer mode decides whether the TSC deadline is accepted.
+        // The APIC is set before the MSRs, because its timer mode decides whether the TSC deadline MSR is accepted.
         vcpu.set_lapic(&self.apic).context("set the local APIC")?;
         write_msrs(vcpu, &self.msrs)?;
-        // Last: setting the general registers drops an exception that is pending.
+        // The events are set last, because setting the general registers drops a pending exception.
         vcpu.set_vcpu_events(&self.events).context("set the pending events")
     }
 }
@@ -184,13 +190,15 @@ mod tests {
     use super::*;
     use crate::kvm::{ProcessorModel, Vm};
 
-    /// No guest runs, so any KVM will do.
+    /// The test runs no guest code, so it works on any host that has KVM.
     #[test]
     fn a_guest_from_another_host_keeps_its_capabilities_at_a_reset() {
         let missing = (!std::path::Path::new("/dev/kvm").exists()).then(|| "there is no /dev/kvm".into());
         basalt_facility::require!(missing.or_else(basalt_facility::missing_root));
-        let vm = Vm::new(crate::memory::reserve(2 << 20).unwrap(), 2).unwrap();
-        // That of the worst processor: it has the weaknesses RSBA and RRSBA, and needs every defence.
+        let vcpu_count = 2;
+        let vm = Vm::new(crate::memory::reserve(2 << 20).unwrap(), vcpu_count).unwrap();
+        // `IA32_ARCH_CAPABILITIES` of the most vulnerable processor: it has the weaknesses RSBA (bit 2) and RRSBA
+        // (bit 19), and reports no immunity, so the guest needs every mitigation.
         let capabilities = 1 << 2 | 1 << 19;
         let reset =
             vm.apply_model(&ProcessorModel { arch_capabilities: capabilities, ..vm.host_model.clone() }).unwrap();

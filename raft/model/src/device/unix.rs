@@ -15,9 +15,9 @@ pub struct DeviceFile {
     pub source: String,
     /// Where the container sees the file.
     pub path: String,
-    /// Major and minor number; `None` for those of the source.
+    /// The major and minor device numbers. If this is `None`, the numbers of the device at `source` are used.
     pub major_minor: Option<(u32, u32)>,
-    /// Owner, as a user ID inside the container.
+    /// The file's owner, as a user ID inside the container.
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
@@ -32,6 +32,8 @@ pub enum FileKind {
     Block,
 }
 
+/// The ability that an instance's engine needs for these devices. If the engine lacks it, the error names `config_key`
+/// and gives `advice`.
 pub(super) const DEVICE_FILE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Mounts,
     config_key: TYPE.name(),
@@ -46,14 +48,14 @@ pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device
             return Err(key_error(SOURCE.name(), "is missing: it is the path of the device, such as /dev/ttyS0"));
         }
     };
-    let number = match (MAJOR.checked_value(device_config)?, MINOR.checked_value(device_config)?) {
+    let major_minor = match (MAJOR.checked_value(device_config)?, MINOR.checked_value(device_config)?) {
         (Some(major), Some(minor)) => Some((major, minor)),
         (None, None) => None,
         (Some(_), None) => return Err(key_error(MINOR.name(), "is missing: it goes with major")),
         (None, Some(_)) => return Err(key_error(MAJOR.name(), "is missing: it goes with minor")),
     };
     let is_file = |path: &str| is_absolute_without_parent(path) && !path.ends_with('/');
-    if number.is_none() && !is_file(source) {
+    if major_minor.is_none() && !is_file(source) {
         return Err(key_error(SOURCE.name(), "must be the absolute path of a device, free of .."));
     }
     if !is_file(path) {
@@ -63,7 +65,7 @@ pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device
         kind,
         source: source.to_owned(),
         path: path.to_owned(),
-        major_minor: number,
+        major_minor,
         uid: UID.checked_value(device_config)?,
         gid: GID.checked_value(device_config)?,
         mode: MODE.checked_value(device_config)?,

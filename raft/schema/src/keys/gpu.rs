@@ -5,8 +5,10 @@ use super::{Family, Key, OptionalKey, table};
 use crate::hardware::{HardwareId, PciAddress};
 use crate::level::LEVEL_9;
 
-// Each key: constant and type = name, accepted values, default, help text. The flag `live` marks a key whose changes
-// take effect without a restart, and `since` gives the feature level that introduced it.
+// The table begins with its id, its title and its introduction in the reference manual. Each key then has the form
+// `CONSTANT: type = name, accepted values, default, help text, flags`. A `Family` is all keys that match a name with
+// `*`. The flag `live` marks a key whose changes take effect without a restart, and `since` gives the feature level
+// that introduced the key.
 table! {
     "device-gpu", "Graphics cards",
     "Devices of type gpu: `basalt config device set INSTANCE DEVICE`. Passes a host graphics card, including its \

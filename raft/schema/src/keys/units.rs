@@ -7,8 +7,9 @@ use super::{Config, Entry, InvalidKey, find, pool, volume};
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// Refuses numbers without a unit that are too small to be meant as bytes. Apply does not use this check, because
-/// earlier releases have stored such values.
+/// Refuses numbers without a unit that are too small to be meant as bytes. `table` defines the object's configuration
+/// keys. The replicated state machine does not make this check when it applies a command, because earlier releases have
+/// stored such values.
 pub fn check_units(table: &'static [Entry], config: &Config) -> Result<(), Vec<InvalidKey>> {
     let mut invalid_keys = Vec::new();
     for (key, value) in config {
@@ -30,6 +31,7 @@ fn smallest_without_unit(entry: &Entry) -> Option<u64> {
     if entry.name == pool::RSYNC_BWLIMIT.name() {
         return None;
     }
+    // `check` is the format of the key's values. A disk rate is in bytes or operations per second.
     if entry.check == Check::DiskRate {
         return Some(4 * KIB);
     }

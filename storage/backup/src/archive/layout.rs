@@ -1,5 +1,9 @@
 //! Classifies the members (entries) of a backup's tar archive by their paths, and decides where they are unpacked. This
 //! module does no I/O.
+//!
+//! A backup holds several states of a volume: its snapshots, and its content at the time of the backup. Each state is
+//! unpacked into a volume's directory, which has the files in `ROOTFS`, the image's `METADATA` file and `TEMPLATES`
+//! directory, and a VM's hardware record, UEFI variables and TPM data in `STATE_DIRECTORY`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +25,7 @@ const MAX_LINK_TARGET: usize = 4095;
 pub enum Subject {
     Container,
     Vm,
-    /// A storage volume of a user.
+    /// A storage volume (a custom volume in Incus).
     Volume,
 }
 
@@ -35,7 +39,7 @@ impl Subject {
         }
     }
 
-    /// The directory of its snapshots.
+    /// Name of the directory with the snapshots.
     pub(super) fn snapshots_directory(self) -> &'static str {
         match self {
             Subject::Container => "snapshots",
@@ -53,7 +57,7 @@ impl Subject {
     }
 }
 
-/// A state of the volume: one of the snapshots, by its number, or the volume itself.
+/// A state of the volume: a snapshot, by its index in `Layout::snapshots`, or the content at the time of the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Snapshot(usize),
@@ -67,7 +71,7 @@ pub(super) enum MemberRole<'a> {
     Tree(State, Vec<&'a [u8]>),
     /// The disk of a state.
     Disk(State),
-    /// A whole state, as a stream of its file system.
+    /// A whole state, as a send stream of ZFS or btrfs.
     Stream(State),
     /// A member that is ignored.
     Other,
@@ -121,7 +125,8 @@ impl Layout {
         if let Some(state) = find_state(stream) {
             return Ok(MemberRole::Stream(state));
         }
-        // A stream whose name is that of a state plus a suffix holds a further part of that state.
+        // A stream whose name is the name of a state plus a suffix, such as `container_rootfs-var.bin`, holds only a
+        // part of that state, such as a nested subvolume. Such a backup cannot be restored.
         let is_nested = (1..stream.len())
             .any(|offset| matches!(stream[offset], b'_' | b'-') && find_state(&stream[..offset]).is_some());
         if is_nested {
@@ -140,7 +145,7 @@ impl Layout {
         member: &Member,
     ) -> Result<Action, &'static str> {
         let Some(path) = self.volume_path(components) else { return Ok(Action::Skip) };
-        // Incus stores a symbolic link to the file with the UEFI variables.
+        // A backup from Incus has a symbolic link to the file with the UEFI variables. Only the file is restored.
         if member.kind == MemberKind::Symlink && path.starts_with(STATE_DIRECTORY) {
             return Ok(Action::Skip);
         }
@@ -150,7 +155,7 @@ impl Layout {
         }
         let is_top_level = depth == 1;
         if is_top_level && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
-            // If the root were a symbolic link, it could point to a directory of the host.
+            // If a top-level entry such as `rootfs` were a symbolic link, it could point to a directory of the host.
             return Err("is not a directory");
         }
         let is_plain = matches!(member.kind, MemberKind::Dir | MemberKind::File | MemberKind::HardLink);

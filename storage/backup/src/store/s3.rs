@@ -1,5 +1,5 @@
-//! Backup targets in S3 buckets. `rusty-s3` signs the URLs. The requests use Basalt's own HTTPS client, so the store's
-//! addresses are checked like those of image servers.
+//! Backup targets in S3 buckets. `rusty-s3` signs the URLs. The requests use Basalt's own HTTPS client, so the object
+//! store's addresses pass the same checks against server-side request forgery as the addresses of image servers.
 
 mod retry;
 // Deletes objects with all their versions (`erase_object`, `erase_below`).
@@ -33,13 +33,14 @@ use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use crate::store::{MAX_OBJECT_SIZE, ObjectStore};
 use retry::Retry;
 
-/// How long a signed URL is valid: the clocks of both sides may differ.
+/// How long a signed URL is valid. The time allows for a difference between the clocks of this host and the store.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
 /// Time limit for one object, long enough for the slowest usable connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 /// Number of entries on one page of a listing.
 const PAGE_SIZE: u16 = 1000;
-/// The one checksum that all stores verify. Buckets with Object Lock refuse uploads without one.
+/// The header of the only checksum that all S3 stores verify. Buckets with Object Lock refuse uploads without a
+/// checksum.
 const CONTENT_MD5: &str = "content-md5";
 /// Codes of client errors that a retry can fix.
 const TRANSIENT_ERROR_CODES: [&str; 5] =
@@ -58,7 +59,7 @@ struct BucketStore {
     client: S3Client,
     bucket: Bucket,
     credentials: Credentials,
-    /// Ends in a slash, unless it is empty.
+    /// The prefix of all object keys. It ends in a slash, unless it is empty.
     prefix: String,
     connections: ConnectionPool,
     retry: Retry,
@@ -67,7 +68,7 @@ struct BucketStore {
 /// The body of a request.
 struct Upload {
     object: Bytes,
-    /// In Base64.
+    /// The MD5 digest of `object`, in Base64.
     md5: String,
 }
 
@@ -94,12 +95,12 @@ impl Login {
 }
 
 impl S3Client {
-    /// Trusts the same certificate authorities as for image servers.
+    /// Creates a client that trusts the same certificate authorities as the client for image servers.
     pub fn new(cluster: Arc<dyn Cluster>, ca_file: Option<PathBuf>) -> Self {
         S3Client { cluster, fetcher: Arc::new(Fetcher::new(ca_file)) }
     }
 
-    /// Returns the store that a target's configuration describes, without sending any request.
+    /// Returns the store that a backup target's configuration describes, without sending any request.
     pub(crate) fn open_store(
         &self,
         backup_target: &BackupTarget,
@@ -113,14 +114,16 @@ impl S3Client {
         Ok(Arc::new(BucketStore { client: self.clone(), bucket, credentials: login.0, prefix, connections, retry }))
     }
 
+    /// Returns the TLS settings, allowed addresses and proxies for connections to a store.
     async fn server_access(&self) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
         let allowed_addresses = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
-            // No certificate is pinned, so any certificate of a trusted authority is accepted.
+            // The empty string pins no certificate, so any certificate of a trusted authority is accepted.
             tls: self.fetcher.tls_config("").await?,
             allowed_networks: allowed_addresses,
             proxies: Proxies::from_config(&view.config),
+            // No project's restrictions on servers apply.
             policy: Default::default(),
         })
     }
@@ -146,7 +149,8 @@ impl BucketStore {
         let access = self.client.server_access().await.map_err(to_storage_error)?;
         let request = Request::builder().method(method.clone()).uri("/");
         let request = match upload {
-            // A content type disables the response deadline, so the upload may take as long as it needs.
+            // Basalt's HTTPS client does not apply its own response timeout to a request with a content type, so only
+            // `REQUEST_TIMEOUT` limits the upload.
             Some(Upload { object, md5 }) => request
                 .header(CONTENT_TYPE, "application/octet-stream")
                 .header(CONTENT_MD5, md5)
@@ -162,6 +166,7 @@ impl BucketStore {
         if status.is_success() { Ok(body) } else { Err(self.response_error(status, &String::from_utf8_lossy(&body))) }
     }
 
+    /// Returns an error after which the request is retried. `Retry` repeats only errors of the kind `Host`.
     fn transient_error(&self, reason: impl Into<String>) -> StorageError {
         let location = format!("bucket {}", self.bucket.name());
         StorageError::Host { location, step: "ask the store".into(), source: reason.into().into() }
@@ -195,7 +200,8 @@ impl BucketStore {
         }
     }
 
-    /// Lists the names below a prefix: of all objects, or with `is_flat` only of the direct objects and directories.
+    /// Lists the keys of all objects below `prefix`. With `is_flat`, lists only the objects and directories that are
+    /// directly below `prefix`.
     async fn list_keys(&self, prefix: &str, is_flat: bool) -> Result<Vec<String>, StorageError> {
         let mut names: Vec<String> = Vec::new();
         let mut token: Option<String> = None;
@@ -234,13 +240,14 @@ impl BucketStore {
     }
 }
 
-/// Whether a listed name is below the prefix. Listings are untrusted: another name could make a removal delete
-/// something else, even the bucket.
+/// Whether a listed name is below the prefix. The store's listings are not trusted: a name outside the prefix, or with
+/// a `..` component, could make a removal delete unrelated objects, or even the bucket.
 fn is_below(name: &str, prefix: &str) -> bool {
     name.starts_with(prefix) && !name.split('/').any(|part| part == "..")
 }
 
-/// Returns the prefix of all keys. Dot segments are resolved in the URL of an object, but not in a listing.
+/// Returns the configured prefix of all object keys. The components `.` and `..` are refused: they would be resolved in
+/// the URL of an object but not in the prefix of a listing, so listings would not find the stored objects.
 fn key_prefix(config: &Config) -> Result<String, StorageError> {
     match keys::S3_PREFIX.of(config).unwrap_or_default().trim_matches('/') {
         "" => Ok(String::new()),
@@ -326,10 +333,10 @@ mod tests {
 
     #[test]
     fn a_prefix_has_no_dot_segments() {
-        let of = |text: &str| key_prefix(&map(&[("s3.prefix", text)]));
-        assert_eq!(["/", "/a/", "a//.b"].map(|text| of(text).unwrap()), ["", "a/", "a//.b/"]);
+        let prefix_for = |text: &str| key_prefix(&map(&[("s3.prefix", text)]));
+        assert_eq!(["/", "/a/", "a//.b"].map(|text| prefix_for(text).unwrap()), ["", "a/", "a//.b/"]);
         for bad in [".", "./a", "a/../b", "../bucket"] {
-            assert!(of(bad).is_err(), "{bad}");
+            assert!(prefix_for(bad).is_err(), "{bad}");
         }
     }
 

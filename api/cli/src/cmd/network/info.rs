@@ -70,7 +70,8 @@ fn format_packet_path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> Str
     text
 }
 
-/// The active gateway, and the standby ones by priority.
+/// Describes the gateways, which are the members that can connect the network to its uplink: the active gateway first,
+/// then the standby gateways in the order of their priority.
 fn describe_gateways(packet_path: &PacketPath) -> String {
     let (active_gateways, standby_gateways): (Vec<_>, Vec<_>) =
         packet_path.gateways.iter().partition(|gateway| gateway.active);
@@ -131,11 +132,11 @@ mod tests {
     fn the_path_has_a_line_for_each_hop() {
         let ovn = Ovn { logical_router: "lr".into(), logical_switch: "ls".into(), ..Ovn::default() };
         let text = format_packet_path(&State::default(), &ovn, &packet_path());
-        let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} is not in {text}"));
-        assert!(at("outside") < at("gateway node2 (standby: node1)"), "{text}");
-        assert!(at("router lr") < at("switch ls") && at("switch ls") < at("c1"), "{text}");
-        let lost = PacketPath { lacking: "southbound: no connection".into(), ..packet_path() };
-        let text = format_packet_path(&State::default(), &ovn, &lost);
+        let offset_of = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} is not in {text}"));
+        assert!(offset_of("outside") < offset_of("gateway node2 (standby: node1)"), "{text}");
+        assert!(offset_of("router lr") < offset_of("switch ls") && offset_of("switch ls") < offset_of("c1"), "{text}");
+        let without_locations = PacketPath { lacking: "southbound: no connection".into(), ..packet_path() };
+        let text = format_packet_path(&State::default(), &ovn, &without_locations);
         assert!(text.contains("unknown: southbound: no connection") && !text.contains(" UP "), "{text}");
     }
 

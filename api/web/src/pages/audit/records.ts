@@ -13,10 +13,12 @@ export interface Filter {
   search?: string;
 }
 
+/** Returns the request for one page of at most `limit` records. `cursor` comes from the previous page, if any. */
 export function pageRequest({ instance, ...filter }: Filter, limit: number, cursor = "") {
   return request("get", "/1.0/audit", { ...filter, object: instance && `/1.0/instances/${instance}`, limit, cursor });
 }
 
+/** Returns the `basalt audit` command line for `filter`. `flag` returns `false` for an option without a value. */
 export function commandFor(filter: Filter): string {
   return shell([
     "audit",
@@ -64,6 +66,9 @@ const CSV_FIELDS = [
 
 /** The export is limited because the browser holds it in memory. */
 const MAX_EXPORT_RECORDS = 100_000;
+const RECORDS_PER_EXPORT_PAGE = 1000;
+/** Time for the browser to begin the download, after which the file's URL is released. */
+const DOWNLOAD_URL_LIFETIME_MS = 60_000;
 
 /**
  * Quotes a CSV cell. Text that starts like a formula gets a leading apostrophe, so that a spreadsheet does not evaluate
@@ -83,12 +88,12 @@ export async function exportCsv(filter: Filter): Promise<string[]> {
       throw new Error(
         `More than ${MAX_EXPORT_RECORDS} records match: choose a shorter time, or run ${commandFor(filter)} --all --format csv`,
       );
-    const { data } = await send(pageRequest(filter, 1000, pages.at(-1)?.cursor));
+    const { data } = await send(pageRequest(filter, RECORDS_PER_EXPORT_PAGE, pages.at(-1)?.cursor));
     lines.push(...data.records.map((record) => CSV_FIELDS.map((field) => csvCell(record[field])).join(",")));
     pages.push({ ...data, records: [] });
   } while (pages.at(-1)?.cursor);
   const href = URL.createObjectURL(new Blob([`${lines.join("\r\n")}\r\n`], { type: "text/csv" }));
   Object.assign(document.createElement("a"), { href, download: "audit.csv" }).click();
-  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_URL_LIFETIME_MS);
   return gapReasonsOf(pages);
 }

@@ -1,5 +1,5 @@
 //! The request for a round, which is one update of the standby copies of an instance group. The member that keeps the
-//! copies asks the owner to take snapshots of all volumes at the same point in time, before it fetches the first one.
+//! copies first asks the owner to take snapshots of all volumes at the same point in time, and then fetches them.
 
 use basalt_model::{Epoch, InstanceId, NodeId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub struct RoundRequest {
     /// An instance of the group, and the epoch of its owner.
     pub instance: InstanceId,
     pub epoch: Epoch,
-    /// The snapshots to take, in the order of the volumes' ids, in which the volumes are locked.
+    /// The snapshots to take, sorted by volume id. The owner locks the volumes in this order.
     pub states: Vec<RoundState>,
 }
 
@@ -31,14 +31,15 @@ pub struct RoundState {
 }
 
 impl RoundState {
-    /// Returns an id that marks a snapshot as part of a round. A transfer never takes such a snapshot itself if it is
-    /// missing, because the new snapshot would be from another point in time than the others.
+    /// Returns a random id whose UUID version (`Custom`) marks the snapshot as part of a round. If a transfer asks for
+    /// such a snapshot and it is missing, the owner does not take it then, because it would be from a later point in
+    /// time than the other snapshots of the round.
     pub fn new_snapshot_id() -> SnapshotId {
         SnapshotId(Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid())
     }
 
     /// Whether a snapshot id was made by `new_snapshot_id`.
-    pub(super) fn is_round_snapshot(state: SnapshotId) -> bool {
-        state.0.get_version() == Some(Version::Custom)
+    pub(super) fn is_round_snapshot(snapshot: SnapshotId) -> bool {
+        snapshot.0.get_version() == Some(Version::Custom)
     }
 }

@@ -28,13 +28,14 @@ use crate::monitor::Monitor;
 
 /// Maximum payload of a frame in bytes.
 const MAX_FRAME_SIZE: usize = 1 << 20;
-/// Granularity of zero detection, and the maximum length of a hole that is skipped in one step.
+/// Size in bytes of the blocks that are checked for containing only zeros.
 const ZERO_BLOCK_SIZE: usize = 64 << 10;
+/// Maximum length of a hole in a sparse file that one call of `read_frames` skips without reading it.
 const MAX_HOLE_SKIP_BYTES: u64 = 1 << 30;
 static ZEROS: [u8; ZERO_BLOCK_SIZE] = [0; ZERO_BLOCK_SIZE];
 
-/// Sends the changes of one disk. This is a separate task: the monitor reports each change only once, so a round must
-/// not end when its caller stops waiting.
+/// Sends the changes of one disk. The rounds run in a separate task, so that a round continues when its caller stops
+/// waiting. The monitor reports each changed range only once, so an aborted round would lose changes.
 #[derive(Debug)]
 pub(super) struct DiskSender {
     /// Each message requests a round, and carries the channel for its result.
@@ -141,7 +142,8 @@ fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io:
         frames.extend_from_slice(if run[0] { &[] } else { data });
         (offset, unsent_bytes) = (offset + data.len() as u64, following_bytes);
     }
-    // Look for a hole only after a block of zeros: some file systems flush the file before they report its holes.
+    // Look for a hole only if all bytes just read were zeros. The search can be slow, because some file systems flush
+    // the file before they report its holes.
     if offset < end && !is_zero_block.contains(&false) {
         let hole_end = next_data_offset(file, offset)?.min(end).min(offset + MAX_HOLE_SKIP_BYTES);
         while offset < hole_end {
@@ -172,7 +174,8 @@ async fn end_round(connection: &mut dyn ByteStream) -> io::Result<()> {
 pub(super) async fn receive(mut file: File, mut connection: Box<dyn ByteStream>) -> io::Result<()> {
     let size = block_in_place(|| file.seek(SeekFrom::End(0)))?;
     let file = Arc::new(file);
-    // An early end needs no error here: the memory connection ends early too.
+    // If the source closes this connection too early, the connection for the VM's memory also ends early, and fails the
+    // migration. So the end of this connection is not treated as an error.
     while let Ok(offset) = connection.read_u64().await {
         let length = connection.read_u32().await?;
         let is_zero = connection.read_u8().await? != 0;
@@ -216,14 +219,15 @@ mod tests {
             file
         });
         let source = Arc::new(source);
-        let (mut line, theirs) = tokio::io::duplex(64);
+        let (mut source_end, target_end) = tokio::io::duplex(64);
         let sent = async {
-            assert_eq!(send_next(&source, &mut (0..4), &mut line).await.unwrap(), 13 + 4);
-            assert_eq!(send_next(&source, &mut (4..8), &mut line).await.unwrap(), 13, "zeros are not sent");
-            end_round(&mut line).await.unwrap();
-            send_next(&source, &mut (8..18), &mut line).await.unwrap();
+            // A frame's header has 13 bytes.
+            assert_eq!(send_next(&source, &mut (0..4), &mut source_end).await.unwrap(), 13 + 4);
+            assert_eq!(send_next(&source, &mut (4..8), &mut source_end).await.unwrap(), 13, "zeros are not sent");
+            end_round(&mut source_end).await.unwrap();
+            send_next(&source, &mut (8..18), &mut source_end).await.unwrap();
         };
-        let (received, ()) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(theirs)), sent);
+        let (received, ()) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(target_end)), sent);
         assert!(received.unwrap_err().to_string().contains("outside of the disk"));
         let mut content = [0; 16];
         let count = target.read_at(&mut content, 0).unwrap();
@@ -233,39 +237,39 @@ mod tests {
     #[tokio::test]
     async fn a_trimmed_range_is_not_read_and_is_freed_on_the_target() {
         const SIZE: u64 = 4 << 30;
-        let data = [0, 5 * ZERO_BLOCK_SIZE as u64, (2 << 30) + ZERO_BLOCK_SIZE as u64];
+        let data_offsets = [0, 5 * ZERO_BLOCK_SIZE as u64, (2 << 30) + ZERO_BLOCK_SIZE as u64];
         let [source, target] = [(); 2].map(|()| tempfile::tempfile().unwrap());
         source.set_len(SIZE).unwrap();
-        for at in data {
+        for at in data_offsets {
             source.write_all_at(&vec![7; ZERO_BLOCK_SIZE], at).unwrap();
         }
         for at in [0, 2 << 30, SIZE - 4 * MAX_FRAME_SIZE as u64] {
             target.write_all_at(&vec![1; 4 * MAX_FRAME_SIZE], at).unwrap();
         }
         let source = Arc::new(source);
-        let (mut line, theirs) = tokio::io::duplex(MAX_FRAME_SIZE);
+        let (mut source_end, target_end) = tokio::io::duplex(MAX_FRAME_SIZE);
         let sent = async {
             let mut rest = 0..SIZE;
             let mut reads = 0;
             while !rest.is_empty() {
-                send_next(&source, &mut rest, &mut line).await.unwrap();
+                send_next(&source, &mut rest, &mut source_end).await.unwrap();
                 reads += 1;
             }
-            end_round(&mut line).await.unwrap();
-            drop(line);
+            end_round(&mut source_end).await.unwrap();
+            drop(source_end);
             reads
         };
-        let (received, reads) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(theirs)), sent);
+        let (received, reads) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(target_end)), sent);
         received.unwrap();
         assert!(reads < 10, "{reads} MiB were read");
         let allocated = target.metadata().unwrap().blocks() * 512;
         assert!(allocated < 4 * ZERO_BLOCK_SIZE as u64, "{allocated} bytes");
         for at in [0, 2 << 30, SIZE - 4 * MAX_FRAME_SIZE as u64] {
-            let [here, source_vm] = [&*source, &target].map(|file| {
+            let [source_bytes, target_bytes] = [&*source, &target].map(|file| {
                 let mut bytes = vec![0; 4 * MAX_FRAME_SIZE];
                 file.read_exact_at(&mut bytes, at).map(|()| bytes).unwrap()
             });
-            assert!(here == source_vm, "they differ after {at}");
+            assert!(source_bytes == target_bytes, "they differ after {at}");
         }
     }
 }

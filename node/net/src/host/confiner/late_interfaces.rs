@@ -11,8 +11,8 @@ use super::tables::RULES;
 use crate::state::StateDirectory;
 use crate::{Error, IfName};
 
-/// If `script` is that of the confinement tables, adds the recorded interfaces that it lacks. Other scripts are
-/// returned unchanged.
+/// If `script` defines the confinement tables, adds the interfaces that have a record in the directory `interfaces` and
+/// that the script lacks. Other scripts are returned unchanged.
 pub(super) async fn complete_script(interfaces: &StateDirectory, script: String) -> Result<String, Error> {
     if !script.contains(&format!("table inet {TABLE} {{")) {
         return Ok(script);
@@ -20,9 +20,11 @@ pub(super) async fn complete_script(interfaces: &StateDirectory, script: String)
     Ok(with_interfaces(script, &interfaces.run_blocking(records::read).await?))
 }
 
-/// Adds the recorded interfaces that `script` lacks, in the group that reaches only the internet (`NO_GROUP`). The
-/// elements are the entries of the nft sets and maps. `has_only_cluster_guests` means that the interface's bridge has
-/// only the cluster's own guests.
+/// Adds the recorded interfaces that `script` lacks to its nft sets and maps, whose entries are called elements.
+///
+/// A confined interface normally belongs to a numbered group: the guests of its project on its bridge. The added
+/// interfaces get `NO_GROUP` instead, with which they reach only the internet. In a record, `port` is the host's end of
+/// the interface, and `has_only_cluster_guests` means that the interface's bridge has only the cluster's own guests.
 fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> String {
     let quoted_strings: BTreeSet<&str> = script.split('"').collect();
     let missing_records = records.values().filter(|record| !quoted_strings.contains(record.port.name.as_str()));
@@ -32,7 +34,8 @@ fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> St
     if new_elements.is_empty() {
         return script;
     }
-    // A host has no bridge table before its first confined interface.
+    // The script lacks the table of the `bridge` family if it was saved while the host had no confined interface.
+    // `RULES` defines that table first, followed by the table of the `inet` family.
     if !script.contains(&format!("table bridge {TABLE} {{")) {
         script += RULES.split_once("table inet").map_or(RULES, |(bridge_rules, _)| bridge_rules);
     }
@@ -52,6 +55,7 @@ mod tests {
         };
         let first = with_interfaces(String::new(), &[record("bst1")].into());
         let both = with_interfaces(first, &[record("bst1"), record("bst2")].into());
+        // 0xd0000000 is the packet mark of `NO_GROUP`.
         for part in ["table bridge basalt__tenants {", "\"bst1\" : 0xd0000000", "\"bst2\" : 0xd0000000"] {
             assert_eq!(both.matches(part).count(), 1, "{part} in {both}");
         }

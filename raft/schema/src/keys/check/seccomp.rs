@@ -40,12 +40,13 @@ const OPERATORS: &[&str] = &[
     "&=",
 ];
 
-/// Checks a list of rules, one per line, and returns it in LXC's form.
+/// Checks a list of rules, one per line, and returns it without comments, indentation and blank lines.
 pub(super) fn parse_rules(text: &str) -> Result<String, String> {
     check_lines(text, 1, check_rule)
 }
 
-/// Checks a profile of version 2, and returns it in LXC's form.
+/// Checks a profile in version 2 of LXC's format, and returns it without comments, indentation and blank lines. Line 1
+/// has the version, line 2 the policy with an optional default action, and the sections and rules begin in line 3.
 pub(super) fn parse_profile(text: &str) -> Result<String, String> {
     let mut parts = text.splitn(3, '\n');
     let mut next_part = || parts.next().unwrap_or_default();
@@ -124,6 +125,7 @@ fn are_conditions(text: &str) -> bool {
         match fields[..] {
             [argument, value, operator] | [argument, value, operator, _] => {
                 let is_mask_valid = fields.get(3).is_none_or(|&mask| is_number(mask));
+                // A system call has at most six arguments.
                 argument.parse::<u8>().is_ok_and(|n| n < 6)
                     && is_number(value)
                     && OPERATORS.contains(&operator)
@@ -172,8 +174,8 @@ mod tests {
             ("2\ndenylist\n[vax]\n", "line 3: "),
             ("2\ndenylist\n[all]\nkeyctl no\n", "line 4: "),
         ] {
-            let wrong = parse_profile(bad).unwrap_err();
-            assert!(wrong.starts_with(why), "{bad:?}: {wrong}");
+            let error = parse_profile(bad).unwrap_err();
+            assert!(error.starts_with(why), "{bad:?}: {error}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `basalt storage volume copy` and `basalt storage volume move`.
+//! `basalt storage volume copy` and `basalt storage volume move`. The module `between` handles copies and moves between
+//! two clusters.
 
 use anyhow::Result;
 use basalt_client::{Client, Method, Path, Submitted};
@@ -81,6 +82,7 @@ async fn copy_within_cluster(
     context.wait_for(&target_client, &operation, &activity).await.map(drop)
 }
 
+/// Runs `basalt storage volume move`.
 pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> Result<()> {
     let Move { source, to, transfer_args } = args;
     if between::crosses_clusters(&source, &to) {
@@ -93,6 +95,7 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
     let TransferArgs { target, destination_target, target_project, .. } = transfer_args;
     let project = target_project.unwrap_or_default();
     let mut request = Change { name: to.name, pool: to.pool, project, ..Change::default() };
+    // The query parameter `target` names the new member if there is one. The source member is then named in the body.
     let target = match destination_target {
         None => target,
         Some(destination) => {
@@ -100,7 +103,8 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
                 Some(member) => member,
                 None => client.get::<Volume>(path.clone()).await?.location,
             };
-            // A shared volume has no location. An empty location would request a migration to another server.
+            // The location is the member that has the volume, so it is empty for a volume in a shared pool. Send `none`
+            // instead, because the API takes an empty location as a request for a migration to another server.
             let location = if location.is_empty() { "none".to_owned() } else { location };
             request.migration = true;
             request.source = Some(Source { location, ..Source::default() });
