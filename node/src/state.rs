@@ -5,9 +5,13 @@
 //!   save               this member's copy --> file
 //!   restore                                   file --without volumes--> the only voter --> `crate::recover`
 //! ```
+//! A `Replica` is a member's identity together with its copy of the state. A backup, in this module, is a file that
+//! holds a `Replica`.
 //!
-//! **Invariants.** Neither recovery overrules a majority that still responds. A restored state has no instances and no
-//! volumes: the pools are newer than any backup, and an agent never touches volumes that its cluster does not know.
+//! **Invariants.** `recover_majority` and `restore` refuse to act while a majority of the voters still responds. A
+//! restored state has no instances and no volumes, because the contents of the pools are newer than any backup. They
+//! are safe until `crate::recover` finds them again, because an agent never touches volumes that its cluster does not
+//! know.
 //!
 //! **Failure.** Each of the three operations can be repeated after a crash.
 
@@ -62,16 +66,15 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
     let replica = read_replica(options)?;
     let message =
         format!("Saved the state of {} up to {}", local_member_record(&replica)?.name, log_position_text(&replica));
-    // Below level 9, volumes have no recovery records, and agents remove volumes that the cluster does not know.
+    // Below feature level 9, restoring the backup would lose data: volumes do not carry the records from which they are
+    // recovered, and agents remove volumes that the cluster does not know.
     ensure!(
         replica.state.feature_level >= LEVEL_9,
         "some members run an earlier release, with which a backup could not be restored: upgrade them first"
     );
     // The member name under which this host's pools were created.
-    let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member_name;
-    Backup { replica, storage_member_name: storage }
-        .write(path)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    let storage_member_name = StorageHost::open(state_dir, Arc::new(HostRunner))?.member_name;
+    Backup { replica, storage_member_name }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(format!("{message} to {}. The file contains the cluster's private keys.", path.display()))
 }
 
@@ -90,7 +93,7 @@ pub(crate) fn restore(
         state_dir.display()
     );
     let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
-    let Backup { mut replica, storage_member_name: storage } = backup;
+    let Backup { mut replica, storage_member_name } = backup;
     let reachable_voters = running_voters(&replica);
     ensure!(
         reachable_voters.len() * 2 <= replica.voters.len(),
@@ -114,7 +117,7 @@ pub(crate) fn restore(
     let disabled_identities = credentials::disable_all_identities(&mut replica.state, basalt_port::clock::now());
     message.push_str(&credentials::enabling_advice(&disabled_identities));
     message.push_str(&grants::withdraw(&mut replica.state));
-    StorageHost::restore_member_name(state_dir, &storage)?;
+    StorageHost::restore_member_name(state_dir, &storage_member_name)?;
     replica.restore(options)?;
     Ok(message)
 }

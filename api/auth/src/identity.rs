@@ -13,6 +13,7 @@ use basalt_service::outcome::{self, ListResult, ObjectResult, Outcome};
 use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
 
+// The module `reach` decides which identities and groups the caller may see, manage and grant.
 use crate::reach;
 
 pub fn url(id: &IdentityId) -> String {
@@ -55,8 +56,8 @@ pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
     let Some(record) = record else { return wire_identity };
     wire_identity.groups = record.groups.iter().map(ToString::to_string).collect();
     wire_identity.disabled = record.disabled;
-    // The identity record of a certificate may have been created later than the certificate was trusted, so its time is
-    // not shown.
+    // The identity record of a certificate may have been created later than the certificate was trusted, so the
+    // record's creation time would mislead, and is not shown.
     wire_identity.created_at = (id.method != Method::Tls).then(|| clock::to_rfc3339(record.created_at));
     match &record.credential {
         Credential::Tls => {}
@@ -71,7 +72,8 @@ pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
             // The maker is the identity that created the token, and whose current rights limit it.
             wire_identity.maker = token.creator.as_ref().map(ToString::to_string);
             let is_refused = |creator: &IdentityId| view.access.rights(creator, &**view, clock::now()).is_none();
-            // The token descends from an OpenID Connect user who is not logged in.
+            // `awaits_login`: the token is refused only because the OpenID Connect user who created it, directly or
+            // through other tokens, is not logged in.
             if view.access.awaits_login(id, &**view, clock::now()) {
                 wire_identity.maker_logged_out = Some(true);
             } else if token.creator.as_ref().is_some_and(is_refused) {
@@ -131,7 +133,8 @@ pub async fn update(
     let location = url(&id);
     let is_disabled = body.disabled.unwrap_or(wire_identity.disabled);
     let command = match record {
-        // The caller's right to change the identity was checked against this generation.
+        // The caller's right to change the identity was checked against this generation of the record, so the command
+        // must fail if the record has changed since.
         Some(record) => AccessCommand::UpdateIdentity {
             id,
             expected_generation: Some(record.generation),

@@ -1,10 +1,12 @@
-//! Permissions as clients write them, and the list of those that can be granted.
+//! Converts permissions to and from their form in the API, and lists those that can be granted. A permission is a role
+//! (in the API, an entitlement) on an entity, which is the server or a project.
 
 use basalt_model::ProjectName;
 use basalt_model::access::{Permission, Role};
 use basalt_service::{Call, Error};
 use basalt_types::auth as wire;
 
+// The module `reach` decides which permissions the caller may see and grant.
 use crate::reach;
 
 pub(crate) fn to_wire(permission: &Permission) -> wire::Permission {
@@ -48,7 +50,8 @@ pub(crate) fn parse(call: &Call, wire_permission: &wire::Permission) -> Result<P
     Ok(permission)
 }
 
-/// Lists the permissions that the caller may grant or inspect, of one type of entity or of one project if given.
+/// Lists the permissions that the caller may grant or inspect, each with the groups that have it. The list is limited
+/// to `entity_type` and to the request's project, if these are given.
 pub fn list(call: &Call, entity_type: Option<&str>) -> Result<Vec<wire::PermissionInfo>, Error> {
     if let Some(unknown_type) = entity_type.filter(|kind| !["server", "project"].contains(kind)) {
         return Err(Error::invalid("entity-type", format!("{unknown_type:?} is neither server nor project")));

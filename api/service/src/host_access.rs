@@ -21,8 +21,8 @@ fn needs_check(caller: &Identity) -> bool {
     reaches_guest && !caller.rights.has_on_server(Need::Cluster)
 }
 
-/// Whether the objects of a project may give access to a host or to another project. Those of the default project
-/// always may, because other projects can share them.
+/// Whether the objects of a project may give access to a host or to another project. This is true of every project that
+/// is not restricted. It is always true of the default project, because other projects can share its objects.
 fn is_unconfined(state: &ClusterState, project: &ProjectName) -> bool {
     project.is_default() || state.projects.get(project).is_some_and(|record| !restriction::is_restricted(record))
 }
@@ -72,8 +72,8 @@ pub(crate) fn check_volume(caller: &Identity, state: &ClusterState, volume: &Cus
     state.instances_using(volume).try_for_each(|instance| check_using_instance(caller, state, &object, instance))
 }
 
-/// Checks the effect of applying a command to `old_state`. This covers every kind of request, wherever its settings
-/// come from.
+/// Applies a command to a copy of `old_state`, and checks the instances, profiles and volumes that it has changed.
+/// Checking the result covers every kind of request, wherever the request takes its settings from.
 pub(crate) fn check_command(caller: &Identity, old_state: &ClusterState, command: &Command) -> Result<(), Error> {
     if !needs_check(caller) || !caller.rights.project_needs.keys().any(|project| is_unconfined(old_state, project)) {
         return Ok(());

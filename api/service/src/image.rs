@@ -6,7 +6,7 @@ pub mod catalog;
 mod here;
 mod publish;
 mod register;
-// The images that a request covers.
+// Determines which images a request can see.
 mod scope;
 // Secrets for transfers of images that are not public.
 pub mod secret;
@@ -80,7 +80,8 @@ impl Call {
         }
         // `can_write` says that the request is one that can change something.
         if self.parameters.can_write {
-            // Callers that cannot see the project may read its public images, but not change them.
+            // `project` fails for callers that cannot see the project. They may read its public images, but not change
+            // them.
             self.project()?;
         }
         let scope = self.image_scope()?;
@@ -107,6 +108,7 @@ fn editable_fields(image: &Image) -> Edit {
 }
 
 fn compute_etag(image: &Image) -> String {
+    // `cached` marks an image that was fetched for an instance instead of being imported. It is not part of the ETag.
     etag::of(&Edit { cached: false, ..editable_fields(image) })
 }
 

@@ -3,7 +3,7 @@
 
 // Refuses devices of profiles that have the path or interface name of another device.
 mod clash;
-// The final validation of a whole spec.
+// The final validation of a whole spec, which also gives its interfaces their MAC addresses.
 mod complete;
 mod fixed_address;
 // Warns about interfaces that an instance loses in another project.
@@ -111,10 +111,11 @@ pub fn check_volatile_unchanged(
 /// Checks that all members accept the keys of `table` in `config`.
 pub fn check_config(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
     check_plain_text("config", config)?;
+    // `check_units` refuses sizes without a unit that are too small to be meant as bytes.
     keys::check_units(table, config).map_err(|invalid_keys| Error::invalid_keys("config", &invalid_keys))?;
     keys::validate(table, config, state.feature_level)
         .map_err(|invalid_keys| Error::invalid_keys("config", &invalid_keys))?;
-    // Storage volumes have the same key.
+    // This check also covers storage volumes, whose key for the backup target has the same name.
     let key = &instance::BACKUPS_TARGET;
     match key.of(config).filter(|target| !state.backup_targets.contains_key(target)) {
         None => Ok(()),
@@ -164,7 +165,8 @@ pub fn validate_devices(
 ) -> Result<Devices, Error> {
     for properties in devices.values_mut() {
         properties.retain(|_, value| !value.is_empty());
-        // `incus storage volume attach` passes on a relative path, which Incus takes from the root.
+        // `incus storage volume attach` may send a relative mount path. Incus treats it as relative to the guest's root
+        // directory, so it is made absolute here.
         let is_volume = keys::disk::POOL.text(properties).is_some() && keys::disk::SOURCE.text(properties).is_some();
         if let Some(path) =
             properties.get_mut(keys::disk::PATH.name()).filter(|path| is_volume && !path.starts_with('/'))
@@ -198,14 +200,15 @@ fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
         let why = "is not a valid device name: use at most 63 letters, digits and the characters - _ . / :";
         return Err(Error::invalid("devices", format!("{name:?} {why}")));
     }
-    // Members of the previous release use the name as a file name.
+    // Members of the previous release use the device name as a file name, and so cannot handle these characters.
     if name.contains(['/', ':']) && state.feature_level < basalt_model::level::LEVEL_11 {
         return Err(Error::invalid("devices", format!("{name:?} contains / or :, so upgrade all members first")));
     }
     Ok(())
 }
 
-/// Like [`validate_devices`], for devices that a user has just written, and can therefore correct.
+/// Like [`validate_devices`], for devices that a user has just written and can therefore correct. Also refuses proxies
+/// that would take a port of the cluster or of a network, and interface addresses that would have no effect.
 pub fn validate_edited_devices(
     state: &ClusterState,
     devices: Devices,
@@ -216,8 +219,8 @@ pub fn validate_edited_devices(
     Ok(devices)
 }
 
-/// Checks that no device in `requested_devices` uses the interface name or the path of another device, because such a guest does
-/// not start. Conflicts that already exist in `current_devices` are ignored.
+/// Checks that no device in `requested_devices` uses the interface name or the path of another device, because the
+/// guest would not start. Conflicts that already exist in `current_devices` are ignored.
 fn check_exclusive_settings(
     parsed_devices: impl IntoIterator<Item = (String, Device)>,
     requested_devices: &Devices,
@@ -349,8 +352,8 @@ mod tests {
             disk,
             "it was there before"
         );
-        let odd = [("a/b".to_owned(), map(&[("type", "none")]))].into_iter().collect();
-        assert!(validate_devices(&ClusterState::default(), odd, &none).is_err());
+        let name_with_slash = [("a/b".to_owned(), map(&[("type", "none")]))].into_iter().collect();
+        assert!(validate_devices(&ClusterState::default(), name_with_slash, &none).is_err());
         let state = ClusterState { feature_level: basalt_model::level::LEVEL_11, ..ClusterState::default() };
         let named = |name: &str| Devices::from([(name.to_owned(), map(&[("type", "none")]))]);
         assert!(validate_devices(&state, named("/dev/net/tun"), &none).is_ok());
@@ -394,10 +397,10 @@ mod tests {
         let none = Devices::new();
         assert!(validate_devices(&state, two(nic("eth0"), nic("eth1")), &none).is_ok());
         let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default")]);
-        for (twice, field) in
+        for (repeated_device, field) in
             [(nic("eth0"), "devices.b.name: "), (mount("/mnt"), "devices.b.path: "), (root, "devices.b.path: ")]
         {
-            let both = two(twice.clone(), twice.clone());
+            let both = two(repeated_device.clone(), repeated_device.clone());
             assert!(validate_devices(&state, both.clone(), &none).unwrap_err().to_string().starts_with(field));
             assert!(validate_devices(&state, both.clone(), &both).is_ok(), "they were there before");
             let mut edited = both.clone();

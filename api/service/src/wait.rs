@@ -1,7 +1,9 @@
-//! Waits until the replicated state shows that an instance's owner has executed a request.
+//! Waits until the replicated state shows that an instance's owner has executed a request. Most functions are named
+//! after the condition that they wait for, as in `wait::created`.
 
 pub mod backup;
 pub mod backup_target;
+// Waits for changes of the configuration, and tells new problems from those that the owner had already reported.
 mod configuration;
 mod downtime;
 mod failover;
@@ -76,7 +78,8 @@ pub fn owner_offline_error(view: &StateView, id: impl Into<VolumeId>) -> Option<
         .then(|| Error::Unavailable(format!("member {}, which hosts {volume}, is offline", member.name)))
 }
 
-/// Like [`owner_offline_error`], for a request that is stored and will therefore be executed later.
+/// Like [`owner_offline_error`], for a request that is recorded in the replicated state, and will therefore be executed
+/// when the owner returns.
 fn deferred_request_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
     owner_offline_error(view, id).map(|offline_error| {
         Error::Unavailable(format!("{offline_error}; the request will run when the member is back online"))
@@ -185,7 +188,8 @@ async fn remove_delete_protection(tasks: &TaskContext, id: InstanceId) {
     }
 }
 
-/// Waits until the owner reports the result of the state change request with the number `request`.
+/// Waits until the owner reports the result of a request to change an instance's state, such as a start or a stop.
+/// These requests are numbered per instance, and `request` is the number to wait for.
 ///
 /// # Errors
 /// The owner refused the request, could not execute it, or is offline.
@@ -216,7 +220,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_
     .await
 }
 
-/// Waits until a deleted instance is gone.
+/// Waits until a deleted instance is gone. `request` is the number of the deletion request, as in [`settled`].
 ///
 /// # Errors
 /// The owner could not delete the instance, or is offline.
@@ -232,8 +236,8 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
     .await
 }
 
-/// Waits until an order to evacuate or restore a member has been executed. An order is identified by its time,
-/// `order.ordered_at`.
+/// Waits until an order to evacuate a member, or to restore it after an evacuation, has been executed. An order is
+/// identified by its time, `order.ordered_at`.
 ///
 /// # Errors
 /// Some instances could not be moved, another order has replaced this one, or the member is offline.

@@ -31,7 +31,8 @@ impl Fd {
         AsyncFd::with_interest(fd, interest).map(Fd)
     }
 
-    /// Reads available data; returns 0 at the end. A terminal whose other side is closed has ended. Cancel-safe.
+    /// Reads available data; returns 0 at the end of the stream, which for a terminal is when its other side is closed.
+    /// Cancel-safe.
     pub(crate) async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let result = self.0.async_io(Interest::READABLE, |fd| Ok(nix::unistd::read(fd.as_fd(), buffer)?)).await;
         eio_as_eof(result)

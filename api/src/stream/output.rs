@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fd::Fd;
 
-/// Time after the program's exit in which output may still arrive, as from a child that ends with it.
+/// How long output may still arrive after the program's exit, for example from a child process that is also exiting.
 const EXIT_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// Maximum bytes read after the program's exit. No pipe buffer holds more, so further output is from background jobs.
 const MAX_BYTES_AFTER_EXIT: usize = 1 << 20;
@@ -67,7 +67,7 @@ mod tests {
         exited.cancel();
         let mut buffer = [0; 16];
         assert_eq!(output.read(&mut buffer).await.unwrap(), 4);
-        // A job that keeps writing, more often than the output could be called quiet.
+        // A background job keeps writing at intervals that are much shorter than `EXIT_GRACE_PERIOD`.
         let writer = std::thread::spawn(move || {
             while job.write_all(b".").is_ok() {
                 std::thread::sleep(Duration::from_millis(20));

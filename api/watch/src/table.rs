@@ -4,7 +4,8 @@
 //! ```text
 //!   feed: renders changed rows --latest Frame--> Listener: compares with the frame that it sent last --> message
 //! ```
-//! Frames share their unchanged rows, and nothing is queued: a slow listener gets fewer messages, each with more changes.
+//! Frames share their unchanged rows, and nothing is queued: a slow listener gets fewer messages, each with more
+//! changes.
 
 mod difference;
 mod feed;
@@ -28,7 +29,7 @@ type Frames = watch::Receiver<Option<Frame>>;
 pub struct InstanceTable(Mutex<Weak<Frames>>);
 
 impl InstanceTable {
-    /// Returns a listener for the projects of a request. The first one starts the feed.
+    /// Returns a listener for the projects of a request. The first listener starts the feed.
     ///
     /// # Errors
     /// The caller may not see the project.

@@ -17,7 +17,7 @@ const KEY_NAMES: [(&str, &str); 5] = [
 /// Largest index in bytes. Each snapshot takes a few kB.
 pub(super) const MAX_SIZE: usize = 16 << 20;
 
-/// The target's response to an index.
+/// The migration target's response to an index.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Receipt {
@@ -54,7 +54,8 @@ pub(super) fn write(config: &Config) -> Result<Vec<u8>, PortError> {
     let mut config_json = serde_json::to_value(config).map_err(internal_error)?;
     let rename_entry = |(backup_key, wire_key): (&str, &str)| {
         let value = config_json.get_mut(backup_key).map(Value::take).unwrap_or_default();
-        // Other servers look for the snapshots in both lists.
+        // LXD and Incus look for snapshots in both `Snapshots` and `VolumeSnapshots`, so a missing list is sent as an
+        // empty one.
         let value = if value.is_null() && backup_key.ends_with("snapshots") { json!([]) } else { value };
         (wire_key.to_owned(), value)
     };

@@ -1,4 +1,4 @@
-//! Evacuates members for maintenance and restores them, in the steps returned by
+//! Evacuates members for maintenance, and restores them by moving their instances back. The steps come from
 //! [`basalt_scheduler::next_evacuation_commands`].
 //!
 //! **Failure.** All progress is in the replicated state, so a new leader continues from there. It chooses new
@@ -35,6 +35,8 @@ pub struct Evacuations {
 
 #[async_trait]
 impl Controller for Evacuations {
+    /// Proposes the next steps, and returns when the next pass is due. `Wake::on_change` waits for the next change of
+    /// the state, but no longer than the given time.
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         if !has_evacuations(view) {
             // `has_evacuations` reads all members, which is too expensive to repeat at every commit of a large cluster.
@@ -44,9 +46,9 @@ impl Controller for Evacuations {
             let now = self.clock.now();
             let commands =
                 basalt_scheduler::next_evacuation_commands(view, &*self.heartbeats, &mut self.destinations, now);
-            let acceptances =
+            let accepted_flags =
                 join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;
-            if acceptances.contains(&false) {
+            if accepted_flags.contains(&false) {
                 return Wake::after(RETRY_DELAY);
             }
         }
@@ -72,7 +74,7 @@ async fn propose(cluster: &dyn Cluster, view: &StateView, clock: &Clock, command
     };
     match (cluster.propose(command).await, moved_instance) {
         (Ok(_), _) => true,
-        // A temporary obstacle or a lost race: the next pass sees the current state.
+        // The obstacle is temporary, or a concurrent change came first. The next pass plans from the current state.
         (Err(ProposeError::Rejected(why @ (Rejected::Busy(_) | Rejected::Stale(_) | Rejected::Changed { .. }))), _) => {
             tracing::debug!(%why, "evacuation step refused");
             false

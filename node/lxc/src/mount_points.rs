@@ -1,8 +1,8 @@
-//! Mount points that were created in a guest for its devices. They are removed with the device; paths that the guest
-//! already had stay.
+//! Records the mount points that were created in a guest for its devices. Such a mount point is removed together with
+//! its device, whereas a path that the guest already had is kept.
 //!
 //! ```text
-//!   STATE/lxc/<id>/made     their paths, one a line
+//!   <state directory>/lxc/<instance id>/made     the paths of the created mount points, one per line
 //! ```
 //! Each path is recorded before it is created, so that none is unknown after a crash.
 
@@ -41,7 +41,8 @@ impl CreatedMountPoints {
         self.write(&mount_points)
     }
 
-    /// Adds the `paths` that are missing in a guest with this root: LXC creates them when the guest starts.
+    /// Records those of `paths` that do not exist below the guest's root directory `root`, because LXC will create them
+    /// when the guest starts.
     pub(crate) fn add_missing<'a>(&self, root: &Path, paths: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let old_mount_points = self.read()?;
         let mut mount_points = old_mount_points.clone();
@@ -85,21 +86,21 @@ mod tests {
 
     #[test]
     fn only_what_the_guest_lacks_is_made_for_a_device() {
-        let place = tempfile::tempdir().unwrap();
-        let root = place.path().join("root");
-        let made = CreatedMountPoints::in_directory(place.path());
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("root");
+        let mount_points = CreatedMountPoints::in_directory(directory.path());
         std::fs::create_dir_all(root.join("srv")).unwrap();
         // Leads to /srv of the guest, not to that of the host.
         std::os::unix::fs::symlink("/srv", root.join("link")).unwrap();
         std::fs::create_dir(root.join("srv/own")).unwrap();
         let paths = ["/srv", "/link/own", "/link/new", "/data"];
         for _ in 0..2 {
-            made.add_missing(&root, paths.into_iter()).unwrap();
-            assert_eq!(made.read().unwrap(), [Path::new("/srv/new"), Path::new("/data")]);
+            mount_points.add_missing(&root, paths.into_iter()).unwrap();
+            assert_eq!(mount_points.read().unwrap(), [Path::new("/srv/new"), Path::new("/data")]);
         }
-        writeln!(made.open_for_append().unwrap(), "/more").unwrap();
-        made.forget(Path::new("/data/")).unwrap();
-        let has = |path: &str| made.contains(Path::new(path)).unwrap();
-        assert!(has("/more") && has("/srv/new") && !has("/data") && !has("/srv"));
+        writeln!(mount_points.open_for_append().unwrap(), "/more").unwrap();
+        mount_points.forget(Path::new("/data/")).unwrap();
+        let is_recorded = |path: &str| mount_points.contains(Path::new(path)).unwrap();
+        assert!(is_recorded("/more") && is_recorded("/srv/new") && !is_recorded("/data") && !is_recorded("/srv"));
     }
 }

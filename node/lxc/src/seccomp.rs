@@ -1,5 +1,5 @@
-//! System calls that a container may make, as an LXC profile of version 2. `lxc-start` translates it for every
-//! architecture that the kernel runs.
+//! Generates the seccomp profile of a container, in version 2 of LXC's format. `lxc-start` translates the profile for
+//! every architecture whose programs the kernel can run.
 //!
 //! LXC has no setting for `security.syscalls.deny_compat`, which denies the system calls of other architectures. LXC
 //! applies each rule to all architectures, whichever section of the profile it is in. But it queries the kernel for the
@@ -36,10 +36,12 @@ swapoff errno 1
 acct errno 1
 ";
 
-/// io_uring operations can create sockets and bypass seccomp. Programs fall back to ordinary system calls.
+/// Denies io_uring, whose operations can create sockets without passing through seccomp. Programs get `ENOSYS` (38),
+/// and fall back to ordinary system calls.
 const DENY_IO_URING_RULE: &str = "io_uring_setup errno 38\n";
 
-/// Line of a profile that allows only calls of the guest's own architecture. To LXC, it is a comment.
+/// The line that marks a profile as allowing only the system calls of the guest's own architecture. LXC ignores it as a
+/// comment; [`lxc_command`] looks for it to choose the personality.
 const NATIVE_CALLS_MARKER: &str = "# Only calls of the guest's own architecture.";
 /// Runs a program as if on another architecture.
 const SETARCH: &str = "/usr/bin/setarch";
@@ -76,7 +78,8 @@ pub(crate) fn profile(settings: &LowLevelSettings, has_apparmor: bool) -> String
     }
 }
 
-/// Returns the command that runs a program of LXC that loads the profile in `directory`.
+/// Returns the command that runs `program`, a program of LXC, with the personality that the profile in the guest's
+/// runtime `directory` needs.
 pub(crate) fn lxc_command(directory: &Directory, program: &Path) -> Invocation {
     let program = program.to_string_lossy();
     let profile = fs::read_to_string(directory.file("seccomp")).unwrap_or_default();
@@ -88,8 +91,9 @@ pub(crate) fn lxc_command(directory: &Directory, program: &Path) -> Invocation {
 }
 
 /// Returns the shell equivalent of [`lxc_command`]. The script reads the profile in the directory `$folder`, and sets
-/// `$as` to the prefix for the command in `exec $as COMMAND`. LXC's monitor starts the script, which therefore inherits
-/// the personality of the previous profile.
+/// `$as` to the prefix for the command in `exec $as COMMAND`. The script runs when the guest reboots, as a child of
+/// LXC's monitor. It may therefore have inherited a 32-bit personality, which it resets if the profile does not need
+/// it.
 pub(crate) fn personality_script() -> String {
     format!(
         r#"as=
@@ -126,9 +130,11 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let directory = Directory::for_instance(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
-        let vm = |before: &[&str]| {
+        // Returns the architecture that a command sees if the script starts it. `shell_prefix` wraps the script's
+        // shell.
+        let seen_architecture = |shell_prefix: &[&str]| {
             let script = format!("folder='{}'\n{}exec $as uname -m", directory.path().display(), personality_script());
-            let shell = [before, &["/bin/sh", "-c", &script]].concat();
+            let shell = [shell_prefix, &["/bin/sh", "-c", &script]].concat();
             let output = std::process::Command::new(shell[0]).args(&shell[1..]).output().unwrap();
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
@@ -141,7 +147,7 @@ mod tests {
             assert_eq!(command.last().map(String::as_str), Some("/usr/bin/lxc-start"));
             if cfg!(target_arch = "x86_64") {
                 let expected = if deny_compat { "i686" } else { "x86_64" };
-                assert_eq!([vm(&[]), vm(&[SETARCH, "linux32"])], [expected, expected]);
+                assert_eq!([seen_architecture(&[]), seen_architecture(&[SETARCH, "linux32"])], [expected, expected]);
             }
         }
     }

@@ -1,5 +1,8 @@
 //! Exports and imports backup files of this member's instances and storage volumes. A file is generated from snapshots
 //! while it is downloaded, and unpacked by the agent while it is uploaded.
+//!
+//! A file begins with an index, which describes the instance or volume and lists its snapshots. To restore a file, its
+//! content is offered to the agent (`deliver`), which calls `fill` when it creates the volume.
 
 // The backup files of an instance's storage volumes, which are nested in the instance's backup file.
 mod enclosed;
@@ -38,6 +41,7 @@ const DESTINATION_NAME: &str = "the storage pool";
 /// Access to backup files, through the pools and the agent.
 #[derive(Debug, Clone)]
 pub struct NodeBackups {
+    /// Sends this member's volumes to other members. Backups use its pools, volume locks and task supervisor.
     pub sender: Arc<VolumeSender>,
     pub incoming_volumes: Arc<IncomingVolumes>,
 }
@@ -61,6 +65,8 @@ impl Backups for NodeBackups {
             self.sender.pools.volume_lock(id).read().await
         };
         self.sender.check_not_moving(id).map_err(from_step_error)?;
+        // An optimized backup contains Btrfs send streams, whose lengths are measured first. `measure` returns `None`
+        // if the pool cannot provide such streams.
         let streams = if backup.options.uses_native_stream {
             Streams::measure(&store, id, &parts).await.map_err(from_storage_error)?
         } else {
@@ -92,7 +98,8 @@ impl Backups for NodeBackups {
         let remaining_chunks = stream::unfold(chunk_receiver, |mut chunk_receiver| async move {
             Some((chunk_receiver.recv().await?, chunk_receiver))
         });
-        // Only an error indicates to the client that the file is incomplete.
+        // If the export fails, the stream must end with an error. Otherwise the client would take the truncated file
+        // for a complete one.
         let trailing_error = stream::once(result_receiver).filter_map(move |result| async move {
             let why = match result {
                 Ok(Ok(())) => return None,
@@ -119,6 +126,7 @@ impl Backups for NodeBackups {
         };
         let subject = parse_subject(&index.kind)?;
         index::check(&index)?;
+        // The UID and GID mappings of the file owners, in the volume and in each of its snapshots.
         let (id_mapping, snapshot_id_mappings) = owners::id_maps(&index)?;
         let file = SharedFile::new(file);
         Ok(Box::new(OpenedBackup {
@@ -178,6 +186,8 @@ impl BackupFile for OpenedBackup {
         enclosed::list_files(&backups, &self.file, &self.index)
     }
 
+    /// Declares that the original is deleted after the restore. The restore then fails if the pool cannot store a file
+    /// attribute.
     fn mark_as_move(&mut self) {
         self.progress.mark_as_move();
     }
@@ -222,6 +232,8 @@ impl IncomingVolume for PendingRestore {
 impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore { file, contents, growth, progress, backups, .. } = *self;
+        // Restored data can need more space than the saved size. The volume may therefore grow during the restore, as
+        // far as the project's quota allows, and gets its final size afterwards.
         let contents = Contents { max_disk_bytes: growth::max_size(new_volume, &growth), ..contents };
         let file = file.take().map_err(|why| StepError::Refused(why.to_string()))?;
         let restore_result = file

@@ -11,8 +11,9 @@ pub(super) fn read(emulates_vms: bool) -> VmCapabilities {
     read_below(Path::new("/"), emulates_vms, meminfo("Hugepagesize").unwrap_or(0))
 }
 
-/// Reads the capabilities below `root`. The files are missing if the kernel lacks the KVM module or huge pages.
-fn read_below(root: &Path, emulates_vms: bool, huge_page_bytes: u64) -> VmCapabilities {
+/// Reads the capabilities from the `sys` and `proc` directories below `root`. The files in them are missing if the
+/// kernel lacks the KVM module or huge pages.
+fn read_below(root: &Path, emulates_vms: bool, bytes_per_huge_page: u64) -> VmCapabilities {
     let read_text = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
     let allows_nesting =
         |module: &str| matches!(read_text(&format!("sys/module/{module}/parameters/nested")).trim(), "Y" | "1");
@@ -20,7 +21,7 @@ fn read_below(root: &Path, emulates_vms: bool, huge_page_bytes: u64) -> VmCapabi
     let huge_page_count: u64 = read_text("proc/sys/vm/nr_hugepages").trim().parse().unwrap_or(0);
     VmCapabilities {
         supports_nesting: !emulates_vms && ["kvm_intel", "kvm_amd"].into_iter().any(allows_nesting),
-        huge_page_bytes: huge_page_count.saturating_mul(huge_page_bytes),
+        huge_page_bytes: huge_page_count.saturating_mul(bytes_per_huge_page),
     }
 }
 
@@ -36,12 +37,12 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
-        let offer = |emulates| read_below(root.path(), emulates, 2 << 20);
+        let capabilities = |emulates_vms| read_below(root.path(), emulates_vms, 2 << 20);
         write("sys/module/kvm_intel/parameters/nested", "N\n");
-        assert_eq!(offer(false), VmCapabilities::default());
+        assert_eq!(capabilities(false), VmCapabilities::default());
         write("sys/module/kvm_amd/parameters/nested", "1\n");
         write("proc/sys/vm/nr_hugepages", "512\n");
-        assert_eq!(offer(false), VmCapabilities { supports_nesting: true, huge_page_bytes: 1 << 30 });
-        assert!(!offer(true).supports_nesting, "KVM does not work there");
+        assert_eq!(capabilities(false), VmCapabilities { supports_nesting: true, huge_page_bytes: 1 << 30 });
+        assert!(!capabilities(true).supports_nesting, "KVM does not work there");
     }
 }

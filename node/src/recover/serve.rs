@@ -1,5 +1,9 @@
-//! The HTTP routes of the recovery. Operators use those on the unix socket, as `incus admin recover` does. The member
-//! that they ask calls the route on the cluster port of each other member, to search its pools.
+//! The HTTP routes that recover instances and volumes from the storage pools after the cluster has lost its state. An
+//! unknown volume is one that exists in a pool but not in the cluster state. A named pool is a pool that the request
+//! describes, because the cluster does not know it or expects it at another location.
+//!
+//! Operators call the routes on the unix socket, as `incus admin recover` does. The member that receives such a request
+//! calls `SEARCH_ROUTE` on every other member, which then searches its own pools.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +18,7 @@ use basalt_model::{NodeId, PoolName, StateView, keys};
 use basalt_port::PortError;
 use basalt_runtime::{OnPanic, Supervisor};
 use basalt_types::envelope::Envelope;
+// `Post` is the body of a request, and `Findings` the body of the response.
 use basalt_types::recover::{Findings, Pool, Post};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -25,7 +30,7 @@ use super::plan::{Plan, plan};
 use super::search::{NewPool, Search, SearchResult, UnknownVolume};
 use crate::peer::client::{PeerClient, parse_json};
 
-/// Route of the cluster port.
+/// The route on which a member searches its pools for another member. It is served on the cluster's internal TCP port.
 const SEARCH_ROUTE: &str = "/internal/recover";
 /// How long another member may search. It may have to mount each volume.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -127,8 +132,8 @@ impl Recovery {
         Ok(findings(&self.plan(request).await?.0))
     }
 
-    /// Searches the pools of all members, and plans the recovery of their volumes. Also returns the shared volumes that
-    /// no member holds.
+    /// Searches the pools of all members, and plans the recovery of their volumes. Also returns the unknown volumes in
+    /// shared pools that no member holds, that is, for which no member has claimed write access.
     async fn plan(&self, request: &Post) -> Result<(Plan, Vec<UnknownVolume>), Error> {
         let view = self.search.cluster.linearizable().await;
         let view = view.map_err(|error| Error::Unavailable(error.to_string()))?;
@@ -161,7 +166,8 @@ impl Recovery {
         if !plan.volumes.is_empty() {
             plan.missing_prerequisites.extend(missing_answers);
         }
-        // An empty result would suggest that the named pools are empty, and can be formatted.
+        // Fail if nothing was found and a named pool may not have been searched. An empty result would suggest to the
+        // operator that the named pools are empty and can be formatted.
         let is_unsearched =
             |node| search_results.get(node).is_some_and(|result: &SearchResult| !result.refusals.is_empty());
         if plan.volumes.is_empty() && named_pools.keys().any(is_unsearched) {
@@ -246,7 +252,8 @@ impl Recovery {
         for note in &findings.notes {
             tracing::warn!(%note, "recovery");
         }
-        // This member must hold a shared volume before it is recovered.
+        // `adopt` claims a volume in a shared pool for this member. Without the claim, the agent would treat the
+        // recovered volume as not yet created.
         for volume in &unheld_volumes {
             let adoption_error =
                 |why| Error::Failed(vec![format!("volume {} in pool {}: {why}", volume.id, volume.pool)]);

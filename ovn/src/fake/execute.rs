@@ -17,7 +17,8 @@ pub(super) fn run(
     last_uuid: &mut u128,
     operations: &[Operation],
 ) -> Result<Vec<OpResult>, String> {
-    // A name may be used before the operation that inserts it.
+    // An operation may refer to a new row by its `uuid-name` before the operation that inserts the row, so the UUIDs of
+    // all named rows are assigned first.
     let mut uuids_by_name = BTreeMap::new();
     for operation in operations {
         if let Operation::Insert { uuid_name: Some(name), .. } = operation {

@@ -1,8 +1,8 @@
-//! Networks: defined once in the cluster, realised on every member.
+//! The records of networks. A network is defined once for the cluster, and every member sets it up on its host.
 //!
 //! ```text
 //!  Bridge    a Linux bridge on each member               may be the uplink of logical networks
-//!            joined by VXLAN, see `span`                 NICs have addresses from `ClusterState::nic_addresses`
+//!            - if VXLAN joins these bridges (`span`)     NICs have addresses from `ClusterState::nic_addresses`
 //!  Ovn       one logical switch and router for all       NICs have addresses from `ClusterState::nic_addresses`
 //!  Physical  an interface of each member                 only an uplink: its ranges give the routers their addresses
 //! ```
@@ -141,7 +141,7 @@ pub struct Network {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "given")]
     pub last_allocated_ipv4: Option<Ipv4Addr>,
-    /// By listen address.
+    /// The network forwards. This map and `balancers` are keyed by listen address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub forwards: BTreeMap<IpAddr, Forward>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -174,12 +174,12 @@ impl Network {
         }
     }
 
-    /// Returns the network's key.
+    /// Returns the network's project and name, which together identify it.
     pub fn id(&self) -> NetworkKey {
         self.in_same_project(self.name.clone())
     }
 
-    /// Whether `id` is the network's key.
+    /// Whether `id` identifies this network.
     pub fn has_id(&self, id: &NetworkKey) -> bool {
         self.name == id.name && self.project == id.project
     }
@@ -195,8 +195,8 @@ impl Network {
         self.name == other.name && self.project == other.project
     }
 
-    /// Describes this network in a message about `other`. Users of one project must not learn the names of networks in
-    /// another, except those of the default project.
+    /// Describes this network in a message for the users of `other`. They learn the name of a network in another
+    /// project only if `other` belongs to the default project.
     pub(crate) fn describe_for(&self, other: &Network) -> String {
         if self.project == other.project {
             format!("network {}", self.name)
@@ -213,7 +213,8 @@ impl Network {
         (names.into_iter().map(|name| self.in_same_project(name)).collect(), defaults)
     }
 
-    /// Returns the text of a key, unless it is unset or `none`. A key has the same meaning on networks of all types.
+    /// Returns the value of a configuration key, unless it is unset or `none`. A key has the same meaning on networks
+    /// of all types, so the constants in `bridge` also serve for the other types.
     pub fn config_value(&self, name: &str) -> Option<&str> {
         self.config.get(name).map(String::as_str).filter(|v| !v.is_empty() && *v != "none")
     }
@@ -223,13 +224,13 @@ impl Network {
         self.config_value(bridge::IPV4_DHCP.name()).is_none_or(is_true)
     }
 
-    /// Whether outgoing traffic of one family is translated to the gateway's address.
+    /// Whether outgoing traffic of one address family is translated to the gateway's address.
     pub fn has_nat(&self, is_ipv4: bool) -> bool {
         self.config_value(nat_key(is_ipv4)).is_some_and(is_true)
     }
 
-    /// Returns the gateway's IPv4 address with prefix length: the router's own on a bridge or logical network, the next
-    /// hop's on a physical one.
+    /// Returns the gateway's IPv4 address with prefix length. The gateway is the bridge itself, the router of a logical
+    /// network, or the next hop of a physical network.
     pub fn subnet4(&self) -> Option<Ipv4Net> {
         self.config_value(self.gateway_key(true))?.parse().ok()
     }
@@ -245,7 +246,8 @@ impl Network {
         ipv4_subnet.into_iter().chain(self.subnet6().map(|net| ipnet::IpNet::V6(net.trunc())))
     }
 
-    /// Returns the key that holds the subnet.
+    /// Returns the configuration key that holds the gateway's address and prefix length, and thereby defines the
+    /// subnet.
     pub fn gateway_key(&self, is_ipv4: bool) -> &'static str {
         match (self.kind, is_ipv4) {
             (NetworkKind::Bridge | NetworkKind::Ovn, true) => bridge::IPV4_ADDRESS.name(),
@@ -266,7 +268,7 @@ impl Network {
         }
     }
 
-    /// Returns the address ranges under `key`.
+    /// Returns the address ranges that the configuration key `key` lists.
     pub fn ranges<T>(&self, key: &OptionalKey<Ranges<T>>) -> Ranges<T> {
         key.read(self.config_value(key.name())).unwrap_or_default()
     }
@@ -276,8 +278,8 @@ impl Network {
         self.forwards.keys().chain(self.balancers.keys()).copied()
     }
 
-    /// Returns the subnets outside the uplink's own that are routed to it. Listen addresses and external routes may be
-    /// within them.
+    /// For a network that is an uplink: returns the further subnets, besides its own, that are routed to it. Listen
+    /// addresses and the external routes of NICs may lie within these subnets.
     pub fn routes(&self) -> Vec<ipnet::IpNet> {
         let read_routes =
             |key: &OptionalKey<Vec<ipnet::IpNet>>| key.read(self.config_value(key.name())).unwrap_or_default();
@@ -285,7 +287,7 @@ impl Network {
     }
 }
 
-/// Returns the key that enables NAT for one family.
+/// Returns the configuration key that enables NAT for one address family.
 pub fn nat_key(is_ipv4: bool) -> &'static str {
     if is_ipv4 { bridge::IPV4_NAT.name() } else { bridge::IPV6_NAT.name() }
 }

@@ -1,23 +1,23 @@
 //! Resource limits of projects: `limits.*`.
 //!
-//! **Purpose.** Sums what the instances of a project declare and compares the sums with the project's limits. Pure
-//! functions of the state: apply checks after every change that can increase a sum, so concurrent requests cannot
-//! exceed a limit together, and the API shows the same sums.
+//! **Purpose.** Sums the amounts that the instances of a project declare, and compares the sums with the project's
+//! limits. Apply runs these checks after every change that can increase a sum, so concurrent requests cannot exceed a
+//! limit together. The functions depend only on the state, and the API uses them to show the same sums.
 //!
 //! If a project limits a resource, each of its instances must declare an amount, itself or through a profile, and in
 //! absolute figures: a percentage of a host or a set of its CPUs cannot be summed. Storage volumes must have a size if
 //! the project limits disk space. Limits apply to declared amounts, not to actual usage.
 //!
 //! From feature level 10, images, saved memory and standby copies count as disk space, so an upgrade can leave a
-//! project over its limit. So can a recovery, or a failed operation that restores the previous data. Such a project may
-//! make every change that does not add to the excess.
+//! project over its limit. So can the recovery of volumes from the pools, or a failed operation that restores the
+//! previous data. Such a project may make every change that does not add to the excess.
 
 // Limits on the number of snapshots and backups.
 mod counts;
 // Saved memory of virtual machines.
 mod memory;
 mod processes;
-// What running virtual machines keep after their limits were lowered.
+// The memory and CPUs that running virtual machines keep after their limits were lowered.
 mod retained;
 // Standby copies, images, snapshots and backups.
 mod stored;
@@ -65,7 +65,7 @@ pub enum Resource {
     Networks,
     Processes,
     Snapshots,
-    /// Addresses of one family on an uplink.
+    /// Addresses of one address family on an uplink network.
     UplinkIps {
         uplink: NetworkName,
         /// True for IPv4, false for IPv6.
@@ -182,8 +182,9 @@ enum Demand {
 fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Demand {
     let config_value = |key: &str| state.config_value(&instance.project, &instance.spec, key);
     let count_if = |is_counted: bool| Demand::Amount(u64::from(is_counted));
-    // Members of an earlier release count the processes of virtual machines, too.
-    let has_own_kernel = instance.spec.kind == Kind::VirtualMachine && state.feature_level >= LEVEL_9;
+    // The process limit does not apply to a virtual machine, which has its own kernel. Below level 9 it does apply,
+    // because members of earlier releases count virtual machines too, and all members must decide alike.
+    let is_exempt_from_process_limit = instance.spec.kind == Kind::VirtualMachine && state.feature_level >= LEVEL_9;
     match resource {
         Resource::Instances => count_if(true),
         Resource::Containers => count_if(instance.spec.kind == Kind::Container),
@@ -203,7 +204,7 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
             Some(Ok(Memory::Percent(_))) => Demand::Relative("a share of the host; it must be a size"),
             Some(Err(_)) | None => Demand::Unset,
         },
-        Resource::Processes if has_own_kernel => Demand::Amount(0),
+        Resource::Processes if is_exempt_from_process_limit => Demand::Amount(0),
         Resource::Processes => match config_value(instance::LIMITS_PROCESSES.name()).map(str::parse) {
             Some(Ok(count)) => Demand::Amount(count),
             Some(Err(_)) | None => Demand::Unset,
@@ -220,7 +221,8 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
 /// Returns the pool of the root disk, and its size together with saved memory and standby copies.
 fn root_disk_demand(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)> {
     let Root { pool, size } = state.root_disk(&instance.project, &instance.spec)?;
-    // To ZFS, 0 means no limit. Members of earlier releases count it as a size, and all members must decide alike.
+    // A size of 0 counts as unset, because ZFS takes it to mean no limit. Below level 9 it counts as a size, because
+    // members of earlier releases treat it so, and all members must decide alike.
     let size = size.filter(|size| *size > 0 || state.feature_level < LEVEL_9);
     let size = size.map(|size| size.saturating_add(memory::saved_bytes(state, instance)));
     let size = size.map(|size| size.saturating_mul(1 + stored::standby_count(state, instance)));
@@ -242,7 +244,8 @@ fn count_networks(state: &ClusterState, project: &ProjectName) -> u64 {
 }
 
 /// Whether a storage volume counts towards a resource of a project. A volume whose creation failed takes no space. A
-/// disk that a member has kept after a failover counts only once a user edits or attaches it.
+/// disk that a former owner has kept as a volume after a failover (`Origin::Abandoned`) counts only once a user has
+/// adopted it, by editing it (which raises its generation above 1) or by attaching it.
 fn counts_towards(state: &ClusterState, volume: &CustomVolume, project: &ProjectName, resource: &Resource) -> bool {
     let is_limited = match resource {
         Resource::Disk => true,
@@ -377,7 +380,7 @@ pub fn remaining(state: &ClusterState, project: &ProjectName, resource: &Resourc
 }
 
 /// Lists the required settings that a new instance lacks: a root disk, and an amount of each resource that its project
-/// limits. Apply would only report the first of them.
+/// limits. This lets a refusal name all of them, whereas apply reports only the first.
 pub fn missing_settings(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let missing_root = state.root_disk(&instance.project, &instance.spec).is_none().then(|| "a root disk".to_owned());
     let limited_resources = state.projects.get(&instance.project).map(limits).unwrap_or_default().into_keys();
@@ -409,8 +412,8 @@ pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
     limits(project).get(&Resource::DiskIn(pool.clone())) == Some(&0)
 }
 
-/// Checks a project against its limits, after a change from the state `old_state`. Refuses an exceeded limit, an instance
-/// that does not declare a limited resource, and a new disk whose size its pool would not enforce.
+/// Checks a project against its limits, after a change from `old_state` to `state`. Refuses an exceeded limit, an
+/// instance that does not declare a limited resource, and a new disk whose size its pool would not enforce.
 pub(crate) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     for (resource, limit) in limits(project) {
         let Usage { used, undeclared_refusals: undeclared } = usage(state, project, &resource);
@@ -430,7 +433,8 @@ pub(crate) fn check(old_state: &ClusterState, state: &ClusterState, project: &Pr
                 retained::restart_advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
             let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
             let key = resource.limit_key();
-            // The refusal is sent to the proposer, which must know its type.
+            // The refusal is sent to the member that proposed the command. Below level 11, that member may not know the
+            // variant `LimitReached`.
             if state.feature_level < LEVEL_11 {
                 return Err(invalid(&key, why));
             }
@@ -453,7 +457,7 @@ fn tolerated_usage(old_state: &ClusterState, project: &ProjectName, resource: &R
     )
 }
 
-/// Returns the end of the refusal for an exceeded limit.
+/// Returns the advice that is appended to the message about an exceeded limit.
 fn advice(state: &ClusterState, resource: &Resource) -> &'static str {
     match resource {
         _ if state.feature_level < LEVEL_10 => "",
@@ -495,7 +499,7 @@ mod tests {
     /// The key table and `Resource::of_key` must agree.
     #[test]
     fn keys_and_resources_are_the_same() {
-        // Traffic is measured, not declared.
+        // The traffic limits have no `Resource`, because traffic is measured instead of being declared by instances.
         let is_declared = |name: &str| name.starts_with("limits.") && !name.starts_with(project::LIMITS_TRAFFIC.name());
         for key in project::TABLE.iter().filter(|k| is_declared(k.name)) {
             let name = key.name.replace('*', "local");

@@ -4,7 +4,8 @@
 //!   text --validate, parse--> typed value --> records and commands of `basalt_model`, which re-exports these modules
 //! ```
 //!
-//! **Invariants.** Pure: no clock, no I/O. Apply uses these checks, so what they accept changes only with a new [`level`].
+//! **Invariants.** Pure: no clock, no I/O. Apply uses these checks, and must give the same result on every member, so
+//! what they accept changes only with a new feature [`level`].
 //!
 //! **Failure.** An invalid value is an error that names the key and says why.
 

@@ -10,7 +10,8 @@ use super::{replay, snapshot};
 use crate::Error;
 use crate::types::{SnapshotMeta, StoredMembership};
 
-/// Attempts to read the log. A concurrent write can make it look damaged, whereas real damage fails every attempt.
+/// Maximum number of attempts to read the log. A concurrent write can make the log look damaged in one attempt, whereas
+/// real damage makes every attempt fail.
 const ATTEMPTS: u32 = 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -27,13 +27,14 @@ pub struct Mount {
     pub path: PathBuf,
     /// The mounted directory or file, relative to the top of the volume.
     pub source_path: PathBuf,
-    /// The backup of the volume, as the id of the backed-up volume and the GUID of the backup; `None` if the volume was
-    /// left out.
+    /// The backup of the volume: the id of its series, which has the form of a volume id, and the GUID of the backup in
+    /// that series. `None` if the volume was left out of the backup.
     pub backup: Option<(VolumeId, Guid)>,
 }
 
 impl Mount {
-    /// Returns the disks of the instance in a backup. The backup of a storage volume has only that volume.
+    /// Returns the disks of the instance in a backup, whose `index` describes the instance and lists its volumes. The
+    /// backup of a storage volume has only that volume.
     pub fn list(backup: (VolumeId, Guid), index: &Index) -> Vec<Mount> {
         let devices = index.config.container.iter().flat_map(|instance| &instance.expanded_devices);
         let disks = devices.filter(|(_, device)| device.get("type").is_some_and(|kind| kind == "disk"));
@@ -91,11 +92,13 @@ impl Browser {
         })
     }
 
-    /// Returns the path of each mount, for a lookup of `path`. A device's path may lead through links, such as `/var/run`.
+    /// Returns the mount point of each mount, for a lookup of `path`. A configured mount path may lead through symbolic
+    /// links on the root disk, such as `/var/run`, which are resolved.
     async fn mount_points(&self, path: &Path) -> Result<Vec<PathBuf>, FileError> {
         let mut mount_points: Vec<PathBuf> = self.mounts.iter().map(|(mount, _)| mount.path.clone()).collect();
         let (root, attached_points) = mount_points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
-        // Resolving the mount points would read the root disk, which this lookup does not need.
+        // If `path` is below the configured path of a volume, the mount points are left unresolved. Resolving them
+        // would read the root disk, which the lookup then does not need.
         if attached_points.iter().any(|mount_point| path.starts_with(mount_point)) {
             return Ok(mount_points);
         }
@@ -104,8 +107,8 @@ impl Browser {
             let mut resolved_path = PathBuf::new();
             for name in mount_point.iter() {
                 resolved_path.push(name);
-                // The root disk lacks the mount points that are inside other volumes. Before the first start, it lacks
-                // all mount points.
+                // A path that cannot be resolved is kept as it is. The root disk lacks the mount points that are inside
+                // other volumes, and before the instance's first start it lacks all mount points.
                 resolved_path = self.resolve(root, &resolved_path.join(".")).await.unwrap_or(resolved_path);
             }
             *mount_point = resolved_path;
@@ -129,7 +132,8 @@ impl Browser {
                 }
                 name => resolved_path.push(OsStr::from_bytes(name)),
             }
-            // A file in a volume is found without reading the root disk.
+            // The last component is not looked up here. Neither are mount points and the directories above them, so
+            // that a file in a volume is found without reading the root disk.
             if remaining_components.is_empty()
                 || mount_points.iter().any(|mount_point| mount_point.starts_with(&resolved_path))
             {

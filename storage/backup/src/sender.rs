@@ -2,17 +2,21 @@
 //! volume on one target, and a run is the making of one of these backups.
 //!
 //! ```text
-//!  Series { current } --> hidden backup: Wanted --agent--> Ready --save--> target --End--> Series { last, newest }
-//!                                           '---> Failed, or gone --------------^    the agent removes the snapshot
+//!  run requested --> Pending --the agent takes a snapshot--> Ready --this task saves it--> backup target --> End
+//!                       '--> Failed, or deleted -------------------------------------------------------------^
 //! ```
+//! `Pending`, `Ready` and `Failed` are the stages of the run's backup record. The command `End` reports the result,
+//! after which the agent removes the snapshot. In a backup target, a backup exists once its manifest has been written.
+//!
 //! **Invariants.** Only the owner of a volume sends it. A backup appears in its target only after a quorum has
 //! confirmed that it is still requested. Each run ends with a report, and the leader requests the next one.
 //!
-//! **Failure.** A killed member begins again with the same snapshot, and a backup that was already complete is only
-//! reported. If the volume moves away meanwhile, the run fails.
+//! **Failure.** A member that was killed begins the run again with the same snapshot. If the backup was already
+//! complete, the member only reports it. If the volume moves away meanwhile, the run fails.
 
 // Keeps the snapshot of each disk's last backup (its base), in pools that need it to find the changed blocks.
 mod bases;
+// Caches the checksums of a volume's files, so that the next backup reads only the files that have changed.
 mod checksums;
 
 use std::collections::BTreeSet;
@@ -72,7 +76,7 @@ struct PendingBackup<'a> {
 }
 
 impl<'a> PendingBackup<'a> {
-    /// Returns the backup, unless the run is over, or its snapshot has left this member.
+    /// Returns the backup, unless the run is over, or one of its snapshots is not ready or not on this member.
     fn find(view: &'a StateView, key: &SeriesKey, id: SnapshotId, local_member: NodeId) -> Option<Self> {
         let series = view.backup_series.get(key).filter(|series| series.running_backup_id == Some(id))?.id;
         let ready_backup = |key: (VolumeId, SnapshotId)| {
@@ -121,7 +125,8 @@ impl Sender {
         }
     }
 
-    /// Waits for a change that may make a run due. Tables that have not changed are compared in constant time.
+    /// Waits for a change that may make a run due: any change while a run is in progress, and otherwise a change of
+    /// `backup_series`. Comparing that table with its old version takes constant time if it has not changed.
     async fn wait_for_run_change(&self, old_view: &StateView) {
         let has_runs = old_view.backup_series.values().any(|series| series.running_backup_id.is_some());
         let mut view = self.cluster.changed_since(old_view.version).await;
@@ -135,7 +140,7 @@ impl Sender {
             let view = self.cluster.view();
             let started_at = tokio::time::Instant::now();
             self.metrics.update_gauges(&view, self.cluster.raft_status().local_id);
-            // An update visits all instances, so it is limited to 1 % of the time.
+            // An update visits all instances. Sleeping 100 times as long as it took limits updates to 1 % of the time.
             tokio::time::sleep((100 * started_at.elapsed()).clamp(BASE_DELAY / 20, BASE_DELAY)).await;
             self.cluster.changed_since(view.version).await;
         }
@@ -152,6 +157,8 @@ impl Sender {
                     member == local_member && created_at < self.backup_targets.started_at
                 };
                 let now = self.clock.now();
+                // An empty import is an instance or volume whose restore or import has ended without content. `is_done`
+                // is false while an owner has yet to report on a candidate.
                 let (empty_import_commands, mut is_done) = empty_import_cleanup(&view, is_abandoned, now);
                 for command in [
                     empty_import_commands,
@@ -161,7 +168,7 @@ impl Sender {
                 .concat()
                 {
                     match self.cluster.propose(command).await {
-                        // A volume is in use until its instance is gone.
+                        // A volume cannot be deleted until its instance is gone, so the cleanup must be repeated.
                         Err(ProposeError::Rejected(Rejected::Busy(_))) => is_done = false,
                         Ok(_) | Err(ProposeError::Rejected(_)) => {}
                         Err(_) => is_done = false,
@@ -237,7 +244,9 @@ impl Sender {
             tracing::warn!(backup_target = %key.1, error = error_chain(&error), "cannot remove old backups");
         }
         let result = self.store_and_commit(&backup_target, key, id, &source, &volumes).await;
-        // If the target did not answer, the manifest may still arrive, and the next attempt needs the volumes.
+        // After a failure, remove the backups of the instance's storage volumes, which are orphans without the manifest
+        // of the root volume. Keep them if the backup target did not answer (`ErrorKind::Host`): the manifest may
+        // still arrive there, and the next attempt needs them.
         if !volumes.is_empty() && result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
             let removal =
                 backup_target.remove_orphans(|series| belongs_to(series, source.series), |guid| guid == source.guid);
@@ -362,7 +371,8 @@ impl Sender {
             .await
     }
 
-    /// Removes expired backups and, with each full backup, the leftovers of deleted volumes.
+    /// Removes expired backups. After a full backup, also removes the data that interrupted runs have left in series
+    /// that get no more backups, such as those of deleted volumes.
     async fn prune_and_remove_stale(
         &self,
         view: &StateView,

@@ -46,7 +46,8 @@ type LockKey = (Fingerprint, Option<PoolName>);
 #[derive(Debug)]
 struct PendingImage {
     protected_at: Instant,
-    /// Projects that already had an image with these files. The awaited image belongs to another project.
+    /// The projects that already had an image with these files when the protection began. The pending image counts as
+    /// registered only once a project outside this set has it.
     earlier_projects: BTreeSet<ProjectName>,
 }
 
@@ -169,8 +170,8 @@ impl ImageCache {
         store: &Store,
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
-        // Lock even if the pool has the image: `evict_unused_tenant_images` may have decided to remove it before the
-        // instance existed.
+        // Lock even if the pool has the image: `evict_unused_tenant_images` may be removing it, because the instance
+        // that needs the image did not exist yet when that function looked for instances that use it.
         let _guard = self.lock(fingerprint, Some(pool)).lock_owned().await;
         if !store.images.has(fingerprint).await? {
             let image = view.image_with_fingerprint(fingerprint);
@@ -226,8 +227,8 @@ impl ImageCache {
     /// Moves the files of all images that are missing from the replicated state to a directory that `sweep` ignores.
     async fn preserve_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
         let mut unknown_images = self.store.list().await.map_err(|error| error.to_string())?;
-        // The protection is checked before the state is read, because an image enters the replicated state before its
-        // protection ends.
+        // An image enters the replicated state before its protection ends. Checking the protection first, and reading
+        // the state afterwards, therefore finds a new image in at least one of the two.
         unknown_images.retain(|fingerprint| !self.pending.lock().contains_key(fingerprint));
         let confirmed_view = cluster.linearizable().await.map_err(|error| error.to_string())?;
         let registered_images = confirmed_view.image_fingerprints();
@@ -240,7 +241,8 @@ impl ImageCache {
     /// Removes files and unpacked copies of images that no project has any more. Images that are being fetched or
     /// unpacked are left for the next sweep.
     pub async fn sweep(&self, cluster: &dyn Cluster, pools: &Pools, view: &StateView) {
-        // A state that was recovered may lack images that users still need.
+        // After a disaster recovery, the replicated state may lack images that no user has deleted. Their files are
+        // set aside instead of being removed.
         if forgotten_images::follows_recovery(self.store.directory(), view.version).await
             && let Err(error) = self.preserve_forgotten(cluster).await
         {
@@ -271,7 +273,8 @@ impl ImageCache {
             let pools = pools.ready_pools();
             let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
             let Some(_guards) = self.try_lock_all(&fingerprint, &names) else { continue };
-            // Check again, in this order: an image enters the replicated state before its protection ends.
+            // Check again, now that the locks are held. The protection must be checked before the state, because an
+            // image enters the replicated state before its protection ends.
             if self.pending.lock().contains_key(&fingerprint)
                 || cluster.view().image_fingerprints().contains(&fingerprint)
             {
@@ -326,14 +329,14 @@ mod tests {
         let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
         let pool = PoolName::new("fast").unwrap();
         let other = testing::fingerprint("b");
-        for at_work in [None, Some(&pool)] {
-            let work = image_cache.lock(&fingerprint(), at_work).try_lock_owned().unwrap();
+        for locked_pool in [None, Some(&pool)] {
+            let guard = image_cache.lock(&fingerprint(), locked_pool).try_lock_owned().unwrap();
             assert!(image_cache.try_lock_all(&fingerprint(), std::slice::from_ref(&pool)).is_none());
             assert!(
                 image_cache.try_lock_all(&other, std::slice::from_ref(&pool)).is_some(),
                 "another image is not in its way"
             );
-            drop(work);
+            drop(guard);
             assert!(image_cache.try_lock_all(&fingerprint(), std::slice::from_ref(&pool)).is_some());
         }
     }
@@ -342,18 +345,19 @@ mod tests {
     fn files_are_kept_for_the_project_that_awaits_them() {
         let dir = tempfile::tempdir().unwrap();
         let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
-        let waits = |before: &[&str], after: &[&str]| {
+        // `before` and `after` are the projects that have the image when its protection begins, and later.
+        let stays_protected = |before: &[&str], after: &[&str]| {
             image_cache.pending.lock().clear();
             image_cache.protect(fingerprint(), &had_by(before));
             image_cache.release_registered(&had_by(after));
             !image_cache.pending.lock().is_empty()
         };
-        assert!(waits(&[], &[]));
-        assert!(!waits(&[], &["default"]));
-        assert!(waits(&["default"], &["default"]), "another project's image is not the one");
-        assert!(waits(&["default"], &[]), "nor is it when that one goes");
-        assert!(!waits(&["default"], &["default", "own"]));
-        assert!(waits(&["default"], &["default"]));
+        assert!(stays_protected(&[], &[]));
+        assert!(!stays_protected(&[], &["default"]));
+        assert!(stays_protected(&["default"], &["default"]), "another project's image is not the one");
+        assert!(stays_protected(&["default"], &[]), "nor is it when that one goes");
+        assert!(!stays_protected(&["default"], &["default", "own"]));
+        assert!(stays_protected(&["default"], &["default"]));
         image_cache.release(&fingerprint());
         assert!(image_cache.pending.lock().is_empty(), "it came for nothing");
     }

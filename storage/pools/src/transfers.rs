@@ -16,9 +16,11 @@ const RETENTION: Duration = Duration::from_secs(600);
 pub struct Transfers {
     /// The progress and start time of each running transfer.
     running: Mutex<BTreeMap<VolumeId, (Progress, Instant)>>,
-    /// The precopy rounds of each move, and when they were recorded.
+    /// The statistics of each move's precopy rounds, and when they were recorded. Each round sends the data that has
+    /// changed since the previous round.
     rounds: Mutex<BTreeMap<VolumeId, (Rounds, Instant)>>,
-    /// How many Btrfs subvolumes have become plain directories in each volume that has just arrived.
+    /// How many Btrfs subvolumes have become plain directories in each volume that has just arrived, and when that
+    /// number was recorded.
     flattened_subvolume_counts: Mutex<BTreeMap<VolumeId, (u64, Instant)>>,
 }
 

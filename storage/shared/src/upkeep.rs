@@ -1,6 +1,10 @@
 //! Background maintenance of a pool. It saves the small files of disks (such as firmware state), claims the volumes
 //! that a live migration has opened on this member, closes idle exports (the local devices of volumes), and removes
-//! temporary images. Each volume has its own task, so a blocked volume does not delay the others.
+//! temporary (scratch) images. Each volume has its own task, so a blocked volume does not delay the others.
+//!
+//! In this module, an image is an RBD image or a file in the shared storage that holds a volume's data, and a volume's
+//! manifest lists its images and snapshots. To claim a volume is to become the one member that may write to it. The
+//! custodian tells from the cluster state what this member may do with a volume, and whether a guest uses it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -18,7 +22,8 @@ use crate::export::Export;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the export of a volume without guests stays open. Its daemon takes about 45 MB, and holds a lock.
+/// How long the export of a volume without guests stays open. The `qemu-storage-daemon` that serves an export takes
+/// about 45 MB of memory, and holds a lock on the image.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the measured usage of an image is valid.
 const USAGE_CACHE_TIME: Duration = Duration::from_secs(300);
@@ -83,6 +88,7 @@ impl SharedPool {
     /// a snapshot, so mounted file systems are assumed to be frozen.
     pub(crate) fn adopt_leftovers(&self) -> Result<(), Error> {
         let is_open = |export: Export<'_>| {
+            // `mapping` is the kernel's block device for the image, if there is one.
             export.is_up() || export.is_mounted() || export.mapping().find_device_number().is_some()
         };
         for id in self.records.volume_ids().into_iter().filter(|id| is_open(self.export(*id))) {
@@ -101,7 +107,8 @@ impl SharedPool {
         volume.thaw().await;
         let record = volume.local_record();
         let Some(manifest) = &record.manifest else { return Ok(()) };
-        if !should_hold || self.backend.link().fault().is_some() {
+        let is_storage_unreachable = self.backend.link().fault().is_some();
+        if !should_hold || is_storage_unreachable {
             return Ok(());
         }
         // `is_joined_for_migration`: the volume is open for a live migration, but not claimed yet.
@@ -114,7 +121,7 @@ impl SharedPool {
         let has_idle_timeout_passed = self.with_activity(id, |activity| {
             activity.last_attached.is_some_and(|attached_at| attached_at.elapsed() > IDLE_TIMEOUT)
         });
-        // QEMU opens an `is_opened_by_qemu` image with its own client, instead of through an export.
+        // An image that QEMU opens with its own storage client has no export to close.
         if has_idle_timeout_passed && !manifest.is_opened_by_qemu {
             volume.close_if_idle().await?;
         }

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
+// The module `call` wraps the system calls of Btrfs.
 use super::call::{self, Limit, ROOT_INODE};
 use crate::confined::{Node, Tree};
 use crate::dir::{Capabilities, Trees};
@@ -35,7 +36,8 @@ const MAX_DIRECTORY_LEVELS: usize = 4;
 #[derive(Debug, Clone)]
 pub(super) struct Subvolumes {
     pool_directory: PathBuf,
-    /// Held while size limits change, so that an adjustment does not bring back an earlier size.
+    /// Held while size limits change. The adjustment of limits reads each volume's limit and divides it anew among the
+    /// volume's subvolumes. Without this lock, it could overwrite a concurrent resize with the earlier limit.
     pub(super) limits_lock: Arc<Mutex<()>>,
 }
 
@@ -214,7 +216,7 @@ impl Trees for Subvolumes {
         let mut copies = HashMap::from([(top_id, copy_id)]);
         let mut read_only_ids = Vec::new();
         for subvolume in nested_subvolumes {
-            // The parent was removed concurrently, together with its nested subvolumes.
+            // If the parent has no copy, the guest has removed or moved it concurrently, with its nested subvolumes.
             let Some(parent) = copies.get(&subvolume.parent_id) else { continue };
             if let Some((copy_id, was_read_only)) = file_system.copy_nested(&subvolume, *parent)? {
                 file_system.set_limit(copy_id, Limit::default())?;
@@ -299,8 +301,8 @@ mod tests {
     fn references() {
         let content = [&7u64.to_le_bytes()[..], &2u64.to_le_bytes(), &4u16.to_le_bytes(), b"home"].concat();
         let item = |content: &[u8]| call::Item { offset: 300, content: content.to_vec() };
-        let expect = NestedSubvolume { id: 300, parent_id: 256, directory_inode: 7, name: "home".into() };
-        assert_eq!(read_reference(256, &item(&content)), Some(expect));
+        let expected = NestedSubvolume { id: 300, parent_id: 256, directory_inode: 7, name: "home".into() };
+        assert_eq!(read_reference(256, &item(&content)), Some(expected));
         assert_eq!(read_reference(256, &item(&content[..21])), None);
     }
 }

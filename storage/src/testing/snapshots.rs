@@ -6,7 +6,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 // `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `error_kind` returns the
-// kind of an expected error.
+// kind of an expected error. `root_of` unwraps the root directory of a volume that was attached successfully.
 use super::{Subject, error_kind, id, make_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Origin, Point, Root};
 
@@ -73,6 +73,7 @@ async fn restores(subject: &Subject) {
     for (snapshot, text) in snapshot_ids.iter().zip(["a", "b", "c"]) {
         write_marker(&root, text);
         ok(snapshots.take(id, *snapshot).await);
+        // Taking the same snapshot again must not change its content.
         write_marker(&root, "later");
         ok(snapshots.take(id, *snapshot).await);
         std::fs::remove_file(root.path.join("only-later")).expect("a root can be written");
@@ -123,7 +124,8 @@ async fn restores(subject: &Subject) {
         let root = ok(open_root(store, id).await).expect("the volume exists");
         let write_result = std::fs::write(root.path.join("big"), random_bytes(96 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
-        // `subject.unpacks_image_content` is false for the fake pool.
+        // The write exceeds the volume's size, and must fail. The fake pool is exempt: it is the only pool for which
+        // `unpacks_image_content` is false.
         assert!(write_result.is_err() || !subject.unpacks_image_content, "the limit outlives a restore");
     }
     ok(store.volumes.destroy(id).await);
@@ -135,6 +137,7 @@ async fn restores(subject: &Subject) {
     ok(store.volumes.destroy(id).await);
 }
 
+/// Tests `view`, which gives read access to the files of a snapshot or to the current files of a volume.
 async fn views(subject: &Subject, id: VolumeId, first_snapshot: SnapshotId) {
     let snapshots = &subject.store.snapshots;
     let current_view = ok(snapshots.view(id, Point::Now).await);

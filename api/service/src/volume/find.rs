@@ -14,7 +14,7 @@ use crate::wait::owner_offline_error;
 /// # Errors
 /// There is none of that name, or there are several, or users cannot change volumes of this kind.
 pub fn custom_volume(call: &Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
-    // Refuses an unknown member in `target=`.
+    // The query parameter `target=` names a member. This call only refuses a name that no member has.
     call.remote_target_member()?;
     custom_volume_on_member(call, params, call.target())
 }
@@ -74,12 +74,15 @@ pub(crate) fn by_name<'a>(
     }
 }
 
-/// Returns the volume if this member owns it, or if its owner is offline: see [`check_local`].
+/// Returns the volume if this member owns it, or if its owner is offline, so that the request cannot be forwarded.
+/// Callers that need the volume's data must then call [`check_local`].
 ///
 /// # Errors
-/// Same as [`custom_volume`]; or the volume is [`Error::ForwardTo`].
+/// Same as [`custom_volume`]. If another member owns the volume and is online, the error is [`Error::ForwardTo`], which
+/// forwards the request to that member.
 pub async fn custom_volume_or_forward(call: &mut Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
-    // The volume, or another one with its name, may just have been created or deleted through another member.
+    // If the lookup fails, repeat it with an up-to-date view: the volume, or another one with its name, may just have
+    // been created or deleted through another member.
     if custom_volume(call, params).is_err() {
         call.refresh_with_quorum().await?;
     }
@@ -99,7 +102,8 @@ pub async fn for_file_access(call: &mut Call, params: &VolumeParams) -> Result<C
         return Err(Error::Conflict(format!("storage volume {} is not there yet", volume.name)));
     }
     match call.view.volume_change_blocker(&volume) {
-        // A write at this time would be lost.
+        // The volume is busy, or is moving with its instance, so a write would be lost. `can_write` says that the
+        // request is one that can change something.
         Some(why) if call.parameters.can_write => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
         Some(_) | None => Ok(volume),
     }

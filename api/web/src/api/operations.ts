@@ -1,3 +1,5 @@
+// Tracks the server's operations, from their events and by polling. An operation of the class "task" does work and then
+// ends; operations of the other classes stand for terminals and tokens.
 import { createStore } from "../store";
 import { ApiError, hasStatus, send, sendChange } from "./client";
 import { type ApiRequest, request } from "./request";
@@ -5,20 +7,27 @@ import { upload } from "./transfer";
 import type { Operation } from "./types";
 
 /** Milliseconds between checks for missed events. The server forgets an operation 10 s after its end. */
-const POLL = 3000;
-/** Milliseconds for which an end is remembered: its event may arrive before the answer that names the operation. */
-const REMEMBERED = 60_000;
+const POLL_INTERVAL_MS = 3000;
+/**
+ * Milliseconds for which an ended operation is remembered. The event about its end may arrive before the response to
+ * the request that started it.
+ */
+const ENDED_RETENTION_MS = 60_000;
+/** Milliseconds for which changes are collected before components see them. */
+const PUBLISH_DELAY_MS = 100;
 
-const known = new Map<string, Operation>();
+const knownOperations = new Map<string, Operation>();
+/** For each operation that a caller waits for, by id: the callback that receives its updates. */
 const waiters = new Map<string, (operation: Operation) => void>();
-const running = createStore<Operation[]>([]);
-let publishing = false;
-let polling = false;
+const runningTasks = createStore<Operation[]>([]);
+let isPublishScheduled = false;
+let isPollScheduled = false;
 
+/** In the API, status codes below 200 mean that an operation is in progress, and 200 that it has succeeded. */
 const hasEnded = (operation: Operation) => operation.status_code >= 200;
 
-/** Tasks that are in progress, whoever started them. Terminals and tokens are operations too, but no work. */
-export const useOperations = running.useValue;
+/** A React hook that returns the tasks in progress, whoever started them. */
+export const useOperations = runningTasks.useValue;
 
 export function progressOf({ metadata }: Operation): string {
   const texts = Object.entries(metadata ?? {}).filter(
@@ -27,46 +36,52 @@ export function progressOf({ metadata }: Operation): string {
   return String(texts.at(-1)?.[1] ?? "");
 }
 
+/** Records the latest state of an operation, and notifies the waiting caller and the components. */
 export function record(operation: Operation) {
-  const old = known.get(operation.id);
+  const old = knownOperations.get(operation.id);
   if (old && hasEnded(old)) return;
-  known.set(operation.id, operation);
-  if (hasEnded(operation)) setTimeout(() => known.delete(operation.id), REMEMBERED);
+  knownOperations.set(operation.id, operation);
+  if (hasEnded(operation)) setTimeout(() => knownOperations.delete(operation.id), ENDED_RETENTION_MS);
   waiters.get(operation.id)?.(operation);
-  if (!publishing)
+  if (!isPublishScheduled)
     setTimeout(() => {
-      publishing = false;
-      running.set([...known.values()].filter((other) => other.class === "task" && !hasEnded(other)));
-    }, 100);
-  publishing = true;
-  if (!hasEnded(operation)) schedule();
+      isPublishScheduled = false;
+      runningTasks.set([...knownOperations.values()].filter((other) => other.class === "task" && !hasEnded(other)));
+    }, PUBLISH_DELAY_MS);
+  isPublishScheduled = true;
+  if (!hasEnded(operation)) schedulePoll();
 }
 
-function schedule() {
-  if (polling) return;
-  polling = true;
+function schedulePoll() {
+  if (isPollScheduled) return;
+  isPollScheduled = true;
   setTimeout(async () => {
-    const watched = () =>
-      [...known.values()].some((one) => !hasEnded(one) && (one.class === "task" || waiters.has(one.id)));
-    if (watched()) await reconcile();
-    polling = false;
-    if (watched()) schedule();
-  }, POLL);
+    const needsPolling = () =>
+      [...knownOperations.values()].some(
+        (operation) => !hasEnded(operation) && (operation.class === "task" || waiters.has(operation.id)),
+      );
+    if (needsPolling()) await reconcile();
+    isPollScheduled = false;
+    if (needsPolling()) schedulePoll();
+  }, POLL_INTERVAL_MS);
 }
 
-/** Learns of the starts and ends whose events were missed. After a failure, the next call tries again. */
+/**
+ * Fetches the operations from the server, in case events about their start or end were missed. After a failure, the
+ * next call tries again.
+ */
 export async function reconcile() {
-  const missing = new Map([...known].filter(([, operation]) => !hasEnded(operation)));
-  const all: ApiRequest<Record<string, Operation[]>> = {
+  const unlistedOperations = new Map([...knownOperations].filter(([, operation]) => !hasEnded(operation)));
+  const listRequest: ApiRequest<Record<string, Operation[]>> = {
     method: "get",
     url: "/1.0/operations?all-projects=true&recursion=1",
   };
-  const answer = await send(all).catch(() => undefined);
+  const answer = await send(listRequest).catch(() => undefined);
   for (const operation of Object.values(answer?.data ?? {}).flat()) {
-    missing.delete(operation.id);
+    unlistedOperations.delete(operation.id);
     record(operation);
   }
-  for (const [id, operation] of missing) {
+  for (const [id, operation] of unlistedOperations) {
     try {
       record((await send(request("get", "/1.0/operations/{id}", { id }))).data);
     } catch (error) {
@@ -89,19 +104,23 @@ export function finished(started: Operation, onProgress?: (text: string) => void
       else reject(new ApiError(operation.err || operation.status, 0, operation.err_cause ?? undefined));
     };
     waiters.set(started.id, update);
-    update(known.get(started.id) ?? started);
+    update(knownOperations.get(started.id) ?? started);
   });
 }
 
+/** The callbacks and the abort signal of a caller of `perform`. */
 export interface Observer {
   onProgress?: (text: string) => void;
-  /** The server has started this operation. */
+  /** Called once the server has started an operation for the request. */
   onOperation?: (operation: Operation) => void;
   /** Aborts an upload. */
   signal?: AbortSignal;
 }
 
-/** Sends a change, uploading its body if that is a file, and waits for the end of its task, which it then returns. */
+/**
+ * Sends a request that changes something, as an upload if its body is a file, and returns the data of the response. If
+ * the request starts a task, waits for its end, and merges the fields of the ended operation into the result.
+ */
 export async function perform<T>(
   change: ApiRequest<T>,
   { onProgress, onOperation, signal }: Observer = {},

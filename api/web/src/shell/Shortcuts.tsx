@@ -13,6 +13,7 @@ const SHORTCUTS = [
   ["Show this list", "?"],
 ] as const;
 
+/** The dialog that lists the keyboard shortcuts. `Facts` renders a list of names and values. */
 export function Shortcuts({ onClose }: { onClose: () => void }) {
   return (
     <Dialog title="Keyboard shortcuts" onClose={onClose}>

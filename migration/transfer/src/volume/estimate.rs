@@ -1,5 +1,6 @@
 //! Estimates how many bytes the move of a volume would send: each snapshot that the target lacks, and then the current
-//! content.
+//! content. Each of these is called a state of the volume. A native stream is the file system's own send stream, such
+//! as that of `zfs send`.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -19,14 +20,14 @@ use crate::export::open_state;
 /// The standby copy that the target of a move already has of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyCopy {
-    /// Oldest first.
+    /// The snapshots that the standby copy has, oldest first.
     snapshots: Vec<SnapshotId>,
     age: Duration,
 }
 
 impl StandbyCopy {
     /// Returns the standby copy that `local_member` keeps of a volume in this pool, unless the volume was replaced
-    /// since.
+    /// after the copy was made. `now` is the current time.
     pub async fn find(
         view: &ClusterState,
         pools: &Pools,
@@ -36,7 +37,8 @@ impl StandbyCopy {
         pool: &PoolName,
     ) -> Option<Self> {
         let ages = pools.standby_copies.ages(view, local_member, now);
-        let age = *view.volume(id)?.users().iter().find_map(|user| ages.get(&user.id))?;
+        // Ages are recorded per instance. `users` returns the instances that have the volume as a disk.
+        let age = *view.volume(id)?.users().iter().find_map(|instance| ages.get(&instance.id))?;
         let store = pools.get(pool).ok()?;
         let copy_id = VolumeId::standby(id, local_member);
         store.volumes.find(copy_id).await.ok()?.filter(|volume| volume.is_complete)?;
@@ -46,13 +48,13 @@ impl StandbyCopy {
 
 impl VolumeSender {
     /// Estimates the bytes that a move of a local volume into `pool` would send. The estimate restarts whenever another
-    /// operation needs the whole volume, so the caller must set a time limit.
+    /// operation needs exclusive access to the volume, so the caller must set a time limit.
     pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
         loop {
             let volume_lock = Arc::new(self.pools.volume_lock(id).lock_for_estimate().await);
             tokio::select! {
                 biased;
-                // Completes when another operation needs the whole volume.
+                // Completes when another operation waits for exclusive access to the volume.
                 () = self.pools.volume_lock(id).wait_for_recall() => {}
                 bytes = self.estimate_states(id, pool, copy.as_ref(), volume_lock) => return bytes,
             }
@@ -76,7 +78,8 @@ impl VolumeSender {
         // A move that starts from a standby copy compares directory trees, and does not use native streams.
         let is_native = has_same_driver && store.native_streams.is_some() && copied_at.is_none();
         let source_snapshots = store.snapshots.list(id).await?;
-        // In a `dir` pool, the standby copy of a file system volume is newer than its last snapshot.
+        // Whether the content of the standby copy equals its last snapshot. In a `dir` pool, which has no instant
+        // clones, the standby copy of a file system volume is newer than its last snapshot.
         let is_copy_at_snapshot = source_pool.kind.has_instant_clones() || volume.content() == Content::Block;
         // What the target has before each state: a state to compare with, the base of a native stream, or (`CopiedAt`)
         // the volume as it was at some time, of which this pool has no snapshot.

@@ -17,7 +17,8 @@ use crate::process::Process;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of consecutive polls that must find LXC idle.
 const IDLE_POLLS: u32 = 3;
-/// Maximum bytes that LXC may still copy: more than the guest's terminal buffers. Any further output is from jobs.
+/// Maximum number of bytes that LXC may copy after the process has exited. The guest's terminal buffers less than this,
+/// so any further output comes from background jobs.
 const MAX_DRAIN_BYTES: u64 = 64 * 1024;
 
 /// Waits for `process` to end (`None` if it has ended already), then ends the `lxc_program` that copies its output.
@@ -41,8 +42,8 @@ pub(super) async fn detach_after_exit(
         idle_polls = if lxc_program.is_sleeping() && !has_unread_output(&terminal)? { idle_polls + 1 } else { 0 };
     }
     match lxc_program.open()? {
-        // LXC finishes the write that it is in, and exits with the code of the process.
-        Some(handle) => handle.signal(Signal::TERM),
+        // On SIGTERM, LXC finishes its current write, and exits with the exit code of `process`.
+        Some(pidfd) => pidfd.signal(Signal::TERM),
         None => Ok(()),
     }
 }

@@ -22,6 +22,7 @@ pub(super) fn cancel(pid: i32) -> io::Result<()> {
             result => result?,
         };
         if let Ok(address) = getsockname::<NetlinkAddr>(descriptor.as_raw_fd()) {
+            // Binding the socket again, with its own port id and an empty group mask, leaves the multicast groups.
             bind(descriptor.as_raw_fd(), &NetlinkAddr::new(address.pid(), 0))?;
         }
     }

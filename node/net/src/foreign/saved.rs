@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-/// Returns the rules in nft's JSON format. `family` is `ip` or `ip6`, or the program's name for legacy iptables rules,
-/// which nft cannot see.
+/// Returns the rules in nft's JSON format. `family` is `ip` or `ip6`. Legacy iptables rules are invisible to nft and
+/// have no nft family, so for them `family` is the name of the iptables program.
 pub(super) fn to_nft_listing(family: &str, save_output: &str) -> Value {
     let protocol = if family.starts_with("ip6") { "ip6" } else { "ip" };
     let mut table = "";
@@ -15,7 +15,8 @@ pub(super) fn to_nft_listing(family: &str, save_output: &str) -> Value {
         if let Some(name) = line.strip_prefix('*') {
             table = name;
         } else if let Some(chain) = words.first().and_then(|word| word.strip_prefix(':')) {
-            // Chains without a policy are not called by the kernel.
+            // Only built-in chains have a policy, and their names are those of their hooks. User-defined chains have
+            // `-` instead, and no hook.
             let policy = words.get(1).filter(|policy| **policy != "-").map(|policy| policy.to_lowercase());
             let hook = policy.as_ref().map(|_| chain.to_lowercase());
             let chain = json!({"family": family, "table": table, "name": chain, "hook": hook, "policy": policy});
@@ -54,7 +55,7 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
                 let states = words.next().unwrap_or_default().to_lowercase();
                 (json!({"ct": {"key": "state"}}), states.split(',').collect::<Vec<_>>().into())
             }
-            // Only options of the target follow.
+            // The rest of the rule is the options of the iptables target, which are ignored.
             "-j" | "-g" => {
                 statements.push(verdict(option, words.next().unwrap_or_default()));
                 break;
@@ -64,7 +65,8 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
                 continue;
             }
             unknown_word => {
-                // Anything else is the value of an option.
+                // An unknown option becomes an opaque `xt` match. Other words, such as the values of unknown options,
+                // are skipped.
                 if unknown_word.starts_with('-') {
                     statements.push(json!({"xt": {"type": "match", "name": unknown_word}}));
                 }
@@ -83,7 +85,7 @@ fn verdict(option: &str, target: &str) -> Value {
         "RETURN" => json!({"return": null}),
         "QUEUE" | "NFQUEUE" => json!({"queue": null}),
         chain if option == "-g" => json!({"goto": {"target": chain}}),
-        // Other targets, such as LOG, are like chains without rules.
+        // A user-defined chain, or another iptables target such as LOG, which is treated as a chain without rules.
         chain => json!({"jump": {"target": chain}}),
     }
 }

@@ -38,7 +38,8 @@ pub(super) struct Hardware {
     pub(super) cpu: Option<CpuModel>,
     /// Whether the VM has run before, and waits for its memory.
     pub(super) resumes_from_memory: bool,
-    /// The directory of the saved memory. If this is `None`, the memory of an arriving VM comes from another host.
+    /// The directory of the saved memory from which the VM resumes. `None` if the VM boots, or if its memory comes from
+    /// another host in a live migration.
     pub(super) saved_memory_directory: Option<PathBuf>,
 }
 
@@ -58,7 +59,9 @@ impl QemuDriver {
             &previous_record.device_positions,
         );
         devices.check_positions()?;
+        // `processor` is the description of the CPU that is recorded across starts, and `cpu` the model for this boot.
         let (processor, cpu) = self.cpu_at_boot(guest, previous_record.processor.clone()).await?;
+        // The width of physical addresses, which limits the memory that can be hot-plugged.
         let max_address_bits = processor
             .as_ref()
             .zip(self.cached_host_cpu().await?)
@@ -75,7 +78,11 @@ impl QemuDriver {
         let watchdog = vm.watchdog;
         let merges_memory = vm.merges_memory;
         let queues = Some(vm.vcpu_count);
+        // A VM keeps the revision of the default hardware that it had at its first start. From revision 2, VMs that run
+        // without KVM have a standard VGA card.
         let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.hardware_revision >= 2;
+        // `merge` and `merges_memory` refer to kernel same-page merging (KSM), which needs privately mapped memory.
+        // Whether a VM can have such memory depends on its devices, and on the host's vsock and overcommit policy.
         let overcommit = fs::read_to_string(merge::OVERCOMMIT_PATH).unwrap_or_default();
         let private_memory = merge::can_be_private(vm, &devices, &Vsock::of_host(), &overcommit);
         let devices = Devices {
@@ -131,6 +138,7 @@ impl QemuDriver {
     ) -> Result<(), Error> {
         let mut hardware_record =
             HardwareRecord { device_positions: hardware.devices.positions(), ..hardware.recorded.clone() };
+        // At the first start, record the versioned machine type that QEMU has chosen.
         if hardware_record.machine_type == NEWEST_MACHINE_TYPE {
             let machine_type = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
             hardware_record.machine_type =

@@ -1,5 +1,5 @@
-//! Finds the kernel that the boot loader of a disk would start: the first entry of GRUB, or the newest one of the Boot Loader
-//! Specification, which systemd-boot and the GRUB of Red Hat follow.
+//! Finds the kernel that the boot loader of a disk would start: that of the first entry in GRUB's configuration, or of
+//! the newest entry in the format of the Boot Loader Specification, which systemd-boot and Red Hat's GRUB use.
 
 use std::cmp::Reverse;
 use std::io::Read;
@@ -21,7 +21,8 @@ struct BootEntry {
     arguments: Vec<String>,
 }
 
-/// Reads the first entry of either format. Words with variables are left out: only GRUB knows their values.
+/// Parses the first entry of a `grub.cfg` or of a Boot Loader Specification file. Arguments and initrd paths that
+/// contain variables are left out, because only GRUB knows their values.
 fn parse_first_entry(text: &str) -> Option<BootEntry> {
     // Strips a device prefix, as in `($root)/vmlinuz`.
     let parse_path = |word: &str| word.rsplit(')').next().unwrap_or(word).trim_matches(['"', '\'']).to_owned();

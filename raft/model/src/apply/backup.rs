@@ -1,5 +1,6 @@
 //! Applies the commands for backups of instances and storage volumes. A backup is a hidden snapshot on the volume's
-//! owner.
+//! owner. A tombstone records the id of a recently removed snapshot or backup, so that a repeated command for that id
+//! is recognised. The subject of a backup is the configuration of its instance or volume at the time of the backup.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +37,7 @@ impl Change for BackupCommand {
         Scope::of_volume_data(state, *volume)
     }
 
+    /// Lists the objects of this kind that a project has. Backups belong to volumes instead, so there are none.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
@@ -85,7 +87,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     let volume = *volume;
     let id = *id;
     if let Some(existing_backup) = state.backups.get(&(volume, id)) {
-        // The proposer retries because the first reply was lost.
+        // The same creation time shows that the proposer has repeated the command, because the first reply was lost.
         return if existing_backup.created_at == *created_at { Ok(()) } else { Err(already_exists("backup id", id)) };
     }
     if state.snapshot_tombstones.contains_key(&id) {
@@ -113,7 +115,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
         expires_at: *expires_at,
         options: *options,
         subject,
-        // An in-place backup needs no snapshot: the volume itself is read during the download.
+        // A backup without a snapshot is ready at once: the volume itself is read during the download.
         stage: if options.reads_without_snapshot { Stage::Ready } else { Stage::Pending },
     };
     state.backups.insert((volume, id), backup);
@@ -195,8 +197,7 @@ pub(super) fn remove_deleted_record(state: &mut ClusterState, key: Key) -> bool 
     let Some(backup) = state.backups.get(&key) else { return false };
     if backup.stage == Stage::Deleting {
         state.backups.remove(&key);
-        // A tombstone remembers a recently removed id. `removed_snapshot_count` counts all removals, and so orders the
-        // tombstones.
+        // `removed_snapshot_count` counts all removals, and so orders the tombstones.
         add_tombstone(&mut state.snapshot_tombstones, &mut state.removed_snapshot_count, key.1);
     }
     true

@@ -27,7 +27,7 @@ pub(super) fn remove_deleted_on(state: &mut ClusterState, node: NodeId) {
 
 /// Drops the leftover records of a member that is being removed.
 pub(super) fn forget_member(state: &mut ClusterState, node: NodeId) {
-    state.leftover_root_disks.retain(|_, (holder, _)| *holder != node);
+    state.leftover_root_disks.retain(|_, (former_owner, _)| *former_owner != node);
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {

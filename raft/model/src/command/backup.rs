@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::backup::Options;
 use crate::{BackupName, SnapshotId, Timestamp, VolumeId};
 
-/// All variants need feature level 9. Owners report the progress of a backup with the commands for snapshots.
+/// A backup is a hidden snapshot, so it has a `SnapshotId`, and the volume's owner reports its progress with the
+/// commands for snapshots. All variants need at least feature level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
     /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id.
@@ -14,6 +15,7 @@ pub enum BackupCommand {
         id: SnapshotId,
         name: BackupName,
         options: Options,
+        /// The creation time of the backup.
         at: Timestamp,
         expires_at: Timestamp,
     },

@@ -27,12 +27,13 @@ const LARGE_CLUSTER_MEMBERS: usize = 7;
 
 /// Returns how many members vote at most.
 pub fn max_voters(state: &ClusterState) -> usize {
-    // A leader of level 10 would undo the change.
+    // The default of five voters needs level 11: a leader that supports only level 10 would reduce them to three again.
     let is_large = state.members.len() >= LARGE_CLUSTER_MEMBERS && state.feature_level >= LEVEL_11;
     keys::cluster::MAX_VOTERS.of(&state.config).unwrap_or(if is_large { 5 } else { 3 })
 }
 
-/// Whether at least three members may vote, so that a majority remains after the loss of any one.
+/// Whether at least three members may vote, so that a majority remains after the loss of any one. Members with the role
+/// `database-client` count only if all members have that role.
 pub fn has_three_voters(state: &ClusterState) -> bool {
     let joined_members = || state.members.values().filter(|member| !member.awaits_first_contact);
     match joined_members().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
@@ -46,7 +47,7 @@ pub fn has_three_voters(state: &ClusterState) -> bool {
 pub struct Group {
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
-    /// The target voters of a change that is in progress (joint consensus).
+    /// The voters that the group will have after a change that is in progress (joint consensus).
     pub joint_target_voters: Option<BTreeSet<u64>>,
     /// Members whose removal was requested: others must take over their votes.
     pub pending_removals: BTreeSet<u64>,
@@ -95,8 +96,8 @@ pub fn plan(state: &ClusterState, group: &Group, leader: u64, is_caught_up: impl
         return Some(Change::TransferLeadership(*target));
     }
     if desired_voters != group.voters && !desired_voters.is_empty() {
-        // The state records the failure of a member only after a delay, and a change that finds no quorum cannot be
-        // undone.
+        // Require a majority of the new voters to be caught up, and not merely recorded as online: the state records
+        // the failure of a member only after a delay, and a change that finds no quorum cannot be undone.
         let has_quorum = desired_voters.iter().filter(|id| is_caught_up(**id)).count() * 2 > desired_voters.len();
         let is_ready = has_quorum && desired_voters.difference(&group.voters).all(|id| is_caught_up(*id));
         return is_ready.then_some(Change::SetVoters(desired_voters));

@@ -1,7 +1,7 @@
 //! `basalt cluster upgrade-check`: lists the objects of a 0.1.0 cluster for which the upgrade changes something.
 //!
 //! It uses only requests that 0.1.0 answers, so the new client can run it before any member is upgraded. The changelog
-//! describes each change, and also those that affect only future requests.
+//! describes each of these changes, and also the changes that affect only future requests instead of existing objects.
 
 use anyhow::{Context as _, Result, ensure};
 use basalt_client::{Client, Path};
@@ -37,6 +37,7 @@ struct UpgradeEffect {
 struct Inventory {
     server: Server,
     projects: Vec<Project>,
+    /// The instances of all projects, each with its runtime state.
     instances: Vec<Full>,
     networks: Vec<Network>,
     pools: Vec<Pool>,
@@ -80,10 +81,11 @@ fn is_enabled(config: &Map, key: &str) -> bool {
 
 impl Inventory {
     async fn read(client: &Client) -> Result<Self> {
+        let all_projects = true;
         let inventory = Inventory {
             server: client.server().await?.value,
             projects: read_collection(client, "projects").await?,
-            instances: client.instances(None, true).await?,
+            instances: client.instances(None, all_projects).await?,
             networks: read_collection(client, "networks").await?,
             pools: read_collection(client, "storage-pools").await?,
             certificates: read_collection(client, "certificates").await?,
@@ -100,6 +102,7 @@ impl Inventory {
         let mut changes = Vec::new();
         self.check_certificates(&mut changes);
         for token in &self.api_tokens {
+            // `maker` is the identity that created the token.
             if token.maker.as_ref().is_some_and(|creator| creator.starts_with("oidc/")) {
                 changes.push(UpgradeEffect {
                     object: format!("API token {}", token.name),
@@ -324,11 +327,11 @@ impl Inventory {
             && project
                 .is_some_and(|project| config_value(&project.config, "restricted.containers.lowlevel") != "allow");
         let has_memory_quota = project.is_some_and(|project| project.config.contains_key("limits.memory"));
-        let weakens_confinement = is_set("security.syscalls.allow")
+        let weakens_isolation = is_set("security.syscalls.allow")
             || is_set("security.syscalls.deny_default") && !is_enabled(config, "security.syscalls.deny_default")
             || !["", "0"].contains(&config_value(config, "limits.kernel.rtprio"))
             || has_memory_quota && config_value(config, "limits.memory.enforce") == "soft";
-        if is_container && blocks_lowlevel && weakens_confinement {
+        if is_container && blocks_lowlevel && weakens_isolation {
             add_change(
                 "it does not start with its own system call list, real-time priority or a soft memory limit",
                 "unset those keys, or set restricted.containers.lowlevel=allow on the project",

@@ -12,7 +12,7 @@ const OMITTED: &str = "<omitted>";
 /// Shorter values, in bytes, are not looked for in messages: they would match ordinary words.
 const MIN_SECRET_BYTES: usize = 6;
 
-/// Keys with free text that only names an object or a path.
+/// Keys whose values are free text, but only name an object or a path, and can therefore be shown.
 const NAME_KEYS: &[&str] =
     &["type", "nictype", "name", "network", "parent", "path", "pool", "source", instance::BACKUPS_TARGET.name()];
 
@@ -76,7 +76,7 @@ impl SecretScrubber {
 
     /// Returns free text without the omitted values, and without the credentials, paths and queries of URLs.
     pub(super) fn scrub(&self, text: &str) -> String {
-        // All parts are found before any is removed, as they may overlap.
+        // All secrets and private parts of URLs are marked before any of them is removed, because they may overlap.
         let mut is_hidden = vec![false; text.len()];
         for (offset, _) in text.char_indices() {
             let remaining_text = &text[offset..];

@@ -1,4 +1,5 @@
-// The command palette's entries for identities and groups.
+// The command palette's entries for identities and groups. In an entry, `to` is the URL of the object's page, and
+// `offers` holds the actions that the palette offers for the object.
 import { User, Users } from "lucide-react";
 import { addClient, createGroup, createToken, inviteUser } from "../../actions/catalog/access";
 import { useAccess, useList } from "../../api";
@@ -7,6 +8,8 @@ import { groupActions, groupHref, identityActions, identityHref, methodLabelOf }
 
 export default function useEntries(): PaletteEntry[] {
   const { can, hasExtension } = useAccess();
+  // "tenancy" is the right to manage restricted projects with their groups and identities, and "inspect" the right to
+  // read objects that belong to no project.
   const options = { enabled: hasExtension("access_management") && (can("tenancy") || can("inspect")) };
   const identities = useList("/1.0/auth/identities", {}, options).data ?? [];
   const groups = useList("/1.0/auth/groups", {}, options).data ?? [];
@@ -25,6 +28,7 @@ export default function useEntries(): PaletteEntry[] {
       to: groupHref(group),
       offers: paletteActions(group, groupActions),
     })),
+    // This entry has no label and no page. It only contributes the actions that create identities and groups.
     {
       kind: "Access",
       icon: Users,

@@ -13,6 +13,8 @@ export default function ProjectPage() {
   const query = useGet("/1.0/projects/{name}", { name });
   const { hasExtension } = useAccess();
   const project = query.data;
+  // `need` is the right to edit; "tenancy" is the right to manage restricted projects. `entity` selects the
+  // documentation of the keys, and `noun` is the subcommand in the equivalent `basalt` command that the editor shows.
   const editor = (
     <ObjectEditor
       source={request("get", "/1.0/projects/{name}", { name })}
@@ -22,6 +24,7 @@ export default function ProjectPage() {
       noun={["project"]}
     />
   );
+  // The empty `all=` in the link turns off the listing of all projects.
   const actions = project && (
     <>
       <Button icon={Box} to={`${href(["instances"], { project: name })}&all=`}>
@@ -64,6 +67,8 @@ const FEATURES = [
 function Summary({ project: { name, config } }: { project: Schema<"Project"> }) {
   const state = useGet("/1.0/projects/{name}/state", { name });
   const { can, hasExtension } = useAccess();
+  // "inspect" is the right to read objects that belong to no project, such as groups.
+  const canListGroups = can("tenancy") || can("inspect");
   const hasFeature = (feature: string) => name === "default" || config[`features.${feature}`] === "true";
   return (
     <Columns>
@@ -86,7 +91,7 @@ function Summary({ project: { name, config } }: { project: Schema<"Project"> }) 
             ])}
           />
         </Panel>
-        {hasExtension("access_management") && (can("tenancy") || can("inspect")) && <Roles project={name} />}
+        {hasExtension("access_management") && canListGroups && <Roles project={name} />}
       </div>
     </Columns>
   );

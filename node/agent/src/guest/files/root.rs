@@ -110,9 +110,10 @@ impl Root {
         root_device.is_some() && root_device == device_number(Node::of_file(file))
     }
 
-    /// Returns an entry, for reading its attributes.
-    pub(super) fn open_entry(&self, path: &Path, follow: bool) -> io::Result<Node> {
-        self.chroot.node(path, follow)
+    /// Returns the directory entry at `path`, for reading its attributes. A `Node` is an `O_PATH` handle of a file of
+    /// any type. The flag of `Chroot::node` says whether a symbolic link in the last component is followed.
+    pub(super) fn open_entry(&self, path: &Path, follows_link: bool) -> io::Result<Node> {
+        self.chroot.node(path, follows_link)
     }
 
     /// Opens a directory for listing.
@@ -172,7 +173,7 @@ impl Root {
         Ok(file)
     }
 
-    /// Applies the given changes in an order that preserves all of them: a change of owner clears set-uid bits.
+    /// Applies the given changes. The mode is set after the file owner, because a change of owner clears set-uid bits.
     pub(super) fn set_attributes(&self, node: &Node, changes: SetAttributes) -> io::Result<()> {
         if let Some(size) = changes.size {
             self.check_access(node, AccessKind::Write)?;
@@ -217,7 +218,8 @@ impl Root {
         self.check_file_system(node)
     }
 
-    /// The guest's root may override file modes only if the owner is in its id map.
+    /// Checks the permission bits of a file. The guest's root overrides them if the file's owner and group are in the
+    /// guest's ID map. Otherwise it has only the permissions for "others".
     fn check_mode(&self, node: &Node, access: AccessKind) -> io::Result<()> {
         let attributes = node.attributes();
         let others_bit = match access {

@@ -24,7 +24,7 @@ pub struct RawOvn {
     pub encap_address: Option<String>,
     /// The southbound database, `tcp:` or `ssl:` remotes separated by commas.
     pub southbound: Option<String>,
-    /// `system` for the kernel's datapath, `netdev` where the kernel has none.
+    /// `system` for the kernel's datapath, or `netdev` for the userspace datapath on hosts whose kernel has none.
     pub datapath: Option<String>,
     /// Log file of ovn-controller; it includes the packets matched by logged rules.
     pub log: Option<String>,
@@ -90,7 +90,7 @@ impl OvnConfig {
             switch_socket: socket.unwrap_or_default(),
             integration_bridge,
             chassis: section.chassis,
-            // A chassis with an address also needs a type.
+            // A chassis with a tunnel address also needs a tunnel protocol, which defaults to Geneve.
             encap_type: section.encap_type.or_else(|| encap_address.map(|_| "geneve".into())),
             encap_address,
             southbound: section.southbound,

@@ -17,6 +17,7 @@ use super::DiskConnection;
 use super::disk::DiskSender;
 use crate::monitor::Monitor;
 
+/// How error messages name the step that has failed.
 const SEND_STEP: &str = "send its memory";
 /// The guest is paused once its remaining memory can be sent within this time.
 const TARGET_DOWNTIME: Duration = Duration::from_millis(10);
@@ -94,7 +95,9 @@ impl OutgoingMigration {
         OutgoingMigration { monitor, memory_connection, disks, max_downtime }
     }
 
-    /// Sends memory until another round is not worthwhile. Returns the expected downtime.
+    /// Sends memory until another round is not worthwhile. Returns the expected downtime. `report_progress` receives
+    /// the bytes sent and the bytes remaining, and `throttle_sender` the length of the throttling pause in
+    /// milliseconds.
     async fn send_rounds(
         &self,
         report_progress: &(dyn Fn(u64, u64) + Sync),
@@ -136,7 +139,8 @@ impl OutgoingMigration {
 #[async_trait]
 impl Sending for OutgoingMigration {
     async fn copy_changes(&self, rate_limit: Option<u64>) -> Result<(), Error> {
-        // Divide the rate among all disks: a cancelled round may still be copying any of them.
+        // Every disk gets an equal share of the rate, because any disk may be sending data: its copy continues in the
+        // background even if an earlier call of this method was cancelled.
         let rate_limit = rate_limit.map(|rate_limit| (rate_limit / self.disks.len() as u64).max(1));
         let result =
             futures_util::future::try_join_all(self.disks.iter().map(|disk| disk.copy_changes(rate_limit))).await;
@@ -182,26 +186,27 @@ impl Sending for OutgoingMigration {
 mod tests {
     use super::*;
 
-    /// Sends 1000 MB at 1000 MB/s, while the guest at full speed changes this share of what each round has sent. Returns the
-    /// number of rounds, the milliseconds of the rest, and the last stall.
-    fn rounds(share: f64, pause: Duration) -> (u32, u128, Option<u16>) {
-        const ALL: u64 = 1_000_000_000;
+    /// Simulates the precopy of 1000 MB at 1000 MB/s. For each byte that is sent, an unthrottled guest changes
+    /// `dirty_ratio` bytes. Returns the number of rounds, the expected downtime in milliseconds, and the final
+    /// throttling pause in milliseconds.
+    fn simulate_precopy(dirty_ratio: f64, max_downtime: Duration) -> (u32, u128, Option<u16>) {
+        const MEMORY_BYTES: u64 = 1_000_000_000;
         let mut progress = Progress::default();
-        let mut sent = ALL;
+        let mut sent = MEMORY_BYTES;
         loop {
-            let speed = THROTTLE_RUN_TIME.div_duration_f64(
+            let guest_speed = THROTTLE_RUN_TIME.div_duration_f64(
                 THROTTLE_RUN_TIME + Duration::from_millis(progress.throttle_pause_ms().unwrap_or(0).into()),
             );
-            let left = ALL.min((sent as f64 * share * speed) as u64);
+            let left = MEMORY_BYTES.min((sent as f64 * dirty_ratio * guest_speed) as u64);
             match progress.record_round(
                 Round { sent_bytes: sent, remaining_bytes: left },
                 Duration::from_nanos(sent),
-                pause,
+                max_downtime,
             ) {
-                Some(rest) => {
+                Some(downtime) => {
                     return (
                         progress.rounds,
-                        (rest + Duration::from_micros(500)).as_millis(),
+                        (downtime + Duration::from_micros(500)).as_millis(),
                         progress.throttle_pause_ms(),
                     );
                 }
@@ -212,21 +217,21 @@ mod tests {
 
     #[test]
     fn rounds_end_when_little_is_left_or_they_gain_nothing() {
-        let rounds = |share| rounds(share, Duration::from_secs(2));
+        let simulate = |dirty_ratio| simulate_precopy(dirty_ratio, Duration::from_secs(2));
         assert_eq!(
-            [rounds(0.0), rounds(0.2), rounds(1.0)],
+            [simulate(0.0), simulate(0.2), simulate(1.0)],
             [(1, 0, None), (3, 8, None), (MAX_STALLED_ROUNDS, 1000, None)]
         );
-        assert_eq!(rounds(0.89).0, MAX_ROUNDS);
+        assert_eq!(simulate(0.89).0, MAX_ROUNDS);
     }
 
     #[test]
     fn a_guest_is_throttled_as_far_as_its_pause_needs() {
         assert_eq!(
-            [rounds(0.2, THROTTLE_THRESHOLD), rounds(0.8, THROTTLE_THRESHOLD)],
+            [simulate_precopy(0.2, THROTTLE_THRESHOLD), simulate_precopy(0.8, THROTTLE_THRESHOLD)],
             [(3, 8, None), (3, 128, Some(5))]
         );
-        assert_eq!(rounds(20.0, THROTTLE_THRESHOLD), (6, 133, Some(495)));
-        assert_eq!(rounds(1000.0, THROTTLE_THRESHOLD), (8, 1000, Some(495)), "even that may not be enough");
+        assert_eq!(simulate_precopy(20.0, THROTTLE_THRESHOLD), (6, 133, Some(495)));
+        assert_eq!(simulate_precopy(1000.0, THROTTLE_THRESHOLD), (8, 1000, Some(495)), "even that may not be enough");
     }
 }

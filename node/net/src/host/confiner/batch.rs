@@ -39,8 +39,10 @@ impl Batch {
                 Family::Bridge => libc::NFPROTO_BRIDGE,
                 Family::Inet => libc::NFPROTO_INET,
             };
-            // Errors are reported in any case, and before this acknowledgement.
+            // Only the last message requests an acknowledgement. The kernel reports errors of the other messages
+            // without being asked, and before that acknowledgement, so the first reply gives the result of the batch.
             let ack_flag = if position + 1 == elements.len() { libc::NLM_F_ACK } else { 0 };
+            // A `struct nfgenmsg`: the family, the version, and a resource id of two bytes.
             let mut payload = vec![family as u8, 0, 0, 0];
             payload.extend(encode_element(element)?);
             batch.push(NEW_ELEMENT, libc::NLM_F_CREATE | ack_flag, &payload);
@@ -64,6 +66,7 @@ impl Batch {
         }
     }
 
+    /// Appends the message that begins or ends the batch. Its resource id names the nftables subsystem.
     fn push_boundary(&mut self, kind: libc::c_int) {
         self.push(kind as u16, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8]);
     }

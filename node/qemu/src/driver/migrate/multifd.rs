@@ -5,8 +5,8 @@
 //!   source QEMU --> memory.sock == main and channels ==> memory/in.sock --> target QEMU
 //! ```
 //! A single connection is passed to QEMU as a descriptor. For multifd, QEMU needs an address, and opens the main
-//! connection first. On the source, a [`ChannelHolder`] accepts the connections: a process that keeps them open even if
-//! the agent is killed.
+//! connection first. On the source, the connections are accepted by a [`ChannelHolder`], a separate process that keeps
+//! them open even if the agent is killed. `user` is always the uid under which QEMU runs.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -27,7 +27,8 @@ use super::holder::ChannelHolder;
 use super::{MIN_POLL_INTERVAL, copy_both_ways, socket_pair, spawn_relay};
 use crate::qmp::{Getfd, MigrateSetCapabilities, MigrateSetParameters, Qmp, QmpError};
 
-/// Earlier major versions of QEMU have races when a migration with multifd fails, which can end or block the source.
+/// Earlier major versions of QEMU have races when a migration with multifd fails, which can terminate or hang the QEMU
+/// process on the source.
 pub(super) const MIN_QEMU_MAJOR: u32 = 9;
 const TASK_NAME: &str = "memory of a VM";
 
@@ -91,7 +92,8 @@ impl MemoryConnections {
         Ok((endpoint, spawn(TASK_NAME, relay)))
     }
 
-    /// Ends all connections as soon as one fails: QEMU only notices a failure of the main one.
+    /// Relays QEMU's `connections` to the target. Ends all of them as soon as one fails, because QEMU only notices a
+    /// failure of the main connection.
     async fn forward(self, connections: Vec<OwnedFd>) -> io::Result<()> {
         let qemu_sockets = connections.into_iter().map(StdUnixStream::from).map(|qemu_socket| {
             qemu_socket.set_nonblocking(true)?;
@@ -99,8 +101,9 @@ impl MemoryConnections {
         });
         let mut qemu_sockets = qemu_sockets.collect::<io::Result<Vec<_>>>()?.into_iter();
         let main = copy_both_ways(qemu_sockets.next().ok_or(UnexpectedEof)?, self.main);
-        // One task per channel, so that encryption runs in parallel. Channels are not read: the target closes them
-        // before it confirms the migration.
+        // Each channel has its own task, so that encryption runs in parallel. A channel only carries data to the
+        // target, and is never read: the target closes the channels before it confirms the migration, which must not be
+        // taken for a failure.
         let channels = qemu_sockets.zip(self.channels).map(|(qemu_socket, connection)| {
             let task = spawn(
                 TASK_NAME,

@@ -47,7 +47,8 @@ pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection
             Err(error) => tracing::warn!(device, %error, "cannot connect a disk of an incoming VM"),
         }
     }
-    // Remove the socket now, because this task is cancelled when the memory transfer ends.
+    // Remove the socket file before waiting for the relays. This task is cancelled when the memory transfer ends, so
+    // code after the wait might never run.
     let _ = fs::remove_file(path);
     for relay in relays {
         if let Ok(Err(error)) = relay.join().await {
@@ -58,9 +59,10 @@ pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection
 
 /// Tells QEMU to start receiving the memory of a VM. `endpoint` is QEMU's end of the memory connections.
 pub(super) async fn start_incoming_migration(qmp: &mut Qmp, endpoint: Endpoint) -> Result<(), QmpError> {
-    // Use the fewest possible announce rounds: these are lost while the interfaces are down, and the VM is announced
-    // again when it resumes. Zero rounds would leave the NICs without a timer, and QEMU would crash when the guest
-    // resets them, as some guests do before they reboot.
+    // After a migration, QEMU announces the VM's new location to the switches in several rounds. Use as few rounds as
+    // possible: the announcements are lost while the interfaces are down, and the VM is announced again when it
+    // resumes. Zero rounds would leave the NICs without an announce timer, and QEMU would crash when the guest resets
+    // the NICs, as some guests do before they reboot.
     qmp.run(&MigrateSetParameters { parameters: json!({ "announce-rounds": 1 }) }).await?;
     let uri = endpoint.prepare(qmp).await?;
     qmp.run(&MigrateIncoming { uri }).await.map(drop)
@@ -82,11 +84,12 @@ impl QemuDriver {
         self.clean_up(guest.id).await?;
         let (guest, hardware) = source_description.spec_and_hardware_to_resume(guest, devices, None)?;
         self.create_vm(&guest, &hardware, None).await?;
-        // Register the interfaces now, while the VM still runs on the source: the network needs a moment to learn them.
+        // Register the interfaces with their switch now, while the VM still runs on the source, because the network
+        // needs a moment to learn of new ports.
         for interface in hardware.devices.interfaces() {
             interface.tap().register(&*self.host.runner).await;
         }
-        // Flush the disk data that was just copied. At the cutover, this would prolong the pause.
+        // Flush the disk data that was just copied now, because flushing it at the cutover would prolong the pause.
         self.flush_disks(guest.id).await
     }
 
@@ -126,6 +129,7 @@ impl QemuDriver {
             qmp.run_with_descriptor(&Getfd { fdname: "disk" }, Some(&listener)).await?;
             qmp.run(&NbdServerStart { addr: json!({ "type": "fd", "data": { "str": "disk" } }) }).await?;
             for device in devices {
+                // QEMU's block node of a disk has the name under which the guest sees the disk.
                 let node = name_in_guest(device);
                 let export = json!({ "type": "nbd", "id": node, "node-name": node, "name": device, "writable": true });
                 qmp.run(&BlockExportAdd { export }).await?;
@@ -148,7 +152,8 @@ impl QemuDriver {
                     let _ = timeout(CLOSE_TIMEOUT, memory_relay.join()).await;
                     return Ok(());
                 }
-                // With multifd, QEMU does not notice the loss of a connection that never reached it.
+                // With multifd, QEMU keeps waiting for a connection that was lost before the relay had connected it to
+                // QEMU. The end of the relay is then the only sign of the failure.
                 Ok(Ok(Some(migration))) if has_relay_ended && migration.status.as_deref() != Some("active") => {
                     let detail = "the connection to the source has ended".to_owned();
                     return Err(Error::StepFailed { id, action: "receive its memory", detail, source: None });
@@ -198,7 +203,8 @@ impl QemuDriver {
         Error::StepFailed { id, action: "receive its memory", detail, source: Some(Box::new(error)) }
     }
 
-    /// Flushes the VM's writable disks to the host's storage: the source soon deletes its copies.
+    /// Flushes the VM's writable disks to the host's storage, because the source deletes its copies of the disks after
+    /// the migration.
     async fn flush_disks(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.read_vm_record(id)?.devices;
         let sync = move || all_drives(devices.as_ref()).filter(|drive| !drive.readonly).try_for_each(Drive::sync);
