@@ -1,5 +1,5 @@
-//! Configuration: one TOML file, overridden by a few flags. `raw` mirrors the file, `resolved` holds typed values. The
-//! conversion reports all mistakes together.
+//! The configuration of `basaltd`: one TOML file, overridden by a few command-line flags. `raw` mirrors the file, and
+//! `resolved` holds typed values. The conversion from `Raw` to `Config` reports all mistakes together.
 
 pub mod raw;
 pub mod resolved;

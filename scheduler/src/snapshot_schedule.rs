@@ -59,10 +59,11 @@ pub fn is_at_snapshot_limit(view: &StateView, project: &ProjectName) -> bool {
 pub fn startup_snapshot(view: &StateView, instance: &Instance, now: Timestamp) -> Option<Command> {
     let root = Volume::root(view, instance);
     let reported_at = instance.current_report().filter(|report| report.is_root_created)?.at;
-    // The owner reports every start. If there is a snapshot since the last report, a failed start is being retried, and
-    // the files have not changed.
-    let has_run = !view.snapshots_of_instance(instance.id).any(|snapshot| snapshot.created_at > reported_at);
-    let is_required = has_run && schedule(root).is_some_and(|schedule| schedule.includes_startup);
+    // The owner reports every start. If a snapshot was taken after the last report, a failed start is being retried.
+    // The files have then not changed, and need no further snapshot.
+    let has_run_since_last_snapshot =
+        !view.snapshots_of_instance(instance.id).any(|snapshot| snapshot.created_at > reported_at);
+    let is_required = has_run_since_last_snapshot && schedule(root).is_some_and(|schedule| schedule.includes_startup);
     (is_required && !is_at_snapshot_limit(view, &instance.project)).then(|| create_command(root, now)).flatten()
 }
 
@@ -78,7 +79,8 @@ fn create_command(volume: Volume<'_>, now: Timestamp) -> Option<Command> {
     }
 }
 
-/// Returns the id of an object's scheduled snapshot: a version 7 UUID, so it begins with the time.
+/// Returns the id of a scheduled snapshot of `object`, such as a volume. The same object and time always give the same
+/// id. The id is a version 7 UUID, so it begins with the time in milliseconds; a `Timestamp` is in microseconds.
 pub fn snapshot_id(object: impl Display, taken_at: Timestamp) -> SnapshotId {
     let digest = Sha256::digest(format!("{object}/{}", taken_at.0));
     let mut random = [0u8; 10];

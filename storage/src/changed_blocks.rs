@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use sha2::{Digest, Sha256};
 
-/// Files are compared, sent and described in pieces of this size.
+/// Files are compared, sent and checksummed in pieces of this size.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
-/// A hash that names the state of a disk.
+/// A hash that identifies the content of a disk at one time (a state).
 type StateHash = [u8; 16];
 
-/// Identifies the content (the state) of a snapshot's disk and, if known, how it differs from that of an earlier
-/// snapshot.
+/// Identifies the state of a snapshot's disk and, if known, how it differs from the state of an earlier snapshot (the
+/// base).
 #[derive(Debug)]
 pub struct ChangedBlocks {
     pub(crate) state_hash: StateHash,
@@ -99,8 +99,8 @@ mod tests {
         touched.written.add(7 * piece, piece);
         let base = ChangedBlocks::new([1; 3], None);
         let changes = ChangedBlocks::new([2; 3], Some(([1; 3], touched)));
-        let unchanged = |former, was_zeros| -> Vec<u64> {
-            (0..9).filter(|number| changes.is_unchanged(number * piece, former, was_zeros)).collect()
+        let unchanged = |old_state, was_zeros| -> Vec<u64> {
+            (0..9).filter(|number| changes.is_unchanged(number * piece, old_state, was_zeros)).collect()
         };
         assert_eq!(unchanged(base.state_hash, false), [1, 4, 5]);
         assert_eq!(unchanged(base.state_hash, true), [0, 1, 4, 5, 6, 8]);

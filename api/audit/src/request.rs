@@ -1,4 +1,6 @@
-//! Helpers for recording a request: caller, changed keys, rate limit, and removal of values from errors.
+//! Helpers for the audit record of a request. They describe the caller (`caller`), find the keys that the request
+//! changes (`changes`), limit the rate of a tenant's audited requests (`rate`), and remove submitted values from error
+//! texts (`scrub`).
 
 pub mod caller;
 pub mod changes;

@@ -19,12 +19,12 @@ use crate::files::{FileAttributes, FileError};
 pub struct StoredSeries {
     /// Identifier of the series in the backup target.
     pub id: VolumeId,
-    /// Index of the newest backup, which describes the instance or volume.
+    /// The index file of the newest backup: the metadata that describes the instance or volume.
     pub index: Index,
     pub backups: Vec<StoredBackup>,
 }
 
-/// A backup in a target.
+/// A backup in a backup target.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StoredBackup {
     /// Identifier of the backup in the backup target.
@@ -60,23 +60,22 @@ impl fmt::Debug for StoredContent {
     }
 }
 
-/// Access to backup targets. Each member has the encryption keys.
+/// Access to backup targets. Any member can serve these calls, because each member has the encryption keys.
 #[async_trait]
 pub trait BackupTargets: Send + Sync {
-    /// Checks that this member can use a new or changed target, and initializes its directory or bucket if that is
-    /// empty.
+    /// Checks that this member can use a new or changed backup target. Initializes its directory or bucket, if empty.
     async fn check_and_initialize(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
-    /// Lists the backups in a target.
+    /// Lists the backups in a backup target.
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError>;
     /// Opens a backup for a restore on this member. With `verifies_data`, the restore fails unless the result matches
-    /// the saved data, as far as the target can verify it.
+    /// the saved data, as recorded by the checksums stored with the backup. A backup without them is not verified.
     async fn open(
         &self,
         backup_target: &BackupTargetName,
         id: &str,
         verifies_data: bool,
     ) -> Result<Box<dyn BackupFile>, PortError>;
-    /// Opens a file in a backup. The first call for a volume may read all of its backup.
+    /// Opens a file in a backup. The first call for a volume may have to read that volume's whole backup.
     async fn open_file(&self, backup_target: &BackupTargetName, id: &str, path: &Path)
     -> Result<StoredFile, FileError>;
     /// Removes a backup. Fails with [`PortError::Conflict`] if other backups are based on it.

@@ -60,19 +60,19 @@ pub struct PublishRequest {
 #[async_trait]
 pub trait Images: Send + Sync {
     /// Creates an image from an instance that this member owns, and stores its files. Returns [`PortError::Conflict`]
-    /// if the instance is running, even if it was started meanwhile. Calls `report_progress` periodically with the
-    /// number of bytes processed.
+    /// if the instance is running, or is started during the call. Calls `report_progress` periodically with the number
+    /// of bytes processed.
     async fn publish(
         &self,
         request: PublishRequest,
         report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageFacts, PortError>;
     async fn begin_upload(&self) -> Result<Box<dyn ImageUpload>, PortError>;
-    /// Fetches the files of an image if this member lacks them, and protects them from removal until the image has been
-    /// added to another project.
+    /// Prepares the copy of an image to another project. Fetches the image's files if this member lacks them, and
+    /// protects them from removal until the image has been added to that project.
     async fn fetch_and_protect(&self, image: &Image) -> Result<(), PortError>;
-    /// Ends the protection of files that were received or fetched for an image that was not added to the cluster after
-    /// all.
+    /// Allows the removal of an image's files again. Files that were received or fetched are protected until their
+    /// image is added to the cluster state, so call this method if adding the image fails.
     fn release(&self, fingerprint: &Fingerprint);
     /// Returns the files of an image. If this member lacks them, they are fetched from another member.
     async fn files(&self, image: &Image) -> Result<ImageFiles, PortError>;

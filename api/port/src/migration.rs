@@ -5,7 +5,10 @@
 //!                                                                        handler: selects snapshots, makes records
 //!                                                                        '--> receive_as, then report_result
 //! ```
-//! Either side may be the one that connects.
+//! The source's request handler passes a [`Payload`] to [`Migrations::send`]. The target's handler calls
+//! [`Migrations::open`], and gets an [`IncomingCopy`] with the snapshots that the source offers. It selects snapshots,
+//! creates the records of the copy in the cluster state, receives the content, and reports the result to the source.
+//! Either side may open the connection.
 
 use async_trait::async_trait;
 use axum::extract::ws::WebSocket;
@@ -39,9 +42,10 @@ pub struct RemoteOperation {
     /// PEM of the only certificate accepted from the server; if empty, any certificate of a trusted authority is
     /// accepted.
     pub certificate: String,
-    /// Secrets of the operation's two websockets.
+    /// Secrets of the operation's two websockets: one for control messages, and one for the volume's data.
     pub control_secret: String,
     pub files_secret: String,
+    /// Restricts the servers to which this member may connect for the request's project.
     pub policy: ServerPolicy,
 }
 
@@ -63,9 +67,9 @@ pub struct Payload {
     pub pool: PoolName,
     /// Snapshot that is sent as the volume itself; `None` for its present state.
     pub source_snapshot: Option<SnapshotId>,
-    /// Snapshots that are sent with the volume, oldest first, in the order of `config`.
+    /// Snapshots that are sent with the volume, oldest first. `config` lists them in the same order.
     pub snapshots: Vec<SnapshotId>,
-    /// Configuration for the other server.
+    /// The configuration of the instance or volume and of its snapshots, which is sent to the other server.
     pub config: Config,
     /// Whether a running container may write to the volume during the transfer.
     pub is_running: bool,
@@ -99,8 +103,9 @@ pub trait IncomingCopy: Send {
         snapshots: Vec<SnapshotId>,
         notify: Box<ProgressSink>,
     ) -> Box<dyn IncomingVolume>;
-    /// Reports the result to the other server. Report success only after it is committed: in push mode the client waits
-    /// for the source alone, and then uses the copy or deletes the original.
+    /// Reports the result to the other server. Report success only after the copy is committed to the cluster state. In
+    /// push mode, where the source opens the connection, the client waits only for the source's operation, and then
+    /// uses the copy or deletes the original.
     async fn report_result(self: Box<Self>, failure: Option<String>);
 }
 
@@ -111,7 +116,7 @@ pub type ProgressSink = dyn Fn(String) + Send + Sync;
 /// succeeds.
 pub type OmissionSink<'a> = &'a (dyn Fn(String) -> BoxFuture<'static, Result<(), PortError>> + Send + Sync);
 
-/// Copies between servers. The API calls it only on the volume's owner.
+/// Copies volumes between servers. The API calls these methods only on the volume's owner.
 #[async_trait]
 pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.

@@ -53,7 +53,7 @@ impl Filter {
         self.0.is_empty()
     }
 
-    /// Keeps the objects that match, each with its URL.
+    /// Returns the objects that match. Each item of `objects` is a URL and the object at that URL.
     pub(crate) fn select<T: Serialize>(&self, objects: impl Iterator<Item = (String, T)>) -> ListResult<T> {
         Ok(objects.filter(|(_, object)| self.matches(object)).collect())
     }

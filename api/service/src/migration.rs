@@ -6,6 +6,8 @@
 //!  push    source to target              POST with its URL and secrets   websocket operation
 //!  relay   the client, to both           websocket operation             websocket operation
 //! ```
+//! A websocket operation waits for connections that present its secrets. The server that connects gets that operation's
+//! URL and secrets from the client, in a POST request. The type `Target` holds them, whichever server they belong to.
 
 pub(crate) mod payload;
 pub(crate) mod receive;
@@ -48,8 +50,9 @@ fn parse_peer(call: &Call, field: &str, target: Target) -> Result<RemoteOperatio
         let value = secrets.remove(name).filter(|secret| !secret.is_empty());
         value.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
     };
-    // `lxc` copies a volume between members as if they were two servers. The connection has no client certificate, so
-    // it reaches only what the caller can reach itself: the websockets whose secrets it has.
+    // `lxc` copies a volume between members as if they were two servers, so an operation of this cluster is exempt from
+    // the project's restrictions on servers. This is safe because the connection has no client certificate: it reaches
+    // only the websockets whose secrets the caller already has.
     let policy = if is_own_operation(&call.view, &operation) { ServerPolicy::default() } else { call.server_policy()? };
     let peer = RemoteOperation {
         url: operation,
@@ -69,7 +72,8 @@ fn is_own_operation(state: &ClusterState, url: &str) -> bool {
     Uuid::parse_str(id).is_ok() && state.members.values().any(|member| member.announced.api_address == address)
 }
 
-/// Lets another server, or its client, connect to an operation that is about to start. Only the response has the secrets.
+/// Lets another server, or its client, connect to an operation that is about to start. The secrets of the websockets
+/// are private metadata, which appears only in the response to the request that starts the operation.
 fn open_websockets(handle: &OperationHandle) -> Transport {
     let (secret, control) = handle.expect_socket();
     handle.set_private_metadata(CONTROL_SOCKET, json!(secret));
@@ -78,7 +82,8 @@ fn open_websockets(handle: &OperationHandle) -> Transport {
     Transport::Incoming { control, files }
 }
 
-/// Runs `work`, and aborts it if the caller loses its permissions, which ends `lease`.
+/// Runs `work`, and aborts it if the caller loses its permissions. `lease` watches those permissions; it is unrelated
+/// to a member's failover lease.
 async fn while_permitted<T>(
     lease: &RightsLease,
     work: impl Future<Output = Result<T, PortError>>,
@@ -163,7 +168,8 @@ impl Mode {
     }
 }
 
-/// Notifies the other server if the records for what it sends could not be created.
+/// `records` is the result of recording the incoming instance or volume in the cluster state. If it is an error,
+/// reports that error to the sending server, which ends the transfer.
 async fn abort_transfer_on_error<T>(
     incoming: Box<dyn IncomingCopy>,
     records: Result<T, Error>,
@@ -232,14 +238,14 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_is_retaken_within_a_second_is_another_one() {
-        let same = |at| {
+        let is_same_at = |at| {
             is_same_as_local_snapshot(
                 &OfferedSnapshot { name: "s".into(), created_at: Timestamp(at) },
                 "s",
                 Timestamp(7_000_100),
             )
         };
-        assert_eq!([7_000_100, 7_000_200, 7_000_000, 8_000_000].map(same), [true, false, true, false]);
+        assert_eq!([7_000_100, 7_000_200, 7_000_000, 8_000_000].map(is_same_at), [true, false, true, false]);
     }
 
     #[test]

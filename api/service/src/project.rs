@@ -2,7 +2,8 @@
 
 // Empties a project that is deleted with `force`.
 mod clear;
-// Limits what a project manager may configure.
+// Limits what a project manager may configure. A project manager controls all restricted projects, but does not have
+// full access to the cluster.
 mod managed;
 // Refuses settings that would let a restricted project store unlimited data despite its `limits.disk`.
 mod unbounded;
@@ -39,7 +40,7 @@ const FEATURE_KEYS: [Entry; 5] = [
 const OWN_IMAGES_KEY: &str = project::FEATURES_IMAGES.name();
 /// The key that keeps a tenant from switching off address filters.
 const NIC_FILTERING_KEY: &str = project::RESTRICTED_DEVICES_NIC_FILTERING.name();
-/// The key that lists the networks of a tenant.
+/// The key that lists the networks that a restricted project may use.
 const NETWORK_ACCESS_KEY: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
 
 fn to_wire(call: &Call, project: &Project) -> wire::Project {
@@ -183,8 +184,8 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     // A project without this key shares the images of the default project, as projects from earlier releases expect, so
     // a new project stores the key explicitly.
     body.config.entry(OWN_IMAGES_KEY.to_owned()).or_insert_with(|| "true".into());
-    // The default is not `required`, which refuses interfaces that earlier releases accepted: those on a bridge without
-    // a fixed address.
+    // A restricted project gets the filtering mode `mac`. The stricter mode `required` would refuse interfaces on a
+    // bridge that have no fixed address, which earlier releases accepted.
     if project::RESTRICTED.of(&body.config) {
         body.config.entry(NIC_FILTERING_KEY.to_owned()).or_insert_with(|| "mac".into());
     }
@@ -213,7 +214,8 @@ pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     let description = body.description.unwrap_or_default();
     let mut config = body.config.unwrap_or_default();
     // Tools that replace the configuration from a file, such as a preseed, omit the keys that a new project gets
-    // automatically, so those are kept. A client that sends back what it has read includes all feature keys.
+    // automatically, so those keys are kept. Such a request is recognized by a missing `features.*` key, because a
+    // client that sends back what it has read includes them all.
     let is_from_file = FEATURE_KEYS.iter().any(|key| key.name != OWN_IMAGES_KEY && !config.contains_key(key.name));
     for key in [OWN_IMAGES_KEY, NIC_FILTERING_KEY, NETWORK_ACCESS_KEY] {
         if is_from_file && let Some(current_value) = project.config.get(key) {
@@ -290,8 +292,8 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let rename = ProjectCommand::Rename { name: project.name, to: new_name.clone() };
     call.propose(Command::Project(rename)).await?;
     call.publish_event("project-renamed", format!("/1.0/projects/{new_name}"), Some(&new_name));
-    // The operation belongs to no project: the client listens in a project with neither the old nor the new name, and
-    // would never see the end.
+    // The operation belongs to no project. The client listens for events in a project other than the renamed one, so it
+    // would never see the end of an operation that belonged to the renamed project.
     let operation_spec = OperationSpec { description: "Renaming project", ..OperationSpec::default() };
     call.completed_operation(operation_spec)
 }
@@ -317,9 +319,10 @@ pub async fn state(call: Call, name: String) -> ObjectResult<wire::State> {
             wire::Resource { limit: limit_and_use.limit.map_or(-1, to_i64), usage: to_i64(limit_and_use.used) },
         )
     };
-    // Traffic is counted by the project's creation time, which identifies it across renames.
+    // The traffic totals are keyed by the project's creation time, which identifies the project across renames.
     let sent_bytes = call.ports.telemetry.traffic().await.remove(&project.created_at).unwrap_or_default();
-    // The recorded total may be higher, because a member that counted part of it may be offline.
+    // `traffic_excess` holds the total that was recorded when the project reached its traffic limit. That total may be
+    // higher than `sent_bytes`, because a member that counted part of the traffic may be offline.
     let used_bytes =
         project.traffic_excess.map_or(sent_bytes, |recorded_excess| sent_bytes.max(recorded_excess.sent_bytes));
     let traffic =

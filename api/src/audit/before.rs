@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 /// Returns the object at `path` in the state that `call` holds; `None` if the path is not that of an editable object,
 /// or the object cannot be read without waiting.
 pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
+    // Skip the prefix `/1.0`, which splits into two segments.
     let segments: Vec<&str> = path.split('/').skip(2).collect();
     match segments[..] {
         [] => Some(json!({"config": server::visible_config(&call)})),
@@ -68,6 +69,7 @@ pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
     }
 }
 
+/// Polls the handler of a GET request once. Returns its object as JSON, or `None` if the handler fails or would wait.
 fn json_if_ready<T: Serialize>(get_request: impl Future<Output = ObjectResult<T>>) -> Option<Value> {
     let (object, _) = get_request.now_or_never()?.ok()?;
     serde_json::to_value(object).ok()

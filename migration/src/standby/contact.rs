@@ -1,8 +1,8 @@
-//! Tracks whether the owner of a volume is reachable during a round, which is one update of a group's standby copies. A
-//! round that waits for the owner does not count towards the limit of concurrent rounds, and the wait does not count as
-//! transfer time.
+//! Tracks whether the owner of a volume is reachable during a round, which is one update of the standby copies of an
+//! instance group. A round that waits for the owner does not count towards the limit of concurrent rounds, and the wait
+//! does not count as transfer time.
 //!
-//! The owner's health in the cluster state is unsuitable for this: it changes late, and not at all without a leader.
+//! The owner is probed directly, because its health in the cluster state changes late, and not at all without a leader.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::context::Context;
 
 /// Interval between two probes, and the time limit of each. Most rounds end before the first probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// After an outage of this length, TCP's retransmission backoff may delay a transfer by as much again.
+/// After an outage of this length, TCP's retransmission backoff may stall a transfer for the same time again.
 const LONG_OUTAGE: Duration = Duration::from_secs(8);
 
 /// The reachability of the owner during one round.
@@ -63,7 +63,8 @@ impl Contact {
     async fn probe(&self, ctx: &Context) -> Duration {
         let started_at = Instant::now();
         let link = ctx.transfer_context.transport.link(self.owner);
-        // Without a leader, the owner counts as unreachable, because it sends nothing that a quorum has not confirmed.
+        // Without a leader, the owner counts as unreachable: it sends data only after a confirmation by a quorum, which
+        // requires a leader.
         let has_leader = !ctx.cluster.raft_status().is_view_stale;
         let has_answered = has_leader && matches!(timeout(PROBE_INTERVAL, link.open()).await, Ok(Ok(_)));
         self.record_probe(has_answered, started_at)

@@ -1,8 +1,8 @@
-//! Fetches the storage volumes that move with an instance. They are fetched like its root volume, under the target
-//! epoch of its move.
+//! Fetches the storage volumes that move with an instance. They are fetched like its root volume, and are stamped with
+//! the move's `target_epoch`, the epoch that the instance will have on the migration target.
 //!
-//! **Failure.** Received data is kept while the move is in progress. If the move is aborted, each volume's own task
-//! removes the data: see `custom` in the agent.
+//! **Failure.** Received data is kept while the move is in progress. If the move is aborted, the data is removed by the
+//! task that the agent runs for each storage volume (`custom_volume` in `node/agent`).
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,7 @@ pub(super) struct MovingVolumes<'a> {
 struct MovingVolume<'a> {
     /// The volume's entry in the cluster state.
     record: &'a CustomVolume,
+    /// The open pool on this member that receives the volume.
     store: Store,
     source: Source,
     new_volume: NewVolume,
@@ -88,7 +89,7 @@ impl<'a> MovingVolumes<'a> {
         let mut reserved_by_pool: BTreeMap<&PoolName, u64> = BTreeMap::new();
         for MovingVolume { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has_copy) {
             let CustomVolume { id, name, pool, owner, .. } = *record;
-            // The transfer itself fails if the pool gets full.
+            // If the usage is unknown, the check is skipped: the transfer itself fails if the pool gets full.
             let Some(bytes) = self.ctx.transfer_context.transport.usage(*owner, *id).await else {
                 tracing::warn!(volume = %name, "cannot query the usage of a storage volume");
                 continue;
@@ -118,7 +119,7 @@ impl<'a> MovingVolumes<'a> {
             }
             let source = Source { is_guest_running, ..source.clone() };
             let progress = Progress::new();
-            // Users query the progress of the instance, not of the volume.
+            // The progress is published under the instance's id, because users query the instance, not the volume.
             let _published_progress = ctx.pools.transfers.publish_progress(self.instance.into(), &progress);
             let _lock = ctx.pools.volume_lock(record.id).write().await;
             let result =
@@ -141,13 +142,14 @@ impl<'a> MovingVolume<'a> {
         let id = record.id;
         let epoch = current_move.target_epoch;
         let store = ctx.pools.get(&record.pool)?;
-        // The volume's own task may be removing the leftovers of an earlier move.
+        // The agent's task for this volume may be removing the leftovers of an earlier move.
         let _lock = ctx.pools.volume_lock(id).write().await;
         let has_copy = match store.volumes.find(id).await? {
             Some(volume) if volume.is_complete && volume.epoch == epoch => true,
             Some(volume) if volume.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
             Some(volume) => {
-                // Keep the old copy's data if the volume was lost with this member in a failover.
+                // If a failover has taken the volume from this member, the old copy may hold changes that exist nowhere
+                // else. `preserve_volume` then keeps it as a separate storage volume.
                 preserve::preserve_volume(ctx, view, &store, &record.pool, &volume).await?;
                 store.volumes.destroy(id).await?;
                 false
@@ -155,8 +157,8 @@ impl<'a> MovingVolume<'a> {
             None => false,
         };
         let snapshots = basalt_transfer::volume::snapshots_to_copy(view, id);
-        // `may_refresh_in_place` allows an in-place update. An interrupted one loses the volume and orphans its
-        // snapshots, so it is allowed only without snapshots.
+        // An interrupted in-place refresh loses this member's copy and orphans its snapshots, so it is allowed only for
+        // a volume without snapshots.
         let new_volume = NewVolume {
             epoch,
             may_refresh_in_place: snapshots.is_empty(),

@@ -1,7 +1,7 @@
 //! Filters and rate limits for guest interfaces that end at the host itself, without a bridge.
 //!
-//! These are nftables rules and not sysctls, because a rule holds from the first packet on, and IPv6 has no
-//! `rp_filter`.
+//! The filters are nftables rules rather than sysctls of the interface, for two reasons: a rule is already in effect
+//! for the first packet of a new interface, and IPv6 has no `rp_filter` sysctl to check source addresses.
 
 use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
@@ -33,6 +33,8 @@ pub(crate) async fn ensure(
         Vec::from_iter((!names.is_empty()).then(|| format!("iifname {{ {} }} {packet_match} drop", names.join(", "))))
     };
     let advertisement_rules = drop_rule(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
+    // `send_rules` filter what guests send, starting with a reverse path check. `receive_rules` filter the traffic
+    // to guests.
     let mut send_rules = drop_rule(&[Unbridged::Routed], "fib saddr . iif oif missing");
     let mut receive_rules = Vec::new();
     for (name, _, limits) in interfaces {

@@ -1,6 +1,7 @@
 //! File operations that async code may call, directly or through synchronous functions.
 //!
-//! Each runs under [`block_in_place`]. Most are the function of [`std::fs`] or the method of [`Path`] with the same name.
+//! Each runs under [`block_in_place`]. Most wrap the function of [`std::fs`] or the method of [`Path`] that has the
+//! same name.
 
 use std::fs::{DirEntry, File, Metadata, Permissions};
 use std::io::{self, Write};
@@ -59,7 +60,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     decode_text(&read(path)?)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, for a parser: CRLF and CR become LF.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. CRLF and CR become LF, so that parsers need to handle only LF.
 pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed {

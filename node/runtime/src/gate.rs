@@ -1,7 +1,7 @@
-//! A gate counts running work. The token of a `Shutdown` asks that work to stop, and the gate waits until it has
-//! stopped.
+//! A gate counts running work: each piece of work holds a guard of the gate. During a shutdown, the cancellation token
+//! of a `Shutdown` asks the work to stop, and the gate is used to wait until all guards are dropped.
 //!
-//! Guards are named, so that whatever delays a shutdown can be reported.
+//! Guards are named, so that the work that delays a shutdown can be reported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Gate {
 }
 
 impl Inner {
-    /// Changes the table and publishes the new count under one lock, so that counts arrive in order.
+    /// Changes the set of guards and publishes the new count under one lock, so that counts arrive in order.
     fn change<T>(&self, modify: impl FnOnce(&mut Guards) -> T) -> T {
         let mut guards = self.guards.lock();
         let result = modify(&mut guards);

@@ -17,7 +17,7 @@ use http::Request;
 use super::client::PeerClient;
 use super::upgrade;
 
-/// Name of the protocol that follows the upgrade.
+/// The protocol to which a connection switches with an HTTP upgrade.
 const PROTOCOL: &str = "basalt-volumes";
 
 #[derive(Clone)]
@@ -26,7 +26,8 @@ struct Service {
     supervisor: Supervisor,
 }
 
-/// Serves this member's volumes.
+/// Returns the route on which other members open transfer connections; `STREAMS` is its URL path. Each connection is
+/// passed to `sessions`, this member's volume transfers.
 pub fn routes(sessions: Arc<Sessions>, supervisor: Supervisor) -> Router {
     async fn open(State(service): State<Service>, request: Request<Body>) -> Response {
         let Service { sessions, supervisor } = service;
@@ -35,7 +36,7 @@ pub fn routes(sessions: Arc<Sessions>, supervisor: Supervisor) -> Router {
     Router::new().route(super::STREAMS, get(open)).with_state(Service { sessions, supervisor })
 }
 
-/// A link to the transfer sessions of another member.
+/// Opens connections for volume transfers to one other member.
 #[derive(Debug)]
 pub(super) struct PeerLink {
     pub(super) peers: Arc<PeerClient>,

@@ -1,5 +1,5 @@
-//! The memory of the guest. Files, streams and bitmaps address it by offsets, which are guest addresses without the gap
-//! for devices.
+//! The memory of the guest. In the guest's address space, the RAM is interrupted by a gap for the MMIO of devices.
+//! Files of saved memory, migration streams and page bitmaps address the RAM by offsets, which omit that gap.
 
 pub(crate) mod file;
 pub(crate) mod stream;
@@ -10,7 +10,7 @@ use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestM
 
 use crate::layout::{HIGH_MEMORY, MMIO_START, PAGE_BYTES};
 
-/// Guest memory, with a bitmap of the pages that devices write to, which KVM does not log.
+/// Guest memory, with a bitmap of the pages that devices write to. KVM's dirty log does not include those writes.
 pub(crate) type Memory = GuestMemoryMmap<AtomicBitmap>;
 
 /// The bytes of memory that one word of a bitmap covers.
@@ -58,8 +58,8 @@ impl PageBitmap {
     }
 }
 
-/// Passes each contiguous run of `pages` to `consume`, with its offset. `None` selects all pages that are not zero.
-/// Returns the number of bytes passed.
+/// Passes each contiguous run of `pages` to `consume`, with its offset. If `pages` is `None`, all pages that are not
+/// filled with zeros are selected. Returns the number of bytes passed.
 fn for_each_page_run(
     memory: &Memory,
     pages: Option<&PageBitmap>,

@@ -53,6 +53,7 @@ pub fn check_hosts(expected: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -
 }
 
 fn port_findings(expected: &ExpectedNetwork, member: &str, host: &Host) -> Vec<Finding> {
+    // `port.chassis` lists the chassis on which the port may be bound, starting with that of the instance's owner.
     let runs_on_host = |port: &&super::Port| {
         port.is_running && host.chassis.is_some() && port.chassis.first() == host.chassis.as_ref()
     };
@@ -108,24 +109,27 @@ mod tests {
             ports: ports.iter().map(|(name, port)| ((*name).to_owned(), port.clone())).collect(),
             inspection_error: String::new(),
         };
-        let ask = |all: Vec<Host>| {
-            let named = all.into_iter().enumerate().map(|(n, host)| (format!("node{}", n + 1), host)).collect();
+        let problems_of = |hosts: Vec<Host>| {
+            let named = hosts.into_iter().enumerate().map(|(n, host)| (format!("node{}", n + 1), host)).collect();
             check_hosts(&wanted, &named).into_iter().map(|f| (f.host, f.problem)).collect::<Vec<_>>()
         };
         let first = host(1, &[("p1", plugged.clone())]);
         let second = host(2, &[("p2", plugged.clone())]);
-        assert_eq!(ask(vec![first.clone(), second.clone(), host(3, &[])]), []);
+        assert_eq!(problems_of(vec![first.clone(), second.clone(), host(3, &[])]), []);
         assert_eq!(
-            ask(vec![host(1, &[]), second.clone()]),
+            problems_of(vec![host(1, &[]), second.clone()]),
             [("node1".to_owned(), "eth0 of c1 is not on any bridge of the switch".to_owned())]
         );
-        let off = HostPort { is_down: true, ..plugged.clone() };
-        assert_eq!(ask(vec![host(1, &[("p1", off)])])[0].1, "v1 (eth0 of c1) is down");
+        let down = HostPort { is_down: true, ..plugged.clone() };
+        assert_eq!(problems_of(vec![host(1, &[("p1", down)])])[0].1, "v1 (eth0 of c1) is down");
         let broken = HostPort { is_plugged: false, error: "no such device".into(), ..plugged };
-        assert!(ask(vec![host(1, &[("p1", broken)])])[0].1.contains("no such device"));
-        let tight = Host { max_mtu: Some(1342), ..second };
-        assert!(ask(vec![first.clone(), tight])[0].1.contains("the maximum is 1342"));
-        let away = Host { inspection_error: "no answer".into(), ..Host::default() };
-        assert_eq!(ask(vec![first, away]), [("node2".to_owned(), "cannot inspect its switch: no answer".to_owned())]);
+        assert!(problems_of(vec![host(1, &[("p1", broken)])])[0].1.contains("no such device"));
+        let small_mtu = Host { max_mtu: Some(1342), ..second };
+        assert!(problems_of(vec![first.clone(), small_mtu])[0].1.contains("the maximum is 1342"));
+        let unreachable_host = Host { inspection_error: "no answer".into(), ..Host::default() };
+        assert_eq!(
+            problems_of(vec![first, unreachable_host]),
+            [("node2".to_owned(), "cannot inspect its switch: no answer".to_owned())]
+        );
     }
 }

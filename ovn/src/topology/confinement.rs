@@ -1,14 +1,16 @@
 //! Generates the OVN rules that keep the interfaces of restricted projects ("confined" interfaces) from reaching
 //! members, management networks and other projects. A protected subnet is any subnet that does not count as the
-//! internet.
+//! internet. In this file, a "tenant" is one restricted project with its ports on the network.
 //!
 //! ```text
 //!  priority   from confined interfaces, after load balancing
 //!       100   drop: to a protected subnet
-//!       200   allow: to their project and what is opened for it; to published ports; DHCP, DNS, neighbour discovery
+//!       200   allow: to their project and the subnets that it is allowed to reach; to the ports that members
+//!             publish; DHCP, DNS, neighbour discovery
 //! ```
-//! These rows are in another stage of the switch than the access control lists, so a packet must pass both. Replies
-//! pass, because the `allow-related` rows make the switch track connections.
+//! The rules are rows of OVN's ACL table. The switch evaluates them in a different pipeline stage from the users'
+//! access control lists, so a packet must pass both. Replies pass, because the `allow-related` rows make the switch
+//! track connections.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +24,7 @@ use crate::nb::{Rows, Table};
 const DROP_PRIORITY: i64 = 100;
 const ALLOW_PRIORITY: i64 = 200;
 
-/// Adds the rows of one network.
+/// Adds the confinement rules of one network to `rows`, the desired rows of OVN's northbound database.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     let confinement = &net.confinement;
     if confinement.tenants.is_empty() {
@@ -51,14 +53,18 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
 fn always_allowed(net: &Network) -> BTreeMap<String, String> {
     let mut exceptions = BTreeMap::new();
     for (name, condition) in [
+        // The ICMPv6 types 131, 132 and 143 are the messages of multicast listeners (MLD).
         ("neighbours", "nd || nd_rs || (icmp6 && icmp6.type == {131, 132, 143} && ip6.dst == ff02::/16)"),
         ("dhcp4", "udp.dst == 67 && ip4.dst == 255.255.255.255"),
         ("dhcp6", "udp.dst == 547 && ip6.dst == ff02::1:2"),
-        // The switch has already replaced the address of a forward or load balancer by that of its target.
+        // Packets to a network forward or load balancer: the switch has already translated their destination address to
+        // that of the backend.
         ("balanced", "ct.dnat"),
     ] {
         exceptions.insert(name.to_owned(), condition.to_owned());
     }
+    // Guests may ping their gateway (ICMP type 8, ICMPv6 type 128), and use its DNS and DHCP services. They may also
+    // answer the health checks of load balancers.
     if let Some(gateway) = net.gateway4 {
         let condition = format!("ip4.dst == {} && (icmp4.type == 8 || udp.dst == {{53, 67}})", gateway.addr());
         exceptions.insert("gateway4".to_owned(), condition);
@@ -95,7 +101,9 @@ enum Verdict {
 
 /// A port group, which holds the rules for the packets that its interfaces send.
 struct Group {
+    /// The key of the group's row in `Rows`.
     key: String,
+    /// The group's name in OVN, by which match expressions refer to it.
     name: String,
 }
 

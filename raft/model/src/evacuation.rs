@@ -7,7 +7,7 @@
 //! ```text
 //!       Evacuate                                             Restore
 //! on owner ---> Leaving: stop, move -> Arrived: start -> Idle ----> Returning: stop, move -> Arrived: start -> on owner
-//!               (containers run on while they are moved)
+//!               (containers keep running while their data is copied)
 //!                  |                                      ^            |
 //!                  +-- stays on its member: stop ---------+            |
 //!                  +-- not stopped or moved: `failure` ---+------------+
@@ -80,7 +80,7 @@ pub struct Evacuation {
     /// The member from which the instance was evacuated, and to which it returns.
     #[serde(rename = "origin")]
     pub origin_member: NodeId,
-    /// Placement target that the user had chosen before the evacuation.
+    /// The member or cluster group, if any, that the user had chosen for the instance before the evacuation.
     #[serde(rename = "target")]
     pub original_placement_target: Target,
     /// Whether to start the instance at the end.
@@ -88,7 +88,7 @@ pub struct Evacuation {
     pub starts_afterwards: bool,
     #[serde(rename = "leg")]
     pub stage: Stage,
-    /// Time of the last order that applied to the instance, which identifies that order.
+    /// The time of the last order that applied to the instance. The time serves as that order's id.
     #[serde(rename = "order")]
     pub ordered_at: Timestamp,
     /// Why that order could not be executed for the instance.

@@ -118,8 +118,8 @@ pub struct Image {
     /// Profiles for instances that specify none; `None` means the default profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profiles: Option<Vec<ProfileName>>,
-    /// From feature level 10: the project in which a restricted client added the image. It differs from `project` if
-    /// that project shares the images of the default project.
+    /// From feature level 10: the project in which a restricted client added the image. If the client's project shares
+    /// the images of the default project, this field differs from `project`, which is then the default project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tenant")]
     pub tenant_project: Option<ProjectName>,
@@ -184,7 +184,7 @@ pub enum Compression {
     /// Supported by every client.
     #[default]
     Gzip,
-    /// For tools that ask for it: slow, and larger than xz.
+    /// Slow, and larger than xz. Supported only because some tools request it.
     Bzip2,
     /// Faster and smaller than gzip.
     Zstd,

@@ -1,4 +1,4 @@
-//! The format of a log segment: pure functions between records and bytes.
+//! The format of a segment, which is one file of the Raft log: pure functions that encode and decode its records.
 //!
 //! ```text
 //!   segment  = head (64 bytes: magic, version, number, salt, first sequence, CRC) frame*  zeros up to its length
@@ -148,7 +148,7 @@ pub(crate) struct ScannedSegment<'a> {
     pub(crate) is_torn: bool,
 }
 
-/// Reads a segment. Only the last one may end in a torn frame.
+/// Reads a segment, and fails on any damage. Only the last segment of the log (`is_last`) may end in a torn frame.
 pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], is_last: bool) -> Result<ScannedSegment<'a>, Error> {
     match read(bytes, is_last).map_err(|description| Error::damaged(path, description.to_string()))? {
         (segment, None) => Ok(segment),
@@ -249,7 +249,9 @@ fn next_frame<'a>(rest: &'a [u8], offset: usize, head: &Head, sequence: u64) -> 
     if has_unwritten_sector { NextFrame::Torn } else { NextFrame::Damaged("a record checksum does not match") }
 }
 
-/// Sequence and payload length in a frame header, if it belongs to this segment.
+/// Returns the sequence number and the payload length of a frame header, if the header is intact and has the salt of
+/// `head`. The header's fields begin at these offsets: magic 0, length 4, sequence 8, salt 16, CRC of the payload 24,
+/// CRC of the header 28.
 fn parse_frame_header(header: &[u8], head: &Head) -> Option<(u64, usize)> {
     let is_valid = u32_at(header, 0) == FRAME_MAGIC
         && u64_at(header, 16) == head.salt
@@ -266,8 +268,9 @@ fn find_later_frame(bytes: &[u8], start_offset: usize, head: &Head, sequence: u6
     })
 }
 
-/// Whether a segment was created but its first write, which consists of the head and two frames, never completed: the
-/// head is still zeros, and no frame belongs to a later write.
+/// Whether a segment was created but its first write never completed: the head is still zeros, and no frame belongs to
+/// a later write. The first write consists of the head, a frame with Raft's hard state, and the frame of the first
+/// group commit. These frames have the sequence numbers `first_sequence` and `first_sequence + 1`.
 pub(crate) fn is_unused(bytes: &[u8], first_sequence: u64) -> bool {
     let head = &bytes[..HEAD_BYTES.min(bytes.len())];
     let frames = (0..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(|offset| {

@@ -1,7 +1,8 @@
-//! Length-prefixed messages directly on a TLS stream: the protocol for entries and heartbeats.
+//! Length-prefixed messages directly on a TLS stream: the protocol for Raft's log entries and heartbeats.
 //!
 //! A frame is a 4-byte big-endian length, and a message of `raft.proto`. The leader sends `Message`s; the follower
-//! answers each with a `FrameReply`, in order. After an answer other than progress, the connection is closed.
+//! answers each with a `FrameReply`, in order. A reply holds either the follower's replication progress or a refusal.
+//! After a refusal, the connection is closed.
 
 use std::future::poll_fn;
 use std::io;

@@ -40,7 +40,8 @@ pub struct Health {
     pub unknown_volume_count: usize,
 }
 
-/// Returns the complete volumes that this cluster has neither created nor deleted.
+/// Returns the complete volumes that this cluster has neither created nor deleted. `may_remove_volume_data` serves as
+/// the test, because it is true only for volumes that the cluster state knows, as existing or as deleted.
 pub fn unknown_volumes(state: &ClusterState, found_volumes: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
     found_volumes
         .into_iter()
@@ -77,7 +78,7 @@ struct CheckResult {
 }
 
 impl PoolWatch {
-    /// Runs until shutdown. A pool that hangs delays no other one.
+    /// Runs until shutdown. A pool that hangs does not delay the checks of other pools.
     pub async fn run(self, shutdown: Shutdown) {
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -162,7 +163,7 @@ impl PoolWatch {
 }
 
 async fn check_pool(cluster: &dyn Cluster, name: &PoolName, store: &Store, state_dir: PathBuf) -> CheckResult {
-    // A file that cannot be read is reported as a fault of its pool.
+    // Errors in measuring the loop files are ignored here: an unreadable loop file is reported as a fault of its pool.
     let overcommit_result = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
     let is_overcommitted = matches!(overcommit_result, Ok(Ok(pools)) if pools.contains(name));
     let fault = store.volumes.fault().await;

@@ -23,6 +23,7 @@ pub struct Settings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Storage {
     Ceph(ceph::Settings),
+    /// The path of a directory that all members have mounted (the pool's `source`).
     Directory(String),
 }
 

@@ -60,7 +60,7 @@ struct Filesystem {
     rest: [u64; 124],
 }
 
-/// `struct btrfs_ioctl_search_args`.
+/// `struct btrfs_ioctl_search_args`. Each array of two numbers is the minimum and the maximum of a search range.
 #[repr(C)]
 struct SearchArgs {
     tree: u64,
@@ -122,7 +122,7 @@ const RESCAN_QUOTAS: Opcode = opcode::write::<[u64; 8]>(BTRFS_IOCTL_MAGIC, 44);
 const WAIT_FOR_RESCAN: Opcode = opcode::none(BTRFS_IOCTL_MAGIC, 46);
 const GET_SUBVOLUME_INFO: Opcode = opcode::read::<SubvolumeInfoArgs>(BTRFS_IOCTL_MAGIC, 60);
 
-/// The read-only flag of a subvolume, whose value differs between the ioctls that set and read it.
+/// The read-only flag of a subvolume. Its value differs between the ioctl that sets it and the ioctl that reads it.
 const SET_READ_ONLY: u64 = 2;
 const IS_READ_ONLY: u64 = 1;
 /// The inode number of the top directory of every subvolume.
@@ -260,7 +260,8 @@ pub fn search_items(
     }
 }
 
-/// Length of the header of a search result: transaction, object, offset, kind, length.
+/// Length of the header of a search result. Its fields are transaction, object and offset, of 8 bytes each, and then
+/// kind and length, of 4 bytes each.
 const SEARCH_HEADER_BYTES: usize = 32;
 
 fn read_items(mut results: &[u8], count: u32) -> Vec<Item> {
@@ -305,7 +306,8 @@ pub struct Limit {
     pub exclusive_bytes: Option<u64>,
 }
 
-/// Sets the size limits of a subvolume. `pool` must be in another subvolume, because a full one refuses the call.
+/// Sets the size limits of a subvolume. The directory `pool` must be in another subvolume, because the call fails on a
+/// directory whose subvolume has reached its limit.
 pub fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
     // `u64::MAX` removes a limit.
     let [referenced, exclusive] =
@@ -342,6 +344,7 @@ mod tests {
     fn found_items() {
         let item = |offset: u64, content: &[u8]| {
             let length = u32::try_from(content.len()).unwrap();
+            // The kind, 156, is not read by the parser.
             let head = [&[0; 16][..], &offset.to_le_bytes(), &156u32.to_le_bytes(), &length.to_le_bytes()];
             [&head.concat(), content].concat()
         };

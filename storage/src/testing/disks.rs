@@ -146,12 +146,13 @@ async fn copies(subject: &Subject) {
 
 async fn transfers(subject: &Subject) {
     let store = &subject.store;
-    // Some file systems find holes only by reading.
+    // Some file systems find holes only by reading them, so the pools that support quotas get a small disk.
     let size = if subject.supports_quotas { 64 << 20 } else { 10 * GIB };
     let (from, snapshot) = create_origin(subject, size).await;
     let to = new_disk(None);
     let new_snapshot_id = new_snapshot();
     let selection = Selection { content_point: Point::Now, snapshots: vec![(snapshot, new_snapshot_id)] };
+    // A state is the content of a snapshot, or the current content. Each state is sent as one stream.
     let states = ok(send(store, from.id, &selection).await);
     let stream_bytes: usize = states.iter().map(|state| state.stream.len()).sum();
     assert!(stream_bytes < 1 << 20, "{stream_bytes} bytes: a stream contains no zeros");
@@ -176,10 +177,12 @@ async fn native_streams(subject: &Subject) {
     ok(store.snapshots.take(from.id, second_snapshot).await);
     let to = new_disk(None);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
+    // The first stream is complete. The second is incremental, with the first snapshot as its base.
     let mut streams = [Vec::new(), Vec::new()];
     ok(native.send(from.id, None, first_snapshot, &mut streams[0], &progress).await);
     ok(native.send(from.id, Some(first_snapshot), second_snapshot, &mut streams[1], &progress).await);
     let mut build = ok(native.build(&to, None).await);
+    // A guid identifies a snapshot's content in all copies. It is derived from the id of the original snapshot.
     for ((snapshot_id, guid), stream) in
         new_snapshot_ids.into_iter().zip([first_snapshot, second_snapshot]).zip(&streams)
     {
@@ -200,7 +203,8 @@ async fn states(subject: &Subject) {
     let target = new_disk(None);
     let mut build = begin(store, &target, None).await;
     for (snapshot_id, text, size) in [(new_snapshot_ids[0], "a", 128 << 20), (new_snapshot_ids[1], "b", 64 << 20)] {
-        // The first argument says whether the new state keeps the content of the previous one.
+        // `begin_state` starts the content for the next snapshot, or the final content. Its first argument says whether
+        // the new state keeps the content of the previous one.
         let disk = Disk::of(build.begin_state(true, Some(size)).await);
         assert_eq!(disk.size, size);
         disk.write(text);

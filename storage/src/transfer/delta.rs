@@ -4,15 +4,17 @@
 //! ```text
 //!   sender (ReceiverContent)                      receiver
 //!   Nothing                                       an empty state
-//!   Tree               the same state, here too   the previous state, or a snapshot
+//!   Tree               the sender has it too      the previous state, or a snapshot
 //!   Described          <----describe------------  any other content, such as half of a broken transfer
 //!       |
 //!       +--compare with the state to be sent--records--> receive_changes
 //! ```
 //!
-//! The stream has a record for every entry, and the receiver removes all entries that are not named. So its tree
-//! becomes equal to the sender's, whatever it held before. A file that both sides have is compared by content, and only
-//! the differing parts are sent.
+//! The left column lists the variants of [`ReceiverContent`], and the right column what the receiver starts from.
+//!
+//! The stream has a record for every directory entry, and the receiver removes all entries without a record. So its
+//! tree becomes equal to the sender's, whatever it held before. A file that both sides have is compared by content, and
+//! only the differing parts are sent.
 //!
 //! **Detecting unchanged files.** Size and modification time are not enough: files are replaced by others of the same
 //! size and time (`rsync -t`, rebuilt packages). A description, which is a stream that lists the files of a state,
@@ -20,7 +22,10 @@
 //! in both, since no user can set the ctime. The ctime also shows which checksums of an earlier description are still
 //! valid: a volume [caches](cache_checksums) its last description, and only changed files are read again.
 //!
-//! **If nothing differs**, nothing is written: the receiver then need not copy anything either.
+//! **If nothing differs**, the sender writes an empty stream, and the receiver need not copy any data either.
+//!
+//! **Blocks.** Every stream is framed in checksummed blocks. Blocking code reads and writes the blocks through a
+//! channel, and `block::read` and `block::write` connect that channel to an asynchronous stream.
 
 mod compare;
 mod content;
@@ -64,8 +69,9 @@ pub enum ReceiverContent<'a> {
     Tree(State),
     /// The receiver has the content that it [describes](describe) in this stream.
     Described(&'a mut (dyn AsyncRead + Send + Unpin)),
-    /// A description of the original that the compared state was restored from. Labels, flags and subvolumes are not
-    /// compared, because they depend on the pool and the host.
+    /// Used to verify a restored backup: the stream describes the original volume, and the sender's state is the
+    /// restored one. Security labels, file flags and nested subvolumes are not compared, because they depend on the
+    /// pool and the host.
     DescribedOriginal(&'a mut (dyn AsyncRead + Send + Unpin)),
 }
 
@@ -170,7 +176,8 @@ pub async fn receive_changes(
     }
 }
 
-/// Describes a state to a sender that does not have it. The partial result of an interrupted transfer counts as live.
+/// Describes a state to a sender that does not have it. For the partial result of an interrupted transfer, the caller
+/// must set `is_live`.
 pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<(), Error> {
     describe_with(state, Options::default(), out, pending()).await
 }
@@ -188,7 +195,7 @@ pub async fn describe_since(
 }
 
 /// Combines [`describe_since`] without an earlier map and [`send_changes`] to an empty receiver, and reads the data
-/// only once.
+/// only once. The changes are written to `changes`, the extent map to `map`, and the description to `out`.
 pub async fn describe_and_send(
     state: State,
     changes: &mut (dyn AsyncWrite + Send + Unpin),
@@ -206,6 +213,7 @@ pub async fn describe_and_send(
     describe_result
 }
 
+/// Implements [`describe_since`]. `full_stream`, if given, receives the whole state as changes to an empty volume.
 async fn describe_snapshot(
     state: State,
     earlier_map: &mut (dyn AsyncRead + Send + Unpin),
@@ -236,13 +244,15 @@ pub async fn cache_checksums(state: State) -> Result<(), Error> {
     cache_checksums_until(state, pending()).await
 }
 
-/// Like [`cache_checksums`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all
-/// files.
+/// Like [`cache_checksums`], but fails once `stop` completes. It returns only after closing all files, which dropping
+/// the future would not wait for.
 pub async fn cache_checksums_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let volume = state.view.volume_directory().to_owned();
     let error_context = state.view.volume_directory().display().to_string();
     let directory = volume.clone();
     let new_cache = spawn_blocking("open checksums", move || NewCache::begin(&directory)).await?;
+    // `reliable_before` is a Unix time. A file with this ctime or a later one could change again without getting a new
+    // ctime, so its checksums are not cached.
     let NewCache { old_cache, reliable_before, file } =
         new_cache.map_err(|error| Error::io(&error_context, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
@@ -309,8 +319,8 @@ pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
     result.map_err(|error| Error::io(error_context, "measure volume", error))
 }
 
-/// Estimates the bytes needed to send a state, reading only samples of large files. A dropped call stops reading, and
-/// releases `lock_guard` once it has closed all files.
+/// Estimates the bytes needed to send a state to a receiver that already has `baseline`, reading only samples of large
+/// files. If the future is dropped, the reading stops, and `lock_guard` is released once all files are closed.
 pub async fn estimate(baseline: Baseline, state: State, lock_guard: impl Send + 'static) -> Result<u64, Error> {
     let error_context = state.view.volume_directory().display().to_string();
     let cancellation = Cancellation::default();

@@ -161,7 +161,8 @@ pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> R
 
 /// Whether this host is part of a cluster.
 pub(crate) async fn is_initialised(client: &Client) -> Result<bool> {
-    // The certificate is created with the cluster. Clients that the server does not trust get no environment.
+    // The server's certificate is created with the cluster, so it is empty before. A client that the server does not
+    // trust gets no `environment`, and then assumes that the host is in a cluster.
     let environment = client.server().await?.value.environment;
     Ok(environment.is_none_or(|environment| !environment.certificate.is_empty()))
 }
@@ -179,20 +180,22 @@ async fn wait_for_cluster(context: &Context, client: &Client) -> Result<()> {
     tokio::time::timeout(STARTUP_TIMEOUT, poll_until_ready)
         .await
         .context("the cluster was created but is not responding yet")??;
-    // Discard the warnings about stale answers, which a new member sends until it has caught up.
+    // Until a new member has caught up with the Raft log, its responses warn that they may be stale. Discard those
+    // warnings.
     context.clear_warnings();
     Ok(())
 }
 
 async fn create_resources(context: &Context, client: &Client, resources: Resources) -> Result<()> {
     if !resources.config.is_empty() {
-        let tagged_server = client.server().await?;
-        let mut config = tagged_server.value.config;
+        let server_with_etag = client.server().await?;
+        let mut config = server_with_etag.value.config;
         config.extend(resources.config);
         let config = config.into_iter().map(|(key, value)| (key, value.into())).collect();
-        client.replace_server(&server::Put { config }, tagged_server.etag.as_deref()).await?;
+        client.replace_server(&server::Put { config }, server_with_etag.etag.as_deref()).await?;
     }
     for project in resources.projects {
+        // Projects are updated with the same request type as networks.
         let update =
             network::Put { description: Some(project.description.clone()), config: Some(project.config.clone()) };
         create_or_update::<Project>(client, "project", &project.name.clone(), &project, Some(update)).await?;
@@ -314,7 +317,7 @@ async fn pool_failure_reason(client: &Client, pool: &str) -> String {
 
 /// Waits until all members have created an object. `read_status` returns its status, and the reason for a failure.
 async fn wait_until_created(label: &str, read_status: impl AsyncFn() -> Result<(String, String)>) -> Result<()> {
-    let poll_until_settled = async {
+    let poll_while_pending = async {
         loop {
             match read_status().await? {
                 (status, _) if status == "Pending" => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -329,7 +332,7 @@ async fn wait_until_created(label: &str, read_status: impl AsyncFn() -> Result<(
             CREATE_TIMEOUT.as_secs()
         )
     };
-    tokio::time::timeout(CREATE_TIMEOUT, poll_until_settled).await.with_context(timeout_message)?
+    tokio::time::timeout(CREATE_TIMEOUT, poll_while_pending).await.with_context(timeout_message)?
 }
 
 /// Creates an object, or updates an existing one with `update`. Returns whether it was created.

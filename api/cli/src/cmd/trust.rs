@@ -115,6 +115,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Edit { client: name_or_prefix } => {
             let path = Path::of_collection("certificates").segment(&find(&client, &name_or_prefix).await?.fingerprint);
+            // The certificate is read with its ETag, so that the update fails after a concurrent change.
             let tagged_certificate = client.get_tagged::<Certificate>(path.clone()).await?;
             let edited_fields = crate::edit::edit(
                 &Editable::from_certificate(tagged_certificate.value.clone()),
@@ -133,8 +134,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-/// Describes the access of a new client of this type. Fails if the user has written `--project` in place of
-/// `--projects`, which would restrict nothing.
+/// Describes the access of a new client, whose `kind` is `client` or `metrics`. Fails if the user has written
+/// `--project` in place of `--projects`, because `--project` would not restrict the client.
 fn check_and_describe_scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
     if let Some(project) = context.explicit_project()
         && projects.is_empty()
@@ -172,8 +173,8 @@ async fn list(client: &Client, output: Output) -> Result<()> {
     })
 }
 
-/// The editable fields of a trusted client. A missing field keeps its value, because a client without its project
-/// restriction would have full access.
+/// The editable fields of a trusted client. A field that the user deletes in the editor keeps its value. Otherwise,
+/// deleting the project restriction by accident would give the client full access.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Editable {

@@ -1,5 +1,6 @@
-//! Records the larger size of a restored instance or volume whose content did not fit. The configuration then matches
-//! the size that the pool enforces, and the project's limits count that size.
+//! When a backup is restored and its content does not fit into the configured size, the volume is enlarged. This module
+//! records the larger size, so that the configuration matches the size that the pool enforces, and the project's limits
+//! count that size.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{self, Config, Intent};
@@ -23,7 +24,8 @@ pub(crate) fn spare_bytes(view: &StateView, id: VolumeId) -> Option<u64> {
     };
     let available_bytes =
         [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(remaining_bytes).min()?;
-    // The spare bytes are not reserved, so parallel restores could each take all of them.
+    // The spare bytes are not reserved, so parallel restores could each take all of them. A volume may therefore grow
+    // only if no other restore is in progress in its project.
     Some(if unfinished_restores(view, project).any(|other_id| other_id != id) { 0 } else { available_bytes })
 }
 

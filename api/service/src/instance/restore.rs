@@ -30,6 +30,7 @@ const FORCE_STOP: StopMode = StopMode { force: true, timeout_secs: None };
 /// Restores a snapshot. `snapshot_name` is its name, with or without the instance name in front.
 pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &str, stateful: bool) -> Outcome {
     let short_name = snapshot_name.strip_prefix(&format!("{}/", instance.name)).unwrap_or(snapshot_name);
+    // With `stateful`, the VM also resumes from the memory that was saved with the snapshot.
     let restored_snapshot = snapshot::find_of_instance(&call.view, instance, short_name)?;
     delete::check_replaceable(call, instance)?;
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
@@ -114,11 +115,12 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
 }
 
 /// Withdraws the last start request of a guest that has powered off or failed to start, because the restore would
-/// repeat it. The state machine cannot do this, as its result must be the same on members of earlier releases.
+/// start the guest again. The restore command cannot withdraw the request itself, because applying that command must
+/// give the same result on members of earlier releases.
 async fn withdraw_stale_start(call: &Call, instance: &Instance) -> Result<(), Error> {
     let is_down =
         !instance.is_running_or_starting() && !instance.current_report().is_some_and(Report::starts_by_itself);
-    // A stop can delete an ephemeral instance.
+    // The request is withdrawn by a stop request. An ephemeral instance is skipped, because a stop can delete it.
     if is_down && matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen) && !instance.spec.ephemeral {
         call.set_run_intent_forcibly(instance.id, Intent::Stopped).await?;
     }
@@ -135,8 +137,8 @@ fn restore_command(instance: &Instance, restored_snapshot: &Snapshot, spec: &Spe
     })
 }
 
-/// Adjusts `spec` so that the cluster accepts it, and returns warnings. A copied snapshot has the disks and the fixed
-/// addresses of another instance, so this instance keeps its own.
+/// Adjusts `spec` so that the cluster accepts it, and returns warnings. A snapshot that was copied from another
+/// instance names the disks and the fixed addresses of that instance, so this instance keeps its own.
 fn adapt_disks_and_addresses(
     view: &StateView,
     instance: &Instance,
@@ -147,10 +149,14 @@ fn adapt_disks_and_addresses(
     let command_for = |spec: &Spec| restore_command(instance, restored_snapshot, spec);
     let mut warnings = Vec::new();
     if keys::VOLATILE_UUID.text(&restored_snapshot.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config) {
-        warnings = shared_volumes::keep_own_disks(view, instance, spec, SourceLocation::ThisCluster, |_| false);
+        // The UUIDs differ, so the snapshot was copied from another instance.
+        let is_requested_by_user = |_: &str| false;
+        warnings =
+            shared_volumes::keep_own_disks(view, instance, spec, SourceLocation::ThisCluster, is_requested_by_user);
     }
-    // Addresses are dropped only if the command is refused, because those that the instance itself holds also count as
-    // taken. They are never dropped with saved memory, which depends on them.
+    // Try the command on a copy of the state, and drop addresses only if it is refused, because `unavailable_addresses`
+    // also lists the addresses that the instance itself holds. A stateful restore never drops addresses, because the
+    // saved memory depends on them.
     if !stateful && ClusterState::clone(view).apply(&command_for(spec)).is_err() {
         let unavailable_addresses = address::unavailable_addresses(view, &instance.project, &spec.devices);
         warnings.extend(address::remove_source_addresses(
@@ -169,7 +175,7 @@ fn adapt_disks_and_addresses(
     warnings
 }
 
-/// Returns the current spec, with only those keys of the snapshot that describe its content.
+/// Returns the current spec, with the snapshot's keys about the image from which its content was created.
 fn content_only_spec(instance: &Instance, restored_snapshot: &Snapshot) -> Spec {
     let mut spec = instance.spec.clone();
     spec.set_image_config(restored_snapshot.spec.image_config());
@@ -205,8 +211,9 @@ pub(super) async fn start_and_wait(call: &Call, id: InstanceId) -> Result<(), Er
     wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::restored_not_started_error)
 }
 
-/// Returns the spec of the snapshot, except for what must not change: the kind, the origin, the current pool and the
-/// protection of the data. Also returns what was left out of it because it no longer exists.
+/// Returns the spec of the snapshot, except for what must not change: the kind, the origin, the current pool, and the
+/// settings for backups and standby copies. Also returns descriptions of the profiles and devices that were left out
+/// because they refer to deleted objects.
 fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snapshot) -> (Spec, Vec<String>) {
     let project = &instance.project;
     let current_spec = &instance.spec;

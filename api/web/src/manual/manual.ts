@@ -10,8 +10,10 @@ function element<Tag extends keyof HTMLElementTagNameMap>(tag: Tag, ...children:
   return newElement;
 }
 
+/** Renders a search result. A passage is a section of a manual page, and its `id` is the section's URL. */
 function renderHit({ passage, excerpt }: Hit): HTMLElement {
   const title = passage.heading === passage.page ? passage.page : `${passage.page} › ${passage.heading}`;
+  // The excerpt is split at the matches: the parts with an odd index are the matched words.
   const parts = excerpt.map((part, index) => (index % 2 ? element("mark", part) : part));
   const link = element("a", element("strong", title), ...parts);
   link.href = passage.id;
@@ -23,6 +25,7 @@ function connectSearch(input: HTMLInputElement, status: Element, list: Element) 
 
   async function update() {
     if (!searchPromise) status.textContent = "Loading…";
+    // The attribute `data-passages` holds the URL of the file with all passages of the manual.
     searchPromise ??= loadSearch(input.dataset.passages ?? "");
     try {
       const search = await searchPromise;

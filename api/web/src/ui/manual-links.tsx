@@ -14,6 +14,7 @@ export function manualHref(page = ""): string {
 /** Turns the paths of manual pages in a message into links. */
 export function withManualLinks(message: ReactNode): ReactNode {
   if (typeof message !== "string") return message;
+  // `split` puts the text of the pattern's capture group, the page's file name, at the odd indices.
   return message.split(MANUAL_PATH_PATTERN).map((part, index) =>
     index % 2 ? (
       <a key={index} href={manualHref(part)} target="_blank" rel="noreferrer">

@@ -1,4 +1,9 @@
-//! Task of one instance: observe, plan, execute. Repeats until there is nothing to do, then waits to be woken.
+//! The task that reconciles one instance. Each pass observes the instance on this host, plans the steps to the desired
+//! state, and executes them. The task repeats passes until there is nothing to do, and then waits to be woken.
+//!
+//! `pending_updates` tracks which versions of the cluster state have yet to take effect on each guest; clients wait for
+//! that. `root_sizes` remembers the configured sizes of containers' root disks between passes, and `samples` the latest
+//! status of running guests. A permit is a slot of one of the agent's semaphores, which limit concurrent steps.
 
 use std::sync::Arc;
 
@@ -56,6 +61,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
         return Pass::Done;
     }
     let view = ctx.cluster.view();
+    // The instance may have arrived together with its pool, so wait until the pool's state on this host is known.
     if let Some(pool) = crate::background::find_untried_shared_pool(ctx, &view, id)
         .or_else(|| local_root_pool(&view, id, ctx.local_member))
     {
@@ -68,6 +74,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     {
         return outcome;
     }
+    // The restart budget limits how often `boot.autorestart` may start a guest again within a minute.
     let desired_state =
         instance.and_then(|i| desired::for_instance(&view, i, ctx.local_member, agent.has_restart_budget(id)));
     let Some(mut desired_state) =
@@ -88,7 +95,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
         Err(outcome) => return outcome,
     };
     if agent.migration_context.pause_locks.is_locked(id) {
-        // The pause has begun during this pass, and must not be reported.
+        // An operation has paused the guest during this pass. The guest must not be reported as frozen for that pause.
         return Pass::Done;
     }
     ctx.samples.track_guest(id, actual.guest.as_ref());
@@ -103,7 +110,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     let is_current = is_running && actual.guest.as_ref().is_some_and(has_current_config);
     // `overlay` is this host's Open vSwitch, for logical networks.
     if let Some(overlay) = &ctx.overlay {
-        // The rest of the pass does not depend on the switch.
+        // An error is only logged, because the rest of the pass does not depend on the switch.
         if let Err(error) = overlay.reconcile_ports(&view, instance, id, is_running).await {
             tracing::warn!(instance = %id, why = error, "cannot update its switch ports; trying again");
         }
@@ -119,6 +126,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     if steps.is_empty() {
         return Pass::Done;
     }
+    // A start that no pending request asks for counts against the restart budget.
     if is_settled && steps.contains(&Step::Host(HostStep::Start)) {
         agent.record_restart(id);
     }
@@ -137,8 +145,8 @@ async fn execute_plan(
     let ctx = &agent.ctx;
     let id = desired.id;
     tracing::debug!(instance = %id, ?steps, "working");
-    // A guest may take any time to stop, or never stop. A clean stop needs no permit, because a few slow ones would
-    // block all other instances.
+    // A guest may take any time to shut down, or never do so. A clean stop therefore runs without a permit: otherwise,
+    // a few slow stops would hold all permits, and block all other instances.
     let starts_with_clean_stop = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
     let (clean_stop, remaining_steps) = steps.split_at(usize::from(starts_with_clean_stop));
     if let Err(abort_reason) = execute::run_steps(agent, desired, actual, clean_stop, may_retry).await {
@@ -153,7 +161,8 @@ async fn execute_plan(
         return Pass::Again;
     }
     let outcome = execute::run_steps(agent, desired, actual, remaining_steps, may_retry).await;
-    // Publish the event only after the report: until then, the next pass would detect the same stop again.
+    // Publish the event for a guest's shutdown or crash only once the stop has been reported to the cluster. Until
+    // then, the next pass would detect the same stop, and publish the event again.
     if matches!(outcome, Ok(()) | Err(execute::PassAborted::FailureReported))
         && let Some(instance) = view.instances.get(&id)
         && let Some(guest_exit) =
@@ -181,7 +190,9 @@ async fn execute_plan(
     }
 }
 
-/// Executes the removals that the `failed_steps` would block forever. If there are none, returns `default_outcome`.
+/// Executes the steps that free space, such as snapshot removals. They normally come after the other steps, so
+/// `failed_steps`, which may have failed for lack of space, would block them forever. If there are no such steps,
+/// returns `default_outcome`.
 async fn run_blocked_removals(
     agent: &Arc<Agent>,
     desired: &Desired,
@@ -190,8 +201,9 @@ async fn run_blocked_removals(
     default_outcome: Pass,
 ) -> Pass {
     let mut outcome = default_outcome;
+    let may_retry = true;
     for removal in plan::plan_removals(desired, actual).iter().filter(|removal| !failed_steps.starts_with(removal)) {
-        match execute::run_steps(agent, desired, actual, removal, true).await {
+        match execute::run_steps(agent, desired, actual, removal, may_retry).await {
             Ok(()) => return Pass::Again,
             Err(abort_reason) => outcome = outcome_after_abort(abort_reason),
         }
@@ -203,7 +215,7 @@ async fn run_blocked_removals(
 fn semaphore_for_steps<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[Step]) -> Option<&'a Semaphore> {
     let is_long =
         |step: &Step| matches!(step, Step::Host(HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_))));
-    // A guest waits for its restore, which must not queue behind copies.
+    // A restore does not count as a long step: its guest waits for it, so it must not queue behind volume copies.
     let is_restore = root.and_then(Volume::job).as_ref().and_then(Job::restored_snapshot).is_some();
     match steps.iter().any(is_long) && !is_restore {
         // An external upload can take arbitrarily long, so it must not hold a permit.
@@ -223,13 +235,15 @@ async fn apply_lease(agent: &Agent, view: &StateView, instance: &Instance, desir
     }
 }
 
-/// Runs a pass for an instance that is being moved. Returns `None` if its guest still runs here, or if it is not moved.
+/// Runs a pass for an instance that is being moved. Returns `None` if the usual pass must run instead: the instance is
+/// not being moved, or its guest still runs here during a precopy.
 async fn reconcile_if_moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
     let ctx = &agent.ctx;
     let active_move = instance.placement.current_move()?;
     match active_move.to == Some(ctx.local_member) {
         true => Some(target::pass(&agent.for_migration(), view, instance, active_move).await),
-        // During the precopy of a live migration, the guest is still reconciled as usual.
+        // During a move, `is_supervised` holds only in the precopy of a live migration, when the source still
+        // reconciles the guest as usual.
         false if active_move.from == ctx.local_member && instance.placement.is_supervised() => None,
         false if active_move.from == ctx.local_member => {
             Some(source::pass(&agent.migration_context, view, instance, active_move).await)
@@ -254,7 +268,8 @@ async fn observe_or_end_pass(
     match instance {
         _ if desired.run_request.intent == Intent::Deleted => {
             let guest = observe::inspect_guest(ctx, desired.id, instance).await.map_err(Pass::RetryLater)?;
-            // If its pool comes back, a later pass removes the volume, as after a deletion while this member was away.
+            // The instance is deleted although its volume cannot be inspected. If the pool becomes available again, a
+            // later pass removes the volume as a leftover, as it does after a deletion while this member was offline.
             tracing::warn!(instance = %desired.id, why = %error, "deleting it without its volume");
             Ok(Actual { guest, ..Actual::default() })
         }
@@ -318,9 +333,12 @@ fn outcome_after_abort(abort_reason: execute::PassAborted) -> Pass {
 }
 
 /// Removes leftovers of an instance that is not placed here. The local view may be stale, so the quorum is asked first.
-/// These are kept: anything that the cluster has neither deleted nor placed elsewhere, because its state was lost and
-/// `basalt recover` may restore it; a copy that is newer than the one the cluster knows; and a storage volume with a
-/// damaged stamp, which looks like an instance's root volume.
+/// The following data is kept:
+///
+/// - An instance that the cluster has neither deleted nor placed elsewhere. The cluster has lost its record, and
+///   `basalt recover` may bring it back.
+/// - A copy with a higher epoch than the cluster knows.
+/// - A storage volume with a damaged stamp, which looks like an instance's root volume.
 async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     let ctx = &agent.ctx;
     let actual = match observe::read_actual_state(ctx, id, None).await {
@@ -347,7 +365,7 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     if latest_state.instances.get(&id).is_some_and(|instance| instance.placement.is_on_or_moving_to(ctx.local_member)) {
         return Pass::Again;
     }
-    // The answer can differ now, for example after a forced removal of the owner: this may be the last copy.
+    // Check again with the latest state. After a forced removal of the owner, for example, this may be the last copy.
     if must_keep(&latest_state) {
         ctx.samples.forget(id);
         return Pass::Gone;
@@ -355,6 +373,8 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     tracing::warn!(instance = %id, "no longer placed on this member; removing its leftovers");
     ctx.metrics.removed_orphans.inc();
     for leftover in leftovers {
+        // After a failover, the old root volume may hold changes that exist nowhere else. `preserve_root` then keeps it
+        // as a storage volume.
         if leftover == Leftover::Volume
             && let Some(instance) = latest_state.instances.get(&id)
             && let Err(error) = preserve::preserve_root(&agent.migration_context, &latest_state, instance).await
@@ -368,8 +388,8 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     Pass::Again
 }
 
-/// Whether an instance was deleted while this member was offline, and its disk is not here. Even an open pool may be
-/// unable to determine that, for example because its file system was unmounted.
+/// Whether an instance was deleted while this member was offline, and its disk is not here. Returns false if the
+/// pool cannot tell. That can happen even with an open pool, for example because its file system was unmounted.
 async fn is_deleted_and_diskless(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
     let Some((_, pool)) = view.leftover_root_disks.get(&id).filter(|(node, _)| *node == ctx.local_member) else {
         return false;

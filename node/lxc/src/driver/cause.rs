@@ -27,8 +27,8 @@ impl ErrorExplanations {
             let device = &disk.device;
             let source_path = disk.source.display();
             let explanation = format!("device {device}: its source {source_path} cannot be mounted at {guest_path}");
-            // LXC mounts the disk's source, or a staging mount of it if the disk has options that only the host can
-            // set.
+            // LXC mounts the disk's source. If the disk has options that only the host can set, LXC instead mounts a
+            // bind mount of the source that the host has prepared (a staging mount).
             let source = staged::mount_source(directory, disk).unwrap_or_else(|_| disk.source.clone());
             // LXC's message differs for an ID-mapped mount.
             let fragment = match disk.options.is_id_mapped {
@@ -70,8 +70,8 @@ fn list_suspect_keys(
     has_raw_lxc: bool,
 ) -> Vec<&'static str> {
     let syscall_key = match syscalls {
-        // `more` has the calls that the user denies besides the default list.
-        Syscalls::Deny { extra_rules: more, .. } => (!more.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
+        // `extra_rules` has the calls that the user denies besides the default list.
+        Syscalls::Deny { extra_rules, .. } => (!extra_rules.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
         Syscalls::Allow(_) => Some(SECURITY_SYSCALLS_ALLOW.name()),
         Syscalls::Profile(_) => Some(RAW_SECCOMP.name()),
     };
@@ -81,9 +81,9 @@ fn list_suspect_keys(
 
 /// Finds the cause in LXC's log: its first error, as the others follow from it.
 pub(super) fn explain_start_failure(log: &str, explanations: &ErrorExplanations) -> Option<String> {
-    // Skip "Script exited": the next error says which step the script belonged to.
+    // Skip "Script exited", LXC's error for a failed hook script: the next error says which step ran the script.
     let error = log.lines().filter_map(error_text).find(|error| !error.starts_with("Script exited"))?;
-    // The text of the system error comes first, if there is one.
+    // An error has the form `REASON - STEP`, where the reason is the text of an errno, or else only `STEP`.
     let (reason, step) = error.split_once(" - ").unwrap_or(("", error));
     let bridge = step.strip_suffix("\", bridge interface doesn't exist").and_then(|step| step.rsplit('"').next());
     let reason_suffix = match (bridge, reason) {

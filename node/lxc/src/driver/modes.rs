@@ -12,6 +12,7 @@ use crate::device::{ConfigParts, Device, DeviceEntry};
 /// An ipvlan interface.
 #[derive(Debug)]
 struct IpvlanInterface {
+    /// The name of the instance's device.
     device: String,
     /// The parent interface on the host.
     link: String,
@@ -19,7 +20,7 @@ struct IpvlanInterface {
 }
 
 impl LxcDriver {
-    /// Refuses to start a guest with a config that would change the mode of interfaces in use.
+    /// Refuses to start a guest whose LXC configuration, `config`, would change the mode of interfaces in use.
     pub(super) async fn check_ipvlan_modes(&self, id: InstanceId, config: &str) -> Result<(), Error> {
         let requested_interfaces = ipvlan_interfaces(config);
         if requested_interfaces.is_empty() {
@@ -29,12 +30,17 @@ impl LxcDriver {
         if let Some(reason) = find_conflict(&requested_interfaces, &requested_interfaces) {
             return refuse(reason);
         }
+        let wait_for_transition = false;
+        // Each guest on this host has a stamp, so this loop visits all other guests.
         for other_stamp in
             list_stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other_stamp| other_stamp.id != id)
         {
             let config = fs::read_to_string(self.directory(other_stamp.id).file("config")).unwrap_or_default();
             if let Some(reason) = find_conflict(&requested_interfaces, &ipvlan_interfaces(&config))
-                && self.status(&other_stamp, false).await.is_ok_and(|other_status| other_status.state != State::Stopped)
+                && self
+                    .status(&other_stamp, wait_for_transition)
+                    .await
+                    .is_ok_and(|other_status| other_status.state != State::Stopped)
             {
                 return refuse(reason);
             }
@@ -72,18 +78,18 @@ mod tests {
 
     #[test]
     fn all_that_share_an_interface_have_one_mode() {
-        let with = |link: &str, mode: &str| {
+        let interfaces_on = |link: &str, mode: &str| {
             ipvlan_interfaces(&format!(
                 "# device = nic\nlxc.net.0.type = ipvlan\nlxc.net.0.ipvlan.mode = {mode}\nlxc.net.0.link = {link}\n\
                  lxc.net.0.name = eth0\nlxc.net.1.type = macvlan\nlxc.net.1.link = {link}\nlxc.net.1.name = eth1\n"
             ))
         };
-        let held = with("up0", "l3s");
-        assert_eq!(held.len(), 1);
+        let existing = interfaces_on("up0", "l3s");
+        assert_eq!(existing.len(), 1);
         for (link, mode) in [("up0", "l3s"), ("up1", "l2")] {
-            assert_eq!(find_conflict(&with(link, mode), &held), None);
+            assert_eq!(find_conflict(&interfaces_on(link, mode), &existing), None);
         }
         let why = "device nic: mode=l2 does not work while others share up0 with mode=l3s";
-        assert_eq!(find_conflict(&with("up0", "l2"), &held).as_deref(), Some(why));
+        assert_eq!(find_conflict(&interfaces_on("up0", "l2"), &existing).as_deref(), Some(why));
     }
 }

@@ -1,4 +1,4 @@
-//! Lets guests reach themselves through a forward or a proxy.
+//! Lets guests reach themselves through a network forward or a proxy device.
 //!
 //! With br_netfilter, the bridge translates the destination itself, and has to send the frame back out of the port that
 //! it came from. That requires hairpin mode, which would also return a guest's own broadcasts to it, so an nftables
@@ -10,10 +10,10 @@ use crate::table::{Table, base_chain};
 use crate::{Error, HwAddr, IfName, netlink};
 
 const TABLE_NAME: &str = "basalt__hairpins";
-/// The file with the ports that may be in hairpin mode.
+/// The file that lists the bridge ports that may be in hairpin mode.
 const PORTS_FILE: &str = "ports";
 
-/// A guest interface that is the target of a forward or a proxy.
+/// A guest interface to which a network forward or a proxy device sends traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hairpin {
     /// The interface on the host.
@@ -22,7 +22,8 @@ pub struct Hairpin {
 }
 
 impl Host {
-    /// Prepares exactly these ports for [`Host::enable_hairpins`]. The caller makes one such call at a time.
+    /// Installs the broadcast filters that these ports need before [`Host::enable_hairpins`], and turns hairpin mode
+    /// off on ports that only an earlier call listed. The caller must not make concurrent calls.
     pub async fn ensure_hairpins(&self, hairpins: &[Hairpin]) -> Result<(), Error> {
         let state = StateDirectory::for_hairpins(&self.state_dir);
         for former_port in state.read(PORTS_FILE)?.unwrap_or_default().lines() {
@@ -52,7 +53,8 @@ impl Host {
         .await
     }
 
-    /// Puts those of the prepared ports that exist into hairpin mode. A guest gets a new port with each start.
+    /// Puts the ports into hairpin mode, skipping those that do not exist. This must be repeated after each start of a
+    /// guest, because the guest then gets a new port.
     pub async fn enable_hairpins(&self, hairpins: &[Hairpin]) -> Result<(), Error> {
         for hairpin in hairpins {
             set_mode(&hairpin.port, true).await?;

@@ -11,7 +11,8 @@ use crate::{HwAddr, IfName};
 /// Rules, and default actions for traffic that none of them matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclPolicy {
-    /// In any order.
+    /// The rules may be in any order: the firewall evaluates those that drop, then those that reject, then those that
+    /// allow.
     pub rules: Vec<AclRule>,
     /// The default for traffic to guests, and for traffic from them.
     pub ingress_default: Verdict,
@@ -22,7 +23,7 @@ pub struct AclPolicy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeAcls {
     pub bridge: IfName,
-    /// For everything on the bridge that has no policy of its own; `None` allows everything.
+    /// The policy for every interface on the bridge that has no policy of its own; `None` allows all traffic.
     pub network_policy: Option<Arc<AclPolicy>>,
     /// All guest interfaces on this host that a policy applies to, either their own or the network's.
     pub interfaces: Vec<NicAcl>,
@@ -48,7 +49,8 @@ pub struct Verdict {
     pub log_prefix: Option<String>,
 }
 
-/// One rule. Sources and destinations that are not addresses match nothing.
+/// One rule. Only addresses, subnets and address ranges are matched on a bridge. A source or destination of another
+/// kind, such as the name of an access list, matches nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclRule {
     pub direction: Direction,

@@ -1,6 +1,7 @@
 //! PCI devices, which VMs get through VFIO: see `Documentation/driver-api/vfio.rst` of Linux.
 //!
 //! The IOMMU cannot isolate the devices of one group from each other. So a whole group is assigned to one VM.
+//! A claim is a file on the host that records which VM has a group, and keeps other VMs from taking it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -78,7 +79,8 @@ impl PciDevice {
         Ok(PciDevice { name: name.to_owned(), functions: functions.collect::<Result<_, _>>()? })
     }
 
-    /// The devices that the guest sees at this port, without their names: one for each function.
+    /// Returns the arguments of QEMU's `-device` for each function, except for the device id. The guest sees the
+    /// functions at the PCIe port with number `port`.
     pub(crate) fn frontend_arguments(&self, port: usize) -> Vec<Value> {
         let to_arguments = |(number, function): (usize, &PciFunction)| {
             json!({
@@ -89,7 +91,7 @@ impl PciDevice {
         self.functions.iter().enumerate().map(to_arguments).collect()
     }
 
-    /// Whether both have a function in common.
+    /// Whether this device and `other` have a function in common.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self.functions.iter().any(|function| other.functions.contains(function))
     }
@@ -98,7 +100,8 @@ impl PciDevice {
     pub(super) fn take_from_host(&self, sysfs: &Path, claims: &Claims, vm: &ClaimingVm) -> Result<(), String> {
         let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.iommu_group).collect();
         for group in groups {
-            // Claim first, so that an error names the VM that has the group, rather than its devices.
+            // Claim the group before checking its devices, so that a conflict is reported with the name of the VM that
+            // has the group. The second `acquire` below adds the functions to the claim.
             claims.acquire(&claim_key(group), vm, |_| ())?;
             let addresses = functions_to_unbind(sysfs, group, &vm.pci_functions)?;
             if !sysfs.join("bus/pci/drivers").join(VFIO_DRIVER).exists() {
@@ -112,7 +115,8 @@ impl PciDevice {
                     return bind_result.and(Err(format!("{VFIO_DRIVER} does not take {address}: see the kernel log")));
                 }
             }
-            // A running QEMU has dropped its privileges. The file disappears with the group's last device.
+            // A running QEMU has dropped its privileges, so its user must own the group's device file. The change need
+            // not be undone: the file disappears when the group's last device is unbound from VFIO.
             let file = format!("/dev/vfio/{group}");
             chown(&file, Some(vm.qemu_uid), None).map_err(|error| format!("{file}: {error}"))?;
         }
@@ -129,7 +133,7 @@ pub(super) fn claim_key(group: u32) -> String {
 pub(super) fn return_to_host(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
     let present_functions: Vec<PciAddress> =
         functions.iter().copied().filter(|address| device_directory(sysfs, *address).exists()).collect();
-    // Unbind all first: the kernel binds no device to another driver while one of its group is bound to VFIO.
+    // Unbind all first: the kernel binds no device to another driver while any device of its group is bound to VFIO.
     for address in
         present_functions.iter().filter(|address| bound_driver(sysfs, **address).as_deref() == Some(VFIO_DRIVER))
     {

@@ -14,6 +14,7 @@ pub(crate) trait Command: Serialize + Sync {
 #[derive(Debug, Deserialize)]
 pub(crate) struct EmptyResponse {}
 
+/// Declares a struct for each command, from lines of the form `Type { arguments } = "qmp-name" -> Answer;`.
 macro_rules! commands {
     ($($(#[$doc:meta])* $type:ident { $($(#[$attribute:meta])* $field:ident: $field_type:ty),* } = $name:literal -> $answer:ty;)*) => {$(
         $(#[$doc])*
@@ -44,7 +45,7 @@ commands! {
     Balloon { value: u64 } = "balloon" -> EmptyResponse;
     /// How much memory the guest has now.
     QueryBalloon {} = "query-balloon" -> BalloonInfo;
-    /// Reads what the guest has written to a port since the last call: at most `size` bytes.
+    /// Reads at most `size` bytes that the guest has written to a serial port's ring buffer since the last call.
     RingbufRead { device: &'static str, size: u32 } = "ringbuf-read" -> String;
     /// Asks the guest to release a device.
     DeviceDel { id: String } = "device_del" -> EmptyResponse;
@@ -70,7 +71,7 @@ commands! {
     BlockResize { node_name: String, size: u64 } = "block_resize" -> EmptyResponse;
     /// Limits what the guest may read from a disk, and write to it.
     BlockSetIoThrottle { id: String, #[serde(flatten)] limits: Value } = "block_set_io_throttle" -> EmptyResponse;
-    /// The objects at a path.
+    /// Lists the objects at a path of the QEMU Object Model (QOM).
     QomList { path: &'static str } = "qom-list" -> Vec<QomObject>;
     /// Receives the file descriptor that is sent with the command, for a later command on the same connection.
     Getfd { fdname: &'static str } = "getfd" -> EmptyResponse;
@@ -85,7 +86,7 @@ commands! {
     QueryBlock {} = "query-block" -> Vec<BlockInfo>;
     /// Takes a CD out of its drive, which must be open.
     BlockdevRemoveMedium { id: String } = "blockdev-remove-medium" -> EmptyResponse;
-    /// What the VM reads from its disks, and writes to them.
+    /// Returns the I/O counters of the VM's disks.
     QueryBlockstats {} = "query-blockstats" -> Vec<BlockStats>;
     QueryKvm {} = "query-kvm" -> Kvm;
     /// The slots for processors, in no particular order.
@@ -99,7 +100,7 @@ commands! {
     BlockdevBackup { #[serde(flatten)] job: Value } = "blockdev-backup" -> EmptyResponse;
     /// Runs all actions atomically, between two writes of the guest.
     Transaction { actions: Value } = "transaction" -> EmptyResponse;
-    /// At most `speed` bytes per second; 0 is no limit.
+    /// Limits a block job to `speed` bytes per second; 0 is no limit.
     BlockJobSetSpeed { device: String, speed: u64 } = "block-job-set-speed" -> EmptyResponse;
     QueryJobs {} = "query-jobs" -> Vec<Job>;
     JobCancel { id: String } = "job-cancel" -> EmptyResponse;
@@ -119,7 +120,8 @@ commands! {
     MigrateContinue { state: &'static str } = "migrate-continue" -> EmptyResponse;
     MigrateCancel {} = "migrate_cancel" -> EmptyResponse;
     QueryMigrate {} = "query-migrate" -> Migration;
-    /// Announces the new location of the VM's interfaces to switches.
+    /// Announces the new location of the VM's interfaces to switches. `rounds` holds the number of announcements and
+    /// the delays between them.
     AnnounceSelf { #[serde(flatten)] rounds: Value } = "announce-self" -> EmptyResponse;
 }
 
@@ -139,7 +141,7 @@ pub(crate) struct FdSet {
 pub(crate) struct BlockInfo {
     /// QEMU's id or path of the device.
     qdev: Option<String>,
-    /// `None` if it has no tray.
+    /// `None` if the device has no tray.
     tray_open: Option<bool>,
     /// `None` if a drive is empty.
     inserted: Option<Value>,
@@ -171,7 +173,7 @@ pub(crate) struct BlockTraffic {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Kvm {
-    /// Whether the host's processor executes the VM's code.
+    /// Whether the VM runs with KVM, rather than in software emulation.
     pub(crate) enabled: bool,
 }
 
@@ -197,7 +199,7 @@ pub(crate) struct MemoryDeviceData {
     pub(crate) id: Option<String>,
     /// The memory that the guest has taken from the device, in bytes.
     pub(crate) size: u64,
-    /// The requested amount, subject to the guest's cooperation.
+    /// The memory that the guest was asked to take, in bytes. `size` reaches this value only if the guest cooperates.
     pub(crate) requested_size: u64,
 }
 
@@ -244,13 +246,13 @@ pub(crate) struct Ram {
     /// Number of zero pages, whose content need not be sent.
     pub(crate) duplicate: u64,
     pub(crate) page_size: u64,
-    /// In bytes.
+    /// The memory that remains to be sent, in bytes.
     pub(crate) remaining: u64,
 }
 
-/// Memory in bytes.
 #[derive(Debug, Deserialize)]
 pub(crate) struct BalloonInfo {
+    /// The guest's current memory, in bytes.
     pub(crate) actual: u64,
 }
 

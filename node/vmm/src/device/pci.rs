@@ -29,10 +29,10 @@ use space::{
     COMMON_CONFIG_OFFSET, ConfigSpace, DEVICE_CONFIG_OFFSET, ISR_OFFSET, MSIX_PENDING, MSIX_TABLE, NOTIFY_OFFSET,
 };
 
-/// Indirect descriptors, event indices, and version 1.
+/// The feature bits that every device offers: indirect descriptors (bit 28), event indices, and VIRTIO 1 (bit 32).
 const TRANSPORT_FEATURES: u64 = 1 << 28 | common::EVENT_INDEX | 1 << 32;
 
-/// What the guest has written to a function.
+/// The register values that the guest has written to a PCI function.
 #[derive(Clone, Serialize, Deserialize)]
 struct Registers {
     #[serde(rename = "space")]
@@ -68,7 +68,7 @@ pub(crate) struct PciFunction {
     features: u64,
     memory: &'static Memory,
     interrupts: Arc<dyn Interrupts>,
-    /// Wakes its thread.
+    /// Wakes the thread that processes the queues.
     wake_event: EventFd,
     is_halted: AtomicBool,
     inner: Mutex<LockedState>,
@@ -77,6 +77,7 @@ pub(crate) struct PciFunction {
 fn initial_registers(kind: DeviceKind) -> Registers {
     Registers {
         config_space: ConfigSpace::default(),
+        // There is one vector for each queue, and one for configuration changes.
         msix: Msix::new(kind.queue_count + 1),
         common: CommonConfig::new(kind),
     }
@@ -114,7 +115,7 @@ impl PciFunction {
         })
     }
 
-    /// The address to which the guest writes when any queue has new chains.
+    /// The address to which the guest writes when any queue has new descriptor chains.
     pub(crate) fn notify_address(&self) -> u64 {
         u64::from(self.slot.bar_address()) + NOTIFY_OFFSET
     }
@@ -173,7 +174,9 @@ impl PciFunction {
                 match inner.registers.common.write(offset - COMMON_CONFIG_OFFSET, data, self.features) {
                     Some(WriteEffect::Reset) => self.reset_device(inner),
                     Some(WriteEffect::QueueEnabled(index)) => {
-                        let queue = inner.registers.common.build_queue(index, 0, 0, self.kind, self.memory);
+                        let (next_avail, next_used) = (0, 0);
+                        let queue =
+                            inner.registers.common.build_queue(index, next_avail, next_used, self.kind, self.memory);
                         inner.queues[index] = Some(queue.map_err(|error| self.with_device_context(error))?);
                     }
                     None => {}

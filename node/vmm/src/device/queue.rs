@@ -14,7 +14,8 @@ use crate::memory::Memory;
 
 /// Chains that a device takes from one queue before it serves its other queues and interrupts the guest.
 const MAX_CHAINS_PER_BATCH: usize = 64;
-/// The most buffers in one chain: four times the largest queue, as Linux ignores that limit in indirect tables.
+/// The maximum number of buffers in one chain. VIRTIO limits a chain to the size of its queue, but Linux exceeds that
+/// limit in indirect descriptor tables, so this value is four times the size of the largest queue.
 const MAX_BUFFERS: usize = 1024;
 
 /// Buffers of the guest, which are read or written from the first to the last.
@@ -39,7 +40,7 @@ impl<'a> Buffers<'a> {
         self.parts.iter().copied()
     }
 
-    /// Reads a header of this size.
+    /// Reads a header of `SIZE` bytes.
     pub(super) fn read_header<const SIZE: usize>(&mut self) -> Result<[u8; SIZE]> {
         let mut bytes = [0; SIZE];
         self.read_exact(&mut bytes).ok().context("a request is shorter than its header")?;
@@ -54,7 +55,7 @@ impl<'a> Buffers<'a> {
         Some(GuestAddress(address + length as u64 - 1))
     }
 
-    /// Consumes at most `max_bytes` of the first buffer. Returns their address and number.
+    /// Consumes at most `max_bytes` of the first buffer. Returns the address and the length of the consumed part.
     fn advance(&mut self, max_bytes: usize) -> Option<(GuestAddress, usize)> {
         let (address, length) = self.parts.pop_front()?;
         let count = length.min(max_bytes);
@@ -88,12 +89,14 @@ impl Write for Buffers<'_> {
 
 /// A descriptor chain: one request of the guest.
 pub(crate) struct Chain<'a> {
+    /// The index of the chain's first descriptor, which identifies the chain in the used ring.
     head: u16,
     pub(super) readable: Buffers<'a>,
     pub(super) writable: Buffers<'a>,
 }
 
-/// The addresses of a queue's descriptor table and of its two rings.
+/// Returns the addresses of a queue's descriptor table and of its two rings. A descriptor has 16 bytes. A ring has
+/// 6 bytes of fixed fields, and entries of 2 bytes (available ring) or 8 bytes (used ring).
 fn queue_memory_ranges(queue: &Queue) -> [Range<u64>; 3] {
     let size = u64::from(queue.size());
     let range = |start: u64, length| start..start.saturating_add(length);
@@ -106,7 +109,7 @@ fn queue_memory_ranges(queue: &Queue) -> [Range<u64>; 3] {
 
 /// Reads a chain once, so that the guest cannot change it after it was checked.
 ///
-/// Its buffers may overlap each other: any program in the guest can ask for that with readv(2).
+/// The buffers of a chain may overlap each other, because any program in the guest can cause an overlap with readv(2).
 fn validate_chain<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>) -> Result<Chain<'a>> {
     let mut validated_chain =
         Chain { head: chain.head_index(), readable: Buffers::new(memory), writable: Buffers::new(memory) };
@@ -139,7 +142,7 @@ fn validate_chain<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<
 /// The queues of a device, for one call of [`Device::process_queues`](super::Device::process_queues).
 pub(crate) struct Queues<'a> {
     pub(super) memory: &'a Memory,
-    /// The features that the driver has accepted; `None` while the device has no driver.
+    /// The features that the guest's driver has accepted; `None` while the device has no driver.
     pub(super) features: Option<u64>,
     queues: &'a mut [Option<Queue>],
     /// Set while the device is halted, and must take no chains.
@@ -162,7 +165,7 @@ impl<'a> Queues<'a> {
         Queues { memory, features, queues, is_halted, popped_counts, has_used_chains }
     }
 
-    /// Whether a queue may have more chains than it has handed out.
+    /// Whether `MAX_CHAINS_PER_BATCH` chains were taken from any queue, which may therefore still hold more chains.
     pub(super) fn has_hit_batch_limit(&self) -> bool {
         self.popped_counts.contains(&MAX_CHAINS_PER_BATCH)
     }
@@ -192,6 +195,7 @@ impl<'a> Queues<'a> {
         self.popped_counts[index] -= 1;
     }
 
+    /// Puts a processed chain on the used ring of queue `index`, which returns it to the guest.
     pub(super) fn finish(&mut self, index: usize, chain: &Chain<'_>) -> Result<()> {
         let queue = self.queues[index].as_mut().context("the queue is not set up")?;
         self.has_used_chains[index] = true;

@@ -1,5 +1,5 @@
-//! The virtio transport of 9P, which gives the guest read-only access to the directory `config`. The guest starts its
-//! agent from there.
+//! The virtio transport of 9P, which gives the guest read-only access to one host directory under the mount tag
+//! `config`. The guest starts the guest agent from that directory.
 
 mod server;
 
@@ -31,7 +31,9 @@ impl Device for Share {
     fn kind(&self) -> DeviceKind {
         DeviceKind {
             name: "shared directory",
+            // The VIRTIO device id of the 9P transport.
             id: 9,
+            // The PCI class and subclass that the guest sees.
             class: 0x0002,
             queue_count: 1,
             queue_size: 128,
@@ -53,6 +55,7 @@ impl Device for Share {
     }
 
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+        // The device has a single queue, with index 0. Each descriptor chain in it is one request.
         while let Some(mut chain) = queues.pop(0)? {
             // The header has seven bytes: the message's size in four, its type, and the tag that pairs a reply with its
             // request.
@@ -65,6 +68,7 @@ impl Device for Share {
             ensure!(write_result.is_ok(), "a request has no space for its answer");
             queues.finish(0, &chain)?;
         }
+        // The device waits for nothing except the guest's next request.
         Ok(Wait::default())
     }
 

@@ -26,7 +26,7 @@ pub(crate) enum Role {
     SelfContained,
 }
 
-/// Memory, locks, time, and descriptors that are open already.
+/// The calls that every thread may make: for memory, locks, time, and descriptors that are open already.
 const COMMON_CALLS: &[c_long] = &[
     SYS_brk,
     SYS_munmap,
@@ -95,16 +95,18 @@ impl Role {
 }
 
 fn build_filter(role: Role) -> Result<BpfProgram> {
-    let argument_rule = |argument, operator, value| -> Result<SeccompRule> {
-        Ok(SeccompRule::new(vec![SeccompCondition::new(argument, SeccompCmpArgLen::Dword, operator, value)?])?)
+    // A rule compares the argument at an index, counted from 0, with a value. A call without rules is always allowed.
+    let argument_rule = |argument_index, operator, value| -> Result<SeccompRule> {
+        Ok(SeccompRule::new(vec![SeccompCondition::new(argument_index, SeccompCmpArgLen::Dword, operator, value)?])?)
     };
     let mut rules: BTreeMap<_, _> =
         COMMON_CALLS.iter().copied().chain(role.allowed_calls()).map(|call| (call, Vec::new())).collect();
     let requests =
         role.allowed_ioctls().into_iter().map(|request| argument_rule(1, MaskedEq(IOCTL_NUMBER_MASK), request));
     rules.insert(SYS_ioctl, requests.collect::<Result<_>>()?);
+    // Executable mappings are forbidden.
     rules.insert(SYS_mmap, vec![argument_rule(2, MaskedEq(PROT_EXEC as u64), 0)?]);
-    // A debug build checks each descriptor that it closes.
+    // In a debug build, Rust's standard library checks each descriptor with `F_GETFD` before closing it.
     rules.insert(SYS_fcntl, vec![argument_rule(1, Eq, F_GETFD as u64)?]);
     if role == Role::Vsock {
         rules.insert(SYS_socket, vec![argument_rule(0, Eq, AF_UNIX as u64)?]);

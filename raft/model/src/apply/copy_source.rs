@@ -4,7 +4,8 @@ use super::Outcome;
 use crate::volume::{CopyOf, Volume};
 use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
 
-/// Refuses changes that would remove data that a copy still needs: of the whole volume, or of one snapshot.
+/// Refuses the removal of volume `id`, or only of its `snapshot` if one is given, while an unfinished copy still reads
+/// that data. In this function, `target` is the instance or volume that the copy writes to.
 pub(super) fn check_not_being_copied(
     state: &ClusterState,
     id: impl Into<VolumeId>,

@@ -14,7 +14,7 @@ use crate::{ClusterState, Epoch, Generation, Rejected, VolumeId};
 /// not know the outcome. Refuses if the id or the name is taken, or if the project does not exist.
 fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected> {
     if let Some(existing_instance) = state.instances.get(&instance.id) {
-        // The instance may have been renamed since, so only fields that never change show that it is the same.
+        // The instance may have been renamed since the earlier attempt, so compare only fields that never change.
         return if existing_instance.project == instance.project && existing_instance.created_at == instance.created_at {
             Ok(true)
         } else {
@@ -61,7 +61,8 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
     )
 }
 
-/// Creates an instance on the owner that the proposer has chosen. The snapshots become available with the content.
+/// Creates an instance on the owner that the proposer has chosen. Its `snapshots` become ready once the instance's
+/// content has been received.
 pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &[Snapshot]) -> Outcome {
     if is_already_created(state, instance)? {
         return Ok(());
@@ -80,8 +81,8 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.instance_tombstones.remove(&instance.id);
     }
-    // A recovered guest may already be running. Keep the start counter (`desired_run.start_number`) that its owner
-    // knows.
+    // The guest of a recovered instance may already be running. `store_instance` has reset the counter of its starts
+    // (`desired_run.start_number`), so put back the value that its owner knows.
     let mut new_instance = lookup::find_instance_mut(state, instance.id)?;
     new_instance.desired_run.start_number =
         new_instance.desired_run.start_number.max(instance.desired_run.start_number);
@@ -123,8 +124,10 @@ fn store_instance(state: &mut ClusterState, instance: Instance, incoming_snapsho
         },
         ..instance
     };
-    super::volume::check_usable(state, &new_instance, new_instance.desired_run.intent == Intent::Running)?;
+    let is_starting = new_instance.desired_run.intent == Intent::Running;
+    super::volume::check_usable(state, &new_instance, is_starting)?;
     super::address::update_instance_addresses(state, &new_instance)?;
+    // Record the incoming snapshots. If the instance is a copy, this also protects its source from removal.
     super::copy::begin(state, &new_instance, incoming_snapshots);
     if let Origin::Image(fingerprint) = &new_instance.spec.origin {
         super::image::record_use(state, &new_instance.project, fingerprint, new_instance.created_at);

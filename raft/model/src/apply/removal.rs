@@ -16,6 +16,7 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     for snapshot in snapshots {
         state.snapshots.remove(&(id, snapshot));
     }
-    // `removed_instance_count` counts all removals, and so numbers the tombstones.
+    // A tombstone records the id of a recently deleted instance, so that a repeated command cannot create the instance
+    // again. `removed_instance_count` counts all removals, and gives each tombstone its sequence number.
     add_tombstone(&mut state.instance_tombstones, &mut state.removed_instance_count, id);
 }

@@ -22,7 +22,8 @@ pub(super) fn set_run(
     if intent == Intent::Running
         && let Some(old_instance) = state.instances.get(&id)
     {
-        super::volume::check_usable(state, old_instance, true)?;
+        let is_starting = true;
+        super::volume::check_usable(state, old_instance, is_starting)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     if let Placement::Moving(current_move) = &instance.placement {
@@ -94,7 +95,8 @@ pub(super) fn set_run_and_memory(
     } else {
         None
     };
-    set_run(state, id, intent, false, StopMode::default(), requested_at)?;
+    let restart = false;
+    set_run(state, id, intent, restart, StopMode::default(), requested_at)?;
     if let Ok(mut instance) = find_instance_mut(state, id) {
         instance.desired_run.memory_action = memory;
         if let Some(config) = config {
@@ -104,7 +106,9 @@ pub(super) fn set_run_and_memory(
     Ok(())
 }
 
-/// Keeps the recorded size of saved memory consistent with the key that names it, which the owner sets.
+/// Corrects the size of saved memory in the instance's configuration, after the owner has sent a report or changed
+/// volatile keys. The size is missing if the host saved the memory without a request, and obsolete if the saved memory
+/// is gone.
 pub(super) fn update_saved_memory_size(state: &mut ClusterState, id: InstanceId) -> Outcome {
     if let Some(config) = state.instances.get(&id).and_then(|instance| quota::with_memory_size(state, instance)) {
         find_instance_mut(state, id)?.spec.config = config;
@@ -115,6 +119,7 @@ pub(super) fn update_saved_memory_size(state: &mut ClusterState, id: InstanceId)
 /// Stores an owner's report, and ends the creation, copy, rebuild, refresh or restore that it completes.
 pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
     let mut instance = find_at_epoch(state, id, report.epoch)?;
+    // `LiveStage::Lost` marks a failover, during which the former owner's reports are refused.
     if instance.placement.current_move().and_then(Move::stage) == Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("another member is taking over instance {}", instance.name)));
     }
@@ -135,7 +140,8 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     let is_newly_created =
         has_root_volume && !previous_report.is_some_and(|previous_report| previous_report.is_root_created);
     instance.report = Some(Report { is_root_created: has_root_volume, ..report.clone() });
-    // Once the guest has stopped or restarted, it no longer occupies the resources of its earlier, higher limits.
+    // If the limits of a running guest were lowered, the quota still counts the earlier, higher limits (the retained
+    // resources) until the guest has stopped or restarted.
     quota::release_retained(&mut instance);
     if !report.phase.is_running_or_frozen() && !report.starts_by_itself() {
         super::relocate::handle_guest_exit(&mut instance);

@@ -24,7 +24,7 @@ pub enum PoolCommand {
         node: NodeId,
         config: BTreeMap<String, String>,
     },
-    /// Status that a member's agent reports for its share of the pool.
+    /// Records the status of the pool on one member, as that member's agent reports it.
     Status {
         name: PoolName,
         node: NodeId,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Device, Properties, Requirement, key_error};
 
-/// Host hardware that is passed through. Only the member can check that it exists.
+/// Host hardware that is passed through. Only the member that runs the VM can check that the hardware exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Passthrough {
     /// One function of a PCI device.
@@ -35,12 +35,12 @@ pub struct UsbFilter {
     /// Device number on the bus.
     #[serde(rename = "number")]
     pub device_number: Option<u16>,
-    /// Whether the VM cannot start without it.
+    /// Whether the VM fails to start if no device matches.
     pub required: bool,
 }
 
 /// Passthrough needs an engine that emulates a machine with PCI and USB buses. The check uses `Ability::Drives`, the
-/// ability to attach block devices of the host as disks.
+/// ability to attach block devices of the host as disks, as a stand-in: only the engines for VMs have it.
 pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
     ability: Ability::Drives,
     config_key: pci::TYPE.name(),
@@ -94,15 +94,16 @@ mod tests {
             let device = validate(&map(given), None, LEVEL_9).unwrap();
             assert!(device.check_engine(Engine::Qemu).is_ok() && device.references()[0].is_member_local());
             assert_eq!(device.check_engine(Engine::Lxc).unwrap_err().key, "type");
-            assert!(validate(&map(given), None, 2).is_err(), "{given:?}");
+            let old_feature_level = 2;
+            assert!(validate(&map(given), None, old_feature_level).is_err(), "{given:?}");
         }
     }
 
     #[test]
     fn a_device_has_to_be_named() {
-        let key = |given: &[(&str, &str)]| parse(&map(given)).unwrap_err().key;
-        assert_eq!(key(&[("type", "pci")]), "address");
-        assert_eq!(key(&[("type", "usb"), ("required", "true")]), "vendorid");
-        assert_eq!(key(&[("type", "gpu"), ("gputype", "mdev")]), "gputype");
+        let refused_key = |given: &[(&str, &str)]| parse(&map(given)).unwrap_err().key;
+        assert_eq!(refused_key(&[("type", "pci")]), "address");
+        assert_eq!(refused_key(&[("type", "usb"), ("required", "true")]), "vendorid");
+        assert_eq!(refused_key(&[("type", "gpu"), ("gputype", "mdev")]), "gputype");
     }
 }

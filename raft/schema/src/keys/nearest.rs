@@ -40,11 +40,11 @@ mod tests {
 
     #[test]
     fn a_slip_is_recognised() {
-        let meant = |name: &str| suggestion_suffix(instance::TABLE, name, u32::MAX);
-        for slip in ["limits.memry", "limit.memory", "limits.memroy", "limits.memoryy"] {
-            assert_eq!(meant(slip), ": did you mean limits.memory?", "{slip}");
+        let suggestion_for = |name: &str| suggestion_suffix(instance::TABLE, name, u32::MAX);
+        for typo in ["limits.memry", "limit.memory", "limits.memroy", "limits.memoryy"] {
+            assert_eq!(suggestion_for(typo), ": did you mean limits.memory?", "{typo}");
         }
-        assert_eq!(["colour", "x", "", "limits.colour"].map(meant), [""; 4]);
+        assert_eq!(["colour", "x", "", "limits.colour"].map(suggestion_for), [""; 4]);
         assert_eq!(suggestion_suffix(disk::TABLE, "sorce", u32::MAX), ": did you mean source?");
     }
 
@@ -52,9 +52,9 @@ mod tests {
     fn only_keys_that_all_members_know_are_named() {
         let newest = instance::TABLE.iter().filter(|entry| entry.name.len() > 6 && !entry.name.contains('*'));
         let newest = newest.max_by_key(|entry| entry.since_level).unwrap();
-        let slip = format!("{}x", newest.name);
-        let known = suggestion_suffix(instance::TABLE, &slip, newest.since_level);
+        let typo = format!("{}x", newest.name);
+        let known = suggestion_suffix(instance::TABLE, &typo, newest.since_level);
         assert_eq!(known, format!(": did you mean {}?", newest.name));
-        assert_ne!(suggestion_suffix(instance::TABLE, &slip, newest.since_level - 1), known);
+        assert_ne!(suggestion_suffix(instance::TABLE, &typo, newest.since_level - 1), known);
     }
 }

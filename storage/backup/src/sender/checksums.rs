@@ -1,5 +1,5 @@
-//! Caches the checksums of a volume's files after each backup. The next snapshot includes them, so the next backup
-//! reads only the files that have changed.
+//! Caches the checksums of a volume's files after each backup. The cache is a file in the volume's directory, so the
+//! snapshot for the next backup includes it, and that backup reads only the files that have changed.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: Volume
         return;
     }
     let Some(Ok(store)) = view.pool_of(volume).map(|pool| pools.get(&pool)) else { return };
-    // A read lock cannot be used, because the snapshot of the backup is being removed at this time.
+    // The snapshot of the backup is being removed at this time. A read lock would conflict with that removal, whereas
+    // an export lock, which is meant for long reads, allows it.
     let _guard = pools.volume_lock(volume).lock_for_export().await;
     let tree = match store.snapshots.view(volume, Point::Now).await {
         Ok(tree) => Arc::new(tree),
@@ -27,7 +28,8 @@ pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: Volume
             return;
         }
     };
-    // The recall is another operation's request to release the export lock.
+    // The recall is another operation's request to release the export lock. `is_live` means that the files may change
+    // while they are read.
     if let Err(error) =
         delta::cache_checksums_until(State { view: tree, is_live: true }, pools.volume_lock(volume).wait_for_recall())
             .await
@@ -36,8 +38,8 @@ pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: Volume
     }
 }
 
-/// Whether cached checksums help: the pool's snapshots must share the volume's files, and the volume must not be a
-/// disk, which is a single file that always changes.
+/// Whether cached checksums help. The pool must be copy-on-write, so that a snapshot has the same files (inodes) as its
+/// volume. The volume must not be a disk, which is a single file that always changes.
 fn benefits_from_checksums(view: &StateView, volume: VolumeId) -> bool {
     view.volume(volume).is_some_and(|volume| {
         volume.content() == Content::Files && volume.pool().is_some_and(|pool| pool.kind.has_instant_clones())

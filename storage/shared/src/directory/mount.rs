@@ -1,4 +1,5 @@
-//! Refuses mounts on which file locks do not fence writers, or on which members could see different files.
+//! Checks how the directory of a `shared` pool is mounted. Such a pool relies on file locks to keep two members from
+//! writing to one disk. A mount is refused if its locks do not guarantee that, or if members could see different files.
 
 use basalt_storage::Error;
 
@@ -8,8 +9,9 @@ use super::scripts::shell_command;
 const RECOVER_LOST_LOCKS: &str = "/sys/module/nfs/parameters/recover_lost_locks";
 const IO_URING_DISABLED: &str = "/proc/sys/kernel/io_uring_disabled";
 /// Prints the file system's type and options, and then up to three flags: `one-kernel` (a file declares that all
-/// members share one kernel, as in tests), `recovers-locks` and `no-io-uring`. `cd` triggers an automount, which
-/// `findmnt` lists last.
+/// members share one kernel, as in tests), `recovers-locks` (the NFS client would take lost locks again) and
+/// `no-io-uring` (QEMU cannot use io_uring). The arguments are the directory and the two paths above. If the directory
+/// is automounted, `cd` triggers the mount, and the real file system is the last line that `findmnt` prints.
 const DESCRIBE_MOUNT_SCRIPT: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
     echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks
     case $mounts in *nfs*) ! grep -qs '[12]' "$3" && said=$(qemu-img bench -f raw -i io_uring -c 1 -U /bin/sh 2>&1 >/dev/null) &&
@@ -41,7 +43,8 @@ fn mount_problem(description: &str) -> Option<String> {
         "nfs" | "nfs4" if flags.contains(&"recovers-locks") => Some(
             "is on NFS, and lost locks would be taken again: unset the kernel parameter nfs.recover_lost_locks".into(),
         ),
-        // QEMU would use threads instead, with only a message in its log.
+        // With io_uring, a killed QEMU keeps its lock until its last write is complete. Without io_uring, QEMU would
+        // fall back to I/O threads, with only a message in its log.
         "nfs" | "nfs4" if flags.contains(&"no-io-uring") => Some(
             "is on NFS, and QEMU cannot use io_uring, which fencing needs: set kernel.io_uring_disabled=0, and install \
              qemu-utils"
@@ -52,7 +55,8 @@ fn mount_problem(description: &str) -> Option<String> {
             Some(format!("is mounted {problem}: mount it with vers=4.2,hard,lookupcache=none"))
         }
         "ceph" | "fuse.ceph-fuse" => None,
-        // For tests. On a file server, it would be unsafe: local locks ignore the grace period after its restart.
+        // A local file system is accepted only for tests. It would be unsafe on a member that is itself the NFS server:
+        // local locks ignore the grace period in which NFS clients reclaim their locks after a restart of the server.
         "ext4" | "xfs" | "btrfs" | "zfs" if flags.contains(&"one-kernel") => None,
         _ => Some(format!("is on {file_system_type}, not on NFS or CephFS: mount it on each member")),
     }

@@ -101,8 +101,8 @@ mod tests {
             (format!("MD4(a (1).ovf)= {sha1}"), "not a recognized checksum"),
             ("hello".to_owned(), "not a recognized checksum"),
         ] {
-            let said = check(&text).unwrap_err().to_string();
-            assert!(said.contains(why), "{text}: {said}");
+            let message = check(&text).unwrap_err().to_string();
+            assert!(message.contains(why), "{text}: {message}");
         }
     }
 }

@@ -11,7 +11,8 @@ use basalt_types::instance::Rename;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds the member and the state of the instance to the error of a move whose operation was lost.
+/// If `error` means that contact was lost during a move, adds the instance's current member and status to it. `request`
+/// is the move request; the API uses one type, `Rename`, for renames and moves.
 pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, request: &Rename) -> anyhow::Error {
     if !error.downcast_ref().is_some_and(is_lost_contact) {
         return error;

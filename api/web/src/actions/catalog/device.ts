@@ -1,4 +1,9 @@
 // Actions that add, edit and remove the devices of an instance or a profile.
+//
+// An action declares a form, the API `request`, the equivalent `basalt` `command`, the message after success (`done`),
+// and an `example` for tests. Its "target" is the object that it acts on, and `lost` lists the data that it destroys.
+// A request with `revise` is a read-modify-write: `revise` gets the object as the server currently has it, and returns
+// the body to send or throws a `Conflict`. `body` then only records what would be sent without concurrent changes.
 import { Pencil, Plus, Trash2 } from "lucide-react";
 import { type ApiRequest, actionsOn, Conflict, keyValueArgs, withoutEmptyValues } from "../define.ts";
 
@@ -82,6 +87,7 @@ function editRequest({ url, name, keys: originalKeys, inherited }: DeviceTarget,
 }
 
 function removeRequest({ url, document, name, keys }: DeviceTarget): ApiRequest {
+  // The body keeps only the fields that `document` has, because a `PUT` accepts only those.
   const withoutDevice = (object: DeviceParent["document"]) => ({
     ...Object.fromEntries(Object.entries(object).filter(([field]) => field in document)),
     devices: Object.fromEntries(Object.entries(object.devices).filter(([deviceName]) => deviceName !== name)),

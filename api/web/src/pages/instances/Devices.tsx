@@ -9,6 +9,7 @@ import {
 } from "../../actions/catalog/device";
 import { Empty, Table } from "../../ui";
 
+// `wide` opens the action's form in a wider dialog.
 const ADD_ACTION = { ...addDevice, wide: true };
 const ROW_ACTIONS = [{ ...editDevice, wide: true }, removeDevice];
 
@@ -18,6 +19,7 @@ export type InheritedDevices = Record<string, { keys: Record<string, string>; fr
 /** The devices of an instance or a profile. */
 export function Devices({ parent, inherited }: { parent: DeviceParent; inherited?: InheritedDevices }) {
   const localDevices = parent.document.devices;
+  // The `target` of an action is the object that it acts on: the parent for an addition, and otherwise one device.
   const addTarget = { ...parent, inheritedNames: Object.keys(inherited ?? {}) };
   const rows: DeviceTarget[] = Object.keys({ ...inherited, ...localDevices }).map((name) => ({
     ...parent,
@@ -33,6 +35,8 @@ export function Devices({ parent, inherited }: { parent: DeviceParent; inherited
     const profileName = inherited?.[row.name]?.from;
     return row.inherited ? `Profile ${profileName}` : profileName ? `Overrides ${profileName}` : "Instance";
   };
+  // `fill` gives the table the remaining height of the page. Columns with `optional` are hidden if the table is too
+  // narrow, the highest number first. `withCommand` shows the equivalent `basalt` command below the button.
   return (
     <Table
       fill

@@ -15,8 +15,8 @@ use crate::device::MissingDevices;
 use crate::device::volume::FilesystemVolume;
 use crate::instance::id_map;
 
-/// Assigns the files of these volumes to a guest with `ids`; `None` for one with the host's ids, or a VM. Returns the
-/// devices for which that fails.
+/// Shifts the file owners in these volumes to `ids`, the ID map of the instance's guest. `ids` is `None` for a VM and
+/// for a container that uses the host's ids. Returns the devices whose shift has failed, each with its error.
 pub(super) async fn shift_volumes_for_guest(
     ctx: &Context,
     view: &StateView,
@@ -69,7 +69,7 @@ async fn read_current_shift(root: &Root) -> Result<Option<Option<IdMap>>, StepEr
     Ok(map.map(|map| (map.first_host_id != 0).then_some(IdMap { base: map.first_host_id, size: map.id_count })))
 }
 
-/// Refuses to change the owners while another instance that runs, or is about to, needs the current ones.
+/// Refuses to change the file owners while another instance that is running or starting needs the current shift.
 fn check_no_other_user(
     state: &ClusterState,
     instance: &Instance,
@@ -90,7 +90,7 @@ fn check_no_other_user(
     }
 }
 
-/// Whether the guest of an instance needs these ids on disk. One that was never started has no ids yet.
+/// Whether the guest of an instance needs these ids on disk. An instance that was never started has no ID map yet.
 fn needs_id_map(state: &ClusterState, user: &Instance, ids: Option<IdMap>) -> bool {
     let config = state.expanded_config(&user.project, &user.spec);
     let uses_host_ids = user.spec.kind == Kind::VirtualMachine || SECURITY_PRIVILEGED.of(&config);
@@ -110,7 +110,6 @@ mod tests {
 
     fn user(name: &str, config: &[(&str, &str)], runs: bool) -> Instance {
         let phase = if runs { Phase::Running } else { Phase::Stopped };
-        let made = true;
         let epoch = Epoch(1);
         let mut instance = testing::instance(name);
         let disk = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
@@ -122,7 +121,7 @@ mod tests {
             epoch,
             generation: Generation(1),
             phase,
-            is_root_created: made,
+            is_root_created: true,
             request_number: 1,
             reason: None,
             at: Timestamp(1),
@@ -141,16 +140,16 @@ mod tests {
         state.volume_names.insert(key, volume.id);
         let id = volume.id;
         state.volumes.insert(id, volume);
-        for (owner, held, is_free) in [
+        for (other_instance, current_shift, may_shift) in [
             (user("c1", &ids, true), range, false),
             (user("c1", &ids, true), None, true),
             (user("c1", &ids, false), range, true),
             (user("c1", &[], true), None, true),
             (user("c1", &[("security.privileged", "true")], true), None, false),
         ] {
-            state.instances.insert(owner.id, owner.clone());
-            let checked = check_no_other_user(&state, &new, id, held);
-            assert_eq!(checked.is_ok(), is_free, "{owner:?}: {checked:?}");
+            state.instances.insert(other_instance.id, other_instance.clone());
+            let checked = check_no_other_user(&state, &new, id, current_shift);
+            assert_eq!(checked.is_ok(), may_shift, "{other_instance:?}: {checked:?}");
         }
         let why = check_no_other_user(&state, &new, id, None).unwrap_err().to_string();
         assert!(why.contains("the IDs of instance c1"), "{why}");

@@ -1,4 +1,7 @@
-//! Descriptions of checks, for the key reference.
+//! Describes each [`Check`], the rule that validates the value of a configuration key, for the reference documentation
+//! of the keys. `Variable` and `Sysctl` check the value of an environment variable and of a sysctl. `Container` and
+//! `Vm` hold formats that only the keys of containers or of VMs have. `Remotes` checks the addresses of an OVN
+//! database, and `Lease` a DHCP lease time. `Times` is a `Schedule` that must contain a time, and no `@startup`.
 
 use super::Check;
 
