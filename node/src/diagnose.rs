@@ -1,12 +1,15 @@
 //! Diagnostics of logical networks: how OVN has implemented them, as seen from this member.
 //!
 //! ```text
-//!  southbound database of [ovn], else of Open vSwitch (ovn-remote) --connection--> port bindings of one network
+//!  southbound database --connection--> port bindings of one network
 //! ```
-//! **Which member reads.** The member that receives the request reads the southbound database itself. Every chassis
-//! must reach that database anyway, or none of its guests' interfaces work, so the response also shows whether this
-//! host reaches it. The connection is opened by the first request and closed when idle, because most members never get
-//! such a request.
+//! The address of the database comes from the section `[ovn]` of `basaltd.toml`, or else from the setting `ovn-remote`
+//! of Open vSwitch.
+//!
+//! **Which member reads.** The member that receives the request reads the southbound database itself, so the response
+//! also shows whether this host reaches that database. Every chassis must reach it, or none of its guests' interfaces
+//! work. The connection is opened by the first request and closed when idle, because most members never get such a
+//! request.
 //!
 //! **Failure.** The response always includes the facts from the replicated state. If OVN does not respond, the response
 //! says which part is missing.
@@ -36,7 +39,7 @@ use basalt_types::diagnosis::{Finding, Host, Trace};
 pub use connections::OvnConnections;
 use tokio::time::timeout;
 
-/// Neither the configuration nor the switch names a southbound database.
+/// The error message if neither the configuration nor Open vSwitch names a southbound database.
 const NO_SOUTHBOUND: &str = "this member knows no southbound database: set southbound under [ovn] in its basaltd.toml, \
     or ovn-remote of its switch";
 /// Time limit for asking this host's switch for the address of the southbound database.
@@ -67,7 +70,7 @@ impl Diagnostics {
     async fn southbound_address(&self) -> Option<String> {
         match (&self.options.southbound, &self.switch) {
             (Some(remotes), _) => Some(remotes.clone()),
-            // `remote` is the southbound database.
+            // The field `remote` holds `ovn-remote`, the address of the southbound database.
             (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.settings()).await.ok()?.ok()?.remote,
             (None, None) => None,
         }
@@ -131,6 +134,7 @@ impl HostDiagnostics for Diagnostics {
         Ok(backends.into_iter().map(to_health_check).collect())
     }
 
+    // `Host` describes the state of Open vSwitch on one host.
     async fn switch_state(&self) -> Host {
         self.read_switch_state().await
     }

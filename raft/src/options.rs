@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Options {
     /// Directory of the log and the snapshot.
     pub raft_dir: PathBuf,
-    /// Directory of the node's key, its certificates and its id.
+    /// Directory of this member's private key, its certificates and its id.
     pub identity_dir: PathBuf,
     /// Heartbeat interval of a leader.
     pub heartbeat_interval: Duration,
@@ -18,21 +18,22 @@ pub struct Options {
     pub election_max: Duration,
     /// How long a proposal looks for a leader before it fails with `NoLeader`.
     pub leader_wait: Duration,
-    /// How long to wait for a proposal that may be in the log, before it fails with `Unknown`. Like `leader_wait`, it
-    /// counts from the last contact with a leader.
+    /// How long to wait for the commit of a proposal that may already be in the log. After this time, the proposal
+    /// fails with `Unknown`, because it may still take effect. Both this time and `leader_wait` are measured from the
+    /// last contact with a leader.
     pub commit_wait: Duration,
     /// Number of entries that are applied between two snapshots.
     pub snapshot_entries: u64,
     /// Number of entries that are kept after a snapshot covers them, for members that lag.
     pub keep_entries: u64,
-    /// Like `snapshot_entries`, in bytes; the limit that is reached first counts. Beyond four times this size, commands
-    /// wait until a snapshot has shortened the log.
+    /// Like `snapshot_entries`, in bytes. A snapshot is taken when either limit is reached. While the log exceeds four
+    /// times this size, new commands wait until a snapshot has shortened the log.
     pub snapshot_bytes: u64,
     /// Like `keep_entries`, in bytes.
     pub keep_bytes: u64,
     /// Size of a log segment. Two segments are allocated in advance, so that votes can be written on a full disk.
     pub segment_bytes: u64,
-    /// Interval at which the leader reconciles the group with the members in the state.
+    /// Interval at which the leader adjusts the membership of the Raft group to the members in the replicated state.
     pub reconcile_interval: Duration,
 }
 

@@ -1,4 +1,5 @@
-//! The server, the cluster, its members and groups.
+//! Requests about the server, the cluster, its members and its groups of members. A `Tagged` result is an object
+//! together with its `ETag`.
 
 use basalt_types::cluster::{
     Cluster, Group, JoinToken, Member, MemberName, MemberPut, MemberState, MemberStatePost, Put,
@@ -23,7 +24,8 @@ fn groups_path() -> Path {
 }
 
 impl Client {
-    /// Returns the description of the member that answers, or of the client's target if it has one.
+    /// Returns the description of the member that answers or, if this client sends a `target` parameter, of the member
+    /// that the parameter names.
     pub async fn server(&self) -> Result<Tagged<Server>> {
         self.get_tagged(Path::root()).await
     }
@@ -43,14 +45,14 @@ impl Client {
         self.get(Path::of_collection("cluster")).await
     }
 
-    /// Creates a cluster with this host as its only member. Only over its unix socket.
+    /// Creates a cluster with this host as its only member. The client must be connected to the host's unix socket.
     pub async fn bootstrap(&self, name: &str, address: &str) -> Result<Operation> {
         let request =
             Put { server_name: name.to_owned(), server_address: address.to_owned(), enabled: true, ..Put::default() };
         self.start_operation(Method::PUT, Path::of_collection("cluster"), Some(&request)).await
     }
 
-    /// Joins this host to the cluster of `token`. Only over its unix socket.
+    /// Joins this host to the cluster of `token`. The client must be connected to the host's unix socket.
     pub async fn join(&self, token: &JoinToken, address: &str) -> Result<Operation> {
         let request = Put {
             server_name: token.server_name.clone(),
@@ -78,12 +80,12 @@ impl Client {
         self.get_tagged(members_path().segment(name)).await
     }
 
-    /// Load of a member and space of its pools.
+    /// Returns the load of a member, and the space usage of its storage pools.
     pub async fn member_state(&self, name: &str) -> Result<MemberState> {
         self.get(members_path().segment(name).segment("state")).await
     }
 
-    /// Replaces roles, failure domain, groups and configuration.
+    /// Replaces the roles, the failure domain, the groups and the configuration of a member.
     pub async fn replace_member(&self, name: &str, request: &MemberPut, etag: Option<&str>) -> Result<()> {
         self.replace(members_path().segment(name), request, etag).await
     }
@@ -94,8 +96,9 @@ impl Client {
         self.submit_and_wait(Method::POST, members_path().segment(name), Some(&body)).await
     }
 
-    /// Starts to move the instances of a member away (`evacuate`, with a mode) or back (`restore`), or to fail them
-    /// over (`fence`). With a `plan`, the server does nothing if the plan is out of date.
+    /// Starts an action on the instances of a member: `evacuate` moves them away in the way that `mode` selects,
+    /// `restore` moves them back, and `fence` fails them over. `plan` lists the moves that the user has confirmed; if
+    /// it is given and out of date, the server does nothing.
     pub async fn start_member_action(
         &self,
         name: &str,
@@ -107,7 +110,7 @@ impl Client {
         self.start_operation(Method::POST, members_path().segment(name).segment("state"), Some(&body)).await
     }
 
-    /// Removes a member from the cluster. `force` removes a dead one together with its instances.
+    /// Removes a member from the cluster. `force` removes a dead member together with its instances.
     pub async fn remove_member(&self, name: &str, force: bool) -> Result<()> {
         let path = members_path().segment(name).with_optional_query("force", force.then_some("1"));
         self.submit_and_wait(Method::DELETE, path, None::<&()>).await

@@ -50,7 +50,7 @@ impl Path {
         }
     }
 
-    /// The name at the end of an object's URL, as in the resources of an operation.
+    /// Returns the unescaped name at the end of an object's URL, such as a URL in the `resources` of an operation.
     pub fn last_segment_of(url: &str) -> String {
         let path = url.split('?').next().unwrap_or_default();
         percent_decode(path.rsplit('/').next().unwrap_or_default())

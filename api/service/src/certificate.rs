@@ -1,4 +1,5 @@
-//! Trusted certificates, and the tokens for adding one.
+//! Requests about trusted client certificates, and about trust tokens: one-time secrets with which an untrusted client
+//! adds its own certificate. A caller has "full access" if it has the right that the request needs on the whole server.
 
 // Refuses client certificates with which the TLS handshake would fail.
 mod usable;
@@ -35,8 +36,9 @@ fn to_wire(certificate: &Certificate) -> wire::Certificate {
     }
 }
 
-/// Finds a certificate by its fingerprint or an unambiguous prefix of it. A caller without `need` on the server finds
-/// only its own certificate.
+/// Finds a certificate by its fingerprint or an unambiguous prefix of it. A caller that lacks the right `need` on the
+/// whole server finds only its own certificate. `Need::Inspect` is the right to read objects that belong to no project,
+/// and `Need::Cluster` is the right to change them.
 fn find(call: &Call, fingerprint: &str, need: Need) -> Result<Certificate, Error> {
     let caller_certificate = call.caller.id().and_then(|id| identity::trusted_certificate(&call.view, &id));
     let is_visible = |c: &&Certificate| call.caller.rights.has_on_server(need) || caller_certificate == Some(*c);
@@ -157,6 +159,7 @@ fn parse_peer_certificate(text: &str) -> Result<PeerCertificate, Error> {
 
 fn validate_certificate(certificate: PeerCertificate) -> Result<PeerCertificate, Error> {
     usable::check(&certificate.der).map_err(|why| Error::invalid("certificate", why))?;
+    // Refuses a certificate that is outside its validity period, or has a short RSA key.
     check_certificate(&certificate.der).map_err(|why| Error::invalid("certificate", why))?;
     Ok(certificate)
 }
@@ -186,6 +189,7 @@ async fn create_trust_token(call: Call, body: wire::Post) -> Outcome {
     let projects = parse_projects(&call, &body.projects)?;
     let grant = Grant::Trust { name: body.name, kind, restricted: body.restricted, projects };
     let (stored_token, secret) = add_token(&call, grant).await?;
+    // As in the LXD API, the response has the form of an operation, whose metadata contains the token.
     outcome::started(&token_operation::token_operation(&call, &stored_token, Some(&secret)))
 }
 
@@ -205,7 +209,8 @@ pub async fn add_token(call: &Call, grant: Grant) -> Result<(Token, String), Err
     Ok((stored_token, secret))
 }
 
-/// Whether the request changes nothing but the certificate itself. Clients send the other fields back as they are.
+/// Whether the request changes nothing but the certificate itself. The other fields may be present, because clients
+/// send them back with their current values.
 fn changes_only_certificate(body: &wire::Put, current: &wire::Certificate) -> bool {
     fn is_unchanged<T: PartialEq>(new_value: &Option<T>, current_value: &T) -> bool {
         new_value.as_ref().is_none_or(|value| value == current_value)
@@ -223,7 +228,8 @@ pub async fn update(call: Call, fingerprint_prefix: String, body: wire::Put) -> 
     if !call.caller.has_full_access() && !changes_only_certificate(&body, &to_wire(&current_record)) {
         return Err(Error::Forbidden("only the certificate itself can be changed by its owner".into()));
     }
-    // A login session expires, and does not prove possession of the certificate's key.
+    // A caller that uses a login session must not replace its certificate: the session is only temporary, and does not
+    // prove possession of the certificate's private key.
     if !call.caller.has_full_access() && call.caller.principal.login.is_some() {
         return Err(Error::Forbidden("a login cannot change its certificate: connect with the certificate".into()));
     }

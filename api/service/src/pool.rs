@@ -1,4 +1,8 @@
 //! Requests that list, show, create and delete storage pools.
+//!
+//! As in Incus, a pool can be created in two phases. Requests with the query parameter `target=MEMBER` store the
+//! settings that are specific to that member, and a final request without `target` creates the pool. Between the
+//! phases, the pool is a "pending object", and exists only as those "pending settings".
 
 pub mod edit;
 
@@ -18,7 +22,8 @@ use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::volume::edit::wait_for_removals;
 use crate::{etag, spec};
 
-/// Returns the overall status of a pool: clients know Created, Pending, Errored.
+/// Combines the statuses of a pool on all members into one of the values that clients know: `Errored` if the pool has
+/// failed on a member, `Pending` if a member has not reported yet, and otherwise `Created`.
 fn overall_status(call: &Call, pool: &Pool) -> &'static str {
     let status_on = |id: &NodeId| pool.status.get(id);
     let member_statuses: Vec<_> = call.view.members.keys().map(status_on).collect();
@@ -38,6 +43,7 @@ fn effective_config(pool: &Pool, node: Option<NodeId>) -> basalt_types::Map {
 }
 
 fn to_wire(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
+    // Like LXD and Incus, a server with no other members reports the location `none`.
     let locations = match call.view.members.len() {
         0 | 1 => vec!["none".to_owned()],
         _ => call.view.members.values().map(|m| m.name.to_string()).collect(),
@@ -68,7 +74,7 @@ impl Call {
     /// Returns the pool of that name.
     ///
     /// # Errors
-    /// The pool does not exist, or the project's limit hides it.
+    /// The pool does not exist, or is hidden from the request's project because its disk quota in that pool is zero.
     pub fn find_pool(&self, name: &str) -> Result<Pool, Error> {
         let not_found_error = || Error::NotFound("Storage pool".into());
         let name = PoolName::new(name).map_err(|_| not_found_error())?;
@@ -122,7 +128,7 @@ fn is_member_specific(key: &str) -> bool {
     keys::find(pool::TABLE, key).is_some_and(|entry| entry.is_member_specific)
 }
 
-/// Checks the configuration that replaces the `current_config` one, and removes unset keys.
+/// Validates `config` as the replacement of `current_config`, and returns it without the keys that have empty values.
 fn check_config(
     call: &Call,
     config: basalt_types::Map,
@@ -194,6 +200,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     };
     call.propose(Command::Pool(PoolCommand::Add(pool))).await?;
     let owned_call = call.clone();
+    // These are the members that have not opened the new pool yet. The response warns about them.
     let pending_members =
         call.complete_pending(Some(object), async move { owned_call.await_pool_or_undo(name).await }).await?;
     call.publish_event("storage-pool-created", location.clone(), None);
@@ -228,7 +235,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     outcome::done()
 }
 
-/// Returns the space of one member's share of the pool.
+/// Returns the used and total space of the pool on one member: the member in `target=`, or else this member.
 pub async fn resources(call: Call, name: String) -> ObjectResult<wire::Resources> {
     let pool = call.find_pool(&name)?;
     call.forward_to_target()?;

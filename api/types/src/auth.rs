@@ -19,7 +19,7 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// Returns a role on a project, or else on the server.
+    /// Returns the permission that grants `role` on `project`, or on the whole server if `project` is `None`.
     pub fn new(project: Option<&str>, role: &str) -> Self {
         let (entity_type, url) = match project {
             Some(project) => ("project", format!("/1.0/projects/{project}")),
@@ -40,7 +40,7 @@ impl Permission {
 pub struct PermissionInfo {
     #[serde(flatten)]
     pub permission: Permission,
-    /// Groups that have it.
+    /// Groups that have this permission.
     #[serde(default)]
     pub groups: Vec<String>,
 }
@@ -68,7 +68,7 @@ pub struct GroupPut {
     pub permissions: Vec<Permission>,
 }
 
-/// A group of the identity provider, and the groups that its members belong to.
+/// A group of the identity provider, and the groups in Basalt that it is mapped to.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "IdentityProviderGroup"))]
 #[serde(default)]
@@ -104,13 +104,13 @@ pub struct Identity {
     pub has_password: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_totp: Option<bool>,
-    /// Expiry of an API token; the zero time for none.
+    /// Expiry of an API token; `0001-01-01T00:00:00Z` if the token never expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
     /// Source addresses that may use an API token; empty for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subnets: Option<Vec<String>>,
-    /// `METHOD/ID` of the identity that created an API token, and whose rights limit it.
+    /// `METHOD/ID` of the identity that created an API token, whose rights the token cannot exceed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maker: Option<String>,
     /// True if an API token is refused because its maker is disabled or has expired.
@@ -132,7 +132,7 @@ pub struct IdentityPut {
     pub tls_certificate: String,
 }
 
-/// `POST /1.0/auth/identities/tls`: one of `certificate`, `token` and `trust_token`.
+/// Body of `POST /1.0/auth/identities/tls`. Set one of `certificate`, `token` and `trust_token`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "IdentityTlsPost"))]
 #[serde(default)]
@@ -143,7 +143,7 @@ pub struct TlsPost {
     pub certificate: String,
     /// Create a pending identity, and return the token with which a client adds its certificate.
     pub token: bool,
-    /// Such a token, sent by that client.
+    /// The token of a pending identity, which a client sends to add its own certificate.
     pub trust_token: String,
 }
 
@@ -153,10 +153,10 @@ pub struct TlsPost {
 pub struct Current {
     #[serde(flatten)]
     pub identity: Identity,
-    /// Its groups, and those that its groups at the identity provider are mapped to.
+    /// The caller's own groups, and the groups to which its groups at the identity provider are mapped.
     pub effective_groups: Vec<String>,
     pub effective_permissions: Vec<Permission>,
-    /// Whether its rights come only from groups.
+    /// Whether the caller's rights come only from groups.
     pub fine_grained: bool,
     pub needs: Needs,
 }
@@ -166,8 +166,9 @@ pub struct Current {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "IdentityNeeds"))]
 #[serde(default)]
 pub struct Needs {
-    /// On the whole server; also `tenancy` for a project manager.
+    /// The permissions on the whole server. Includes `tenancy`, the right to manage restricted projects, if the caller
+    /// has that right for any project.
     pub server: Vec<String>,
-    /// In each project that the caller may view.
+    /// The permissions in each project that the caller may view, by project name.
     pub projects: BTreeMap<String, Vec<String>>,
 }

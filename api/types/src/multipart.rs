@@ -1,6 +1,9 @@
-//! Reads a stream of `multipart/form-data`, the format of a split image in an upload or download.
+//! Reads a stream of `multipart/form-data`, the format in which a split image (a metadata file and a root file system)
+//! is uploaded or downloaded.
 //!
-//! Memory use is bounded, whatever the peer sends. axum's parser buffers a preamble or part header of any length.
+//! Memory use is bounded, whatever the peer sends. axum's parser is not used, because it buffers a preamble or a part
+//! header of any length.
+//!
 //! The boundary may be split between two chunks, so the reader holds back the bytes that could be its beginning.
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -10,7 +13,7 @@ use memchr::memmem::find;
 /// A longer preamble or part header is refused.
 const MAX_HEADER_BYTES: usize = 8 << 10;
 
-/// The head of one part.
+/// The parameters in the `Content-Disposition` header of one part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
     pub name: String,
@@ -47,6 +50,7 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
             }
         }
         self.buffer.advance(self.delimiter.len());
+        // The two bytes after a boundary are `--` at the end of the body, and otherwise a line break.
         self.fill(2).await?;
         if self.buffer.starts_with(b"--") {
             return Ok(None);
@@ -79,6 +83,7 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
         }
     }
 
+    /// Reads chunks until the buffer holds at least `length` bytes.
     async fn fill(&mut self, length: usize) -> Result<(), E> {
         while self.buffer.len() < length {
             self.read_chunk().await?;

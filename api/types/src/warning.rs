@@ -8,10 +8,12 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Warning {
     pub uuid: String,
+    /// The member that the warning is about; empty if it is not about one member.
     pub location: String,
     pub project: String,
     #[serde(rename = "type")]
     pub kind: String,
+    /// Number of times that the warning was raised.
     pub count: i64,
     pub first_seen_at: String,
     pub last_seen_at: String,
@@ -20,6 +22,7 @@ pub struct Warning {
     pub severity: String,
     /// `new`, `acknowledged` or `resolved`.
     pub status: String,
+    /// URL of the object that the warning is about.
     pub entity_url: String,
 }
 

@@ -1,9 +1,9 @@
-//! Errors of drivers.
+//! Errors of instance drivers, the code that runs guests through an engine.
 
 use basalt_model::InstanceId;
 use basalt_model::reason::{Cause, Problem};
 
-/// The `action` field of errors from a live update of a guest.
+/// The value of the `action` field in errors that occur while the configuration of a running guest is changed.
 pub const LIVE_UPDATE_STEP: &str = "change the running instance";
 
 /// A failed driver operation, with the instance and the cause.
@@ -18,8 +18,8 @@ pub enum Error {
     /// The guest is paused, so no process can be started in it.
     #[error("could not enter: it is frozen; resume it first")]
     Frozen { id: InstanceId },
-    /// The guest runs, but its agent does not answer: it is not installed, or not started yet. LXD and Incus use the
-    /// same text.
+    /// The guest runs, but the guest agent does not answer, because it is not installed or has not started yet. LXD and
+    /// Incus use the same message.
     #[error("VM agent isn't currently running")]
     NoAgent { id: InstanceId },
     /// The guest on the host has the epoch `found`, which differs from the caller's epoch `given`: the caller's
@@ -86,9 +86,8 @@ impl Error {
     pub fn user_message(&self) -> String {
         match self {
             Error::Timeout { secs, .. } => format!("it did not stop within {secs} s; use force to kill it"),
-            Error::StepFailed { action: doing, detail, .. }
-            | Error::DeferredToNextStart { action: doing, detail, .. } => {
-                format!("could not {doing}: {detail}")
+            Error::StepFailed { action, detail, .. } | Error::DeferredToNextStart { action, detail, .. } => {
+                format!("could not {action}: {detail}")
             }
             Error::NotFound { .. }
             | Error::NotRunning { .. }
@@ -103,8 +102,8 @@ impl Error {
     }
 }
 
-/// Returns one problem for each failed change. Only the first text is prefixed with the step, and only if none of the
-/// errors would prevent a start.
+/// Returns one problem for each failed change. The prefix "could not change the running instance" is added only to the
+/// first problem, and only if none of the errors would prevent a start.
 fn problems_of_changes(errors: &[Error]) -> Vec<Problem> {
     let to_problem = |error: &Error| match error {
         Error::StepFailed { action: LIVE_UPDATE_STEP, detail, .. }
@@ -129,25 +128,26 @@ mod tests {
     #[test]
     fn all_failed_changes_are_reported() {
         let id = InstanceId(uuid::Uuid::nil());
-        let step = |doing, detail: &str| Error::StepFailed { id, action: doing, detail: detail.into(), source: None };
+        let step = |action, detail: &str| Error::StepFailed { id, action, detail: detail.into(), source: None };
         let reported = |failed| Error::from_failed_changes(failed).map(|error| error.user_message());
         assert_eq!(reported(Vec::new()), None);
-        let waits = || Error::DeferredToNextStart {
+        let deferred_error = || Error::DeferredToNextStart {
             id,
             action: LIVE_UPDATE_STEP,
             detail: "device a: at its next start".into(),
         };
         assert_eq!(
-            reported(vec![waits()]).unwrap(),
+            reported(vec![deferred_error()]).unwrap(),
             "could not change the running instance: device a: at its next start"
         );
-        let both = reported(vec![step("apply limits.memory", "no"), waits()]).unwrap();
+        let both = reported(vec![step("apply limits.memory", "no"), deferred_error()]).unwrap();
         let expected =
             "could not change the running instance: could not apply limits.memory: no; device a: at its next start";
         assert_eq!(both, expected);
         let refused =
-            Error::from_failed_changes(vec![waits(), Error::Unsupported("device b: no bridge".into())]).unwrap();
-        assert!(refused.prevents_start() && !waits().prevents_start());
+            Error::from_failed_changes(vec![deferred_error(), Error::Unsupported("device b: no bridge".into())])
+                .unwrap();
+        assert!(refused.prevents_start() && !deferred_error().prevents_start());
         let deferred = Problem::new(Cause::Deferred, "device a: at its next start");
         assert_eq!(refused.problems(), [deferred, Problem::other("device b: no bridge")]);
     }

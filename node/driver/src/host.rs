@@ -1,4 +1,5 @@
-//! The parts shared by instance engines whose guests are host processes.
+//! Code shared by the instance engines whose guests are host processes. `STATE` is the agent's state directory, and
+//! `STATE/<engine>/<id>` is the runtime directory of one instance. The main submodules are:
 //!
 //! ```text
 //!   record      STATE/<engine>/<id>/: what was started, so that a restarted agent finds it
@@ -48,8 +49,8 @@ pub fn boot_id() -> Result<String, Error> {
     Ok(id.trim().to_owned())
 }
 
-/// Creates `STATE/<engine>`. Returns its path with symbolic links resolved, as it becomes part of names that are
-/// compared.
+/// Creates `STATE/<engine>`. Returns its canonical path, because the path is later compared as text, for example with
+/// the command lines of LXC's processes.
 pub fn create_engine_directory(state_dir: &Path, engine: &str) -> Result<PathBuf, Error> {
     block_in_place(|| {
         let path = state_dir.join(engine);
@@ -95,7 +96,7 @@ pub fn total_memory_bytes() -> u64 {
 }
 
 /// Returns the stamps (records with the epoch and generation) of all instances in `root`, sorted by id. Removes the
-/// leftovers of an interrupted prepare or destroy.
+/// runtime directories that have no stamp, which are left by an interrupted creation or removal of a guest.
 pub fn list_stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
     let mut stamps = Vec::new();
     for id in list_instance_ids(root)? {
@@ -103,7 +104,7 @@ pub fn list_stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Err
         match directory.read_stamp() {
             Ok(Some(stamp)) => stamps.push(stamp),
             Ok(None) => {
-                // Checked again under the lock: the instance may have been prepared meanwhile.
+                // Checked again under the lock: another task may have written the stamp meanwhile.
                 if let Some(_lock) = locks.try_lock(id)
                     && matches!(directory.read_stamp(), Ok(None))
                 {
@@ -137,7 +138,8 @@ where
     tokio::time::timeout(Duration::from_secs(secs.into()), shutdown).await.unwrap_or(Err(Error::Timeout { id, secs }))
 }
 
-/// Per-instance locks. Listing must neither wait for nor clean up after an instance that an operation is working on.
+/// Per-instance locks, held while a driver works on an instance. [`list_stamps`] does not wait for a lock, and does not
+/// remove the directory of a locked instance.
 pub type InstanceLocks = KeyedLocks<InstanceId>;
 
 /// Maps an I/O error to [`Error::StepFailed`]. `step` is a verb phrase, such as `save its memory`.

@@ -4,7 +4,8 @@
 //!   micro.memory   written by the monitor: sparse and uncompressed, so that the next monitor can map it
 //!   micro.json     the Header. Written last and deleted first: without it, there is no saved memory
 //! ```
-//! Neither is ever modified. A guest that resumes from them keeps its deleted memory file until it stops.
+//! Neither file is modified once it is complete. A resumed guest keeps the memory file mapped until it stops, even
+//! after the file has been deleted.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -32,9 +33,10 @@ const COPY_BLOCK_BYTES: usize = 64 << 10;
 /// What another monitor must know about a VM to resume it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Description {
-    /// Distinguishes this description from QEMU's.
+    /// The name of the engine, which distinguishes this description from one of a VM that runs in QEMU.
     pub(crate) engine: String,
-    /// The instance whose identity the guest has. `None` for a copy that has not received its own identity yet.
+    /// The instance whose identity (such as the host name and machine id) the guest has. `None` for the guest of a
+    /// copied instance that has not received its own identity yet.
     #[serde(rename = "identity")]
     pub(crate) identity_instance_id: Option<InstanceId>,
     pub(crate) processor: Processor,
@@ -43,7 +45,7 @@ pub(crate) struct Description {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Header {
-    /// The agent's name for the memory, which may be reused.
+    /// The id by which the agent refers to the saved memory. A later save with other content may have the same id.
     pub(crate) name: Uuid,
     /// Identifies the content: equal only for copies of the same file.
     #[serde(rename = "content")]
@@ -72,7 +74,8 @@ pub(crate) fn commit(directory: &Path, header: &Header) -> io::Result<()> {
 
 /// Deletes the saved memory, complete or not.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    // Sync the removal: the memory must not reappear after a power failure, as the disk has changed by then.
+    // Sync the removal of the header. The saved memory must not become valid again after a power failure, because it
+    // no longer matches the guest's disk once the guest has run.
     ignore_missing(std::fs::remove_file(directory.join(HEADER_FILE)).and_then(|()| File::open(directory)?.sync_all()))?;
     ignore_missing(std::fs::remove_file(temporary_path(&directory.join(HEADER_FILE))))?;
     ignore_missing(std::fs::remove_file(directory.join(MEMORY_FILE)))
@@ -84,14 +87,15 @@ pub(crate) fn open(directory: &Path) -> io::Result<File> {
 
 /// The memory that copies of one saved VM share, by [`Header::content_id`].
 ///
-/// Each copy has its own file, which the host would cache separately. So all copies map one sealed memfd instead.
-/// Mapping a sibling's file would keep that sibling's volume from being deleted.
+/// Each copy has its own memory file, and the host would cache the same content once per file. So all copies map one
+/// sealed memfd instead. They cannot all map the file of one copy, because that would prevent the deletion of that
+/// copy's volume.
 #[derive(Debug, Default)]
 pub(crate) struct SharedMemoryFiles(Mutex<BTreeMap<Uuid, Weak<File>>>);
 
 impl SharedMemoryFiles {
-    /// Returns the memory saved in the directory. Later copies share the same file while it is referenced. Does
-    /// blocking I/O.
+    /// Returns a sealed memfd with the memory that is saved in `directory`. Calls with the same `content_id` return the
+    /// same memfd for as long as a caller still holds it. Does blocking I/O.
     pub(crate) fn open(&self, directory: &Path, content_id: Uuid) -> io::Result<Arc<File>> {
         let mut files = self.0.lock();
         files.retain(|_, file| file.strong_count() > 0);
@@ -104,7 +108,7 @@ impl SharedMemoryFiles {
     }
 }
 
-/// Copies a file into memory, without its zeros.
+/// Copies a file into a new sealed memfd. Holes and blocks of zeros are skipped, so that they take no memory.
 fn copy_to_sealed_memfd(source: &File) -> io::Result<File> {
     let memfd = File::from(memfd_create("saved memory", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
     memfd.set_len(source.metadata()?.len())?;

@@ -1,4 +1,5 @@
-//! The desired configuration of a managed bridge on this host.
+//! The desired configuration of a managed bridge on this host. In this file, a lease is a DHCP lease, and a client is a
+//! DHCP client.
 
 mod acl;
 
@@ -25,10 +26,10 @@ pub struct StaticLease {
     pub ipv4: Option<Ipv4Addr>,
     /// The client's IPv6 address; requires `ipv6_dhcp_stateful`.
     pub ipv6: Option<Ipv6Addr>,
-    /// The name that DNS resolves to the client while it holds a lease, below the bridge's domain. A name with dots
-    /// resolves to a new address only after the next [`crate::Host::ensure_leases`].
+    /// The client's DNS name, relative to the bridge's domain. It resolves while the client holds a lease. If the name
+    /// contains dots, it resolves to a new address only after the next call of [`crate::Host::ensure_leases`].
     pub hostname: Option<DnsName>,
-    /// The domain below the bridge's that the client searches first, if the bridge spans hosts.
+    /// The client's first DNS search domain, relative to the bridge's domain. Used only if the bridge has a [`Span`].
     pub subdomain: Option<DnsName>,
 }
 
@@ -44,7 +45,8 @@ pub struct Forward {
     pub target_port: Option<u16>,
 }
 
-/// Whether the source NAT of a bridge comes before or after that of other tables. The first match counts.
+/// Whether the source NAT rules of a bridge are evaluated before or after those in other nftables tables. The first
+/// matching rule takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum NatOrder {
     Before,
@@ -72,8 +74,8 @@ impl fmt::Display for ExternalPort {
 }
 
 /// Joins a bridge with the bridges of other hosts into one network, through VXLAN. These bridges must all have the same
-/// addresses, including the hardware address. DHCP then serves only static leases, as two hosts might choose the same
-/// address.
+/// addresses, including the hardware address. DHCP then serves only static leases, because the DHCP servers of two
+/// hosts could otherwise assign the same dynamic address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Span {
     /// The VXLAN identifier.
@@ -84,7 +86,8 @@ pub struct Span {
     pub peer_endpoints: BTreeSet<String>,
     /// The common prefix of the names of all guest interfaces on this host, on any network.
     pub guest_interface_prefix: &'static str,
-    /// The isolated interfaces on this host, and the hardware addresses of the isolated interfaces on all hosts.
+    /// The names of the isolated interfaces on this host, and the hardware addresses of the isolated interfaces on all
+    /// hosts. Isolated interfaces (`security.port_isolation`) must not reach each other.
     pub isolated_ports_and_macs: (Vec<IfName>, Vec<HwAddr>),
 }
 
@@ -143,7 +146,7 @@ pub struct BridgeSpec {
     /// Tunnels that are ports of the bridge, by the names of their interfaces. A tunnel is skipped if this host does
     /// not have its `local` address.
     pub tunnels: BTreeMap<IfName, Tunnel>,
-    /// The other hosts that have this network; `None` for a bridge that ends at this host.
+    /// The other hosts that have this network; `None` for a bridge that is local to this host.
     pub span: Option<Span>,
     /// Lines for dnsmasq's configuration file.
     pub raw_dnsmasq: String,
@@ -162,7 +165,7 @@ pub struct BridgeSpec {
 }
 
 impl BridgeSpec {
-    /// A bridge without addresses. Once it has some, routing, firewall and DHCP are on, and NAT is off.
+    /// Returns a bridge without addresses. If addresses are added, routing, firewall and DHCP are on, and NAT is off.
     pub fn new(name: IfName) -> Self {
         Self {
             name,
@@ -204,7 +207,7 @@ impl BridgeSpec {
     }
 
     /// Checks what the types cannot express. [`crate::Host::ensure_bridge`] calls this too. Static leases are not
-    /// checked: an invalid lease is skipped instead, so that it does not keep the other guests from their network.
+    /// checked: an invalid lease is skipped instead, so that it does not break the network for the other guests.
     pub fn validate(&self) -> Result<(), Error> {
         let checks = [self.check_mac_and_mtu(), self.check_ipv4(), self.check_ipv6()];
         match checks.into_iter().find_map(Result::err) {
@@ -240,7 +243,7 @@ impl BridgeSpec {
         if let Some(gateway) = self.ipv4_dhcp_gateway {
             values::check_gateway4(net, gateway)?;
         }
-        // dnsmasq would silently raise a shorter time, and the setting would not match the actual leases.
+        // dnsmasq would silently raise a shorter duration to two minutes, so the leases would not match the setting.
         require(self.ipv4_dhcp_expiry >= Duration::from_secs(120), || {
             "leases must last at least two minutes".to_owned()
         })

@@ -56,6 +56,7 @@ impl Diagnostics {
         let northbound = self.connections.northbound(&self.cluster.view())?;
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         if timeout(LOAD_TIMEOUT, wait_until_loaded(&*northbound)).await.is_err() {
+            // `snapshot` returns the current rows, or the reason why they are not available.
             northbound.snapshot().map_err(|e| error_chain(&e))?;
         }
         let differences = loop {
@@ -108,7 +109,7 @@ impl Diagnostics {
     }
 
     /// Returns the state of Open vSwitch on this host. In the result, `lacking` is the reason why the state cannot be
-    /// read, and `room` is the largest possible MTU of a logical network.
+    /// read, `room` is the largest possible MTU of a logical network, and a port is `off` if its interface is down.
     pub(super) async fn read_switch_state(&self) -> wire::Host {
         let (Some(switch), Some(overlay)) = (&self.switch, &self.overlay) else {
             return wire::Host { lacking: "there is no Open vSwitch here".into(), ..wire::Host::default() };
@@ -136,6 +137,7 @@ impl Diagnostics {
 
 async fn wait_until_loaded(northbound: &dyn Northbound) {
     while northbound.snapshot().is_err() {
+        // With `None` instead of a known version, this waits until any snapshot of the rows is available.
         northbound.changed(None).await;
     }
 }
@@ -186,6 +188,7 @@ fn finding_to_wire(finding: Finding) -> wire::Finding {
         Severity::Error => "error",
         Severity::Note => "note",
     };
+    // In the API, `station` is the component with the problem, and `what` is the description of the problem.
     wire::Finding {
         severity: severity.into(),
         station: finding.component.as_str().into(),

@@ -38,6 +38,7 @@ pub(super) struct Engines {
 }
 
 /// Builds the drivers of the configured engine. `Engine::Lxc` stands for all real engines: LXC, QEMU and `basalt-vmm`.
+/// `Engine::Fake` only simulates guests, for tests.
 pub(super) fn build(
     config: &Config,
     runner: Arc<dyn CommandRunner>,
@@ -94,6 +95,7 @@ pub(super) fn guard_settings(config: &Config) -> guard::Settings {
 
 /// Builds the drivers for the lease guard.
 pub(super) fn guard_drivers(settings: &guard::Settings, supervisor: &Supervisor) -> anyhow::Result<Drivers> {
+    // `Raw` is the unvalidated content of a configuration file. The conversion fills in the defaults.
     let config = Config::try_from(Raw {
         state_dir: Some(settings.state_dir.clone()),
         cgroup_prefix: Some(settings.cgroup_prefix.clone()),
@@ -115,11 +117,11 @@ pub(super) fn connect_switch(config: &Config, uses_host_network: bool) -> anyhow
 /// Probes this host's capabilities. Returns them in two forms: for the announcement to the cluster, and for `GET /1.0`.
 pub(super) async fn probe_capabilities(
     config: &Config,
-    engine: &Engines,
+    engines: &Engines,
     runner: &Arc<dyn CommandRunner>,
 ) -> (HostCapabilities, HostFacts) {
-    // Each probe starts programs, and the API is not served before all have finished.
-    let probes = join_all(engine.drivers.all().map(|driver| async move { (driver.engine(), driver.probe().await) }));
+    // Run the probes concurrently: each one starts programs, and the API is served only after all have finished.
+    let probes = join_all(engines.drivers.all().map(|driver| async move { (driver.engine(), driver.probe().await) }));
     let (storage_drivers, probes) = tokio::join!(probe_storage_drivers(runner, config.engine), probes);
     let mut probes = BTreeMap::from_iter(probes);
     for missing_facility in probes.values().flat_map(|probe| &probe.missing_facilities) {
@@ -131,17 +133,20 @@ pub(super) async fn probe_capabilities(
         // QEMU's probe has found that /dev/kvm is missing or cannot run ordinary guests, so microVMs cannot run either.
         probes.remove(&instance::Engine::Vmm);
     }
+    // LXC and QEMU are announced under the kind of instance that they run, and `basalt-vmm` under its engine name.
     let announced_name = |engine: instance::Engine| match engine {
         instance::Engine::Lxc | instance::Engine::Qemu => engine.kind().as_str(),
         instance::Engine::Vmm => engine.as_str(),
     };
     let available_engines = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
-    let drivers = available_engines.map(|(engine, version)| (announced_name(engine).to_owned(), version)).collect();
+    let engine_versions =
+        available_engines.map(|(engine, version)| (announced_name(engine).to_owned(), version)).collect();
+    // Whether the kernel ignores soft limits on memory.
     let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
-    let vm_driver = engine.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
+    let vm_driver = engines.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
     let capabilities = HostCapabilities {
         host_info: HostInfo::read(),
-        engine_versions: drivers,
+        engine_versions,
         storage_drivers,
         emulates_vms,
         vm_driver,

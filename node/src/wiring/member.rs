@@ -63,6 +63,7 @@ use crate::recover::serve::Recovery;
 /// Components that the tasks are built from.
 pub(super) struct Services {
     pub(super) cluster: Arc<dyn Cluster>,
+    /// The ports and registries that all long-running work of this member shares.
     pub(super) tasks: Arc<TaskContext>,
     pub(super) drivers: Drivers,
     /// Whether guests use network interfaces of this host.
@@ -79,6 +80,7 @@ pub(super) struct Services {
     pub(super) heartbeats: Arc<Heartbeats>,
     /// The failover leases.
     pub(super) leases: Arc<Leases>,
+    /// Locks that let only one task at a time pause and resume a guest.
     pub(super) pause_locks: Arc<PauseLocks>,
     /// Settings of the lease guard.
     pub(super) guard_settings: guard::Settings,
@@ -86,7 +88,8 @@ pub(super) struct Services {
     pub(super) telemetry: Arc<NodeTelemetry>,
     pub(super) peers: Arc<PeerClient>,
     pub(super) supervisor: Supervisor,
-    /// Stops the writer of volume records. It outlasts the other tasks, as running requests can still create volumes.
+    /// Stops the task that writes a recovery record, a file from which `basalt recover` can recreate the object, into
+    /// each volume. That task stops after the other tasks, because requests in progress can still create volumes.
     pub(super) record_writer_shutdown: Shutdown,
     pub(super) clock: Clock,
     pub(super) boot: HostBoot,
@@ -108,7 +111,8 @@ struct LeaderMetrics {
     networks: NetworkMetrics,
 }
 
-/// Starts all tasks once this node has an identity: immediately on a restart, later on a new host.
+/// Starts all tasks once this node has an identity (its id and certificate). After a restart it has one at once; a new
+/// host gets one when it creates or joins a cluster.
 pub(super) fn start_when_identified(
     services: Services,
     mut identity: watch::Receiver<Option<Arc<NodeIdentity>>>,
@@ -147,8 +151,8 @@ async fn start_member(services: Services, identity: &NodeIdentity, credentials: 
     let agent = build_agent(&services, local_member)?;
     start_lease_tasks(&services, &agent)?;
     let shutdown_token = services.supervisor.shutdown().token();
-    // Wait while the cluster's feature level is too low for this release. Leases are already renewed and granted
-    // meanwhile.
+    // Announce this member's feature level, and wait while the cluster's level is too low for this release. The lease
+    // tasks, which were started above, renew and grant leases during the wait.
     if shutdown_token.run_until_cancelled(level_guard::announce_while_held_back(&*services.cluster)).await.is_none() {
         return Ok(());
     }
@@ -256,6 +260,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         backup_targets,
         clock,
         metrics: BackupMetrics::register(registry)?,
+        // Builds the index of a backup, which describes the instance or volume for a restore.
         describe: basalt_service::backup::index_of_backup,
     };
     let metrics_task =
@@ -272,8 +277,10 @@ fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metr
     } = services;
     let Services { capabilities, image_cache, missing_facilities, overlay, ovn_connections, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
+    // Without Open vSwitch, the OVN chassis name and the switch error come from channels that always hold `None`.
     let chassis =
         overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_chassis_name());
+    // Whether the kernel ignores soft limits on memory.
     let discards_soft_limits = capabilities.discards_soft_limits;
     let announce_task = announce::run(cluster.clone(), local_member, capabilities, chassis, shutdown.clone());
     supervisor.spawn("announce", OnPanic::Log, announce_task);
@@ -316,6 +323,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let cluster = || cluster.clone();
     let heartbeats = || heartbeats.clone();
     let clock = || clock.clone();
+    // Carries the problems that the controller of logical networks finds to the controller that raises warnings.
     let (findings_sender, findings_receiver) = watch::channel(network::Findings::new());
     let starter = ControllerStarter { cluster: cluster(), supervisor };
     let LeaderMetrics { scheduler, networks } = metrics;
@@ -324,6 +332,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
         heartbeats: heartbeats(),
         clock: clock(),
         metrics: scheduler,
+        // A cache of the resources that are allocated on each member.
         ledger: Default::default(),
     };
     starter.spawn("placement", placement);
@@ -342,6 +351,8 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     starter.spawn("shared volumes", SharedVolumes { cluster: cluster() });
     starter.spawn("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
     starter.spawn("images", ImageUpdates::new(tasks.clone(), clock()));
+    // The version of the replicated state that has been written to OVN's northbound database. `Connector::live`
+    // connects to the database that the configuration names.
     let written_version = telemetry.northbound_version.clone();
     starter.spawn(
         "networks",

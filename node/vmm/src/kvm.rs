@@ -22,7 +22,7 @@ use registers::Registers;
 pub(crate) use vcpu::Vcpus;
 
 /// How much the guest's and the host's TSC frequency may differ without scaling, in parts per million. NTP in the guest
-/// corrects twice as much.
+/// can correct a frequency error of twice this size.
 const TSC_TOLERANCE_PPM: u64 = 250;
 
 pub(crate) fn open() -> Result<Kvm> {
@@ -52,7 +52,7 @@ pub(crate) struct KvmState {
     registers: Vec<Registers>,
     #[serde(rename = "chips")]
     interrupt_controllers: Vec<kvm_irqchip>,
-    /// Nanoseconds.
+    /// The value of the guest's kvmclock, in nanoseconds.
     #[serde(rename = "clock")]
     clock_ns: u64,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Vm {
     pub(crate) vcpus: Arc<Vcpus>,
     /// The processor model of a guest that boots on this host.
     pub(crate) host_model: ProcessorModel,
-    /// The model-specific registers that belong to the state.
+    /// The model-specific registers that are saved and restored with each processor.
     msr_indexes: Vec<u32>,
 }
 
@@ -90,7 +90,7 @@ impl Vm {
         let fd = kvm.create_vm().context("KVM cannot create a VM")?;
         // The address of the task state segment, which KVM needs on Intel's processors.
         fd.set_tss_address(TASK_STATE)?;
-        sys::register_guest_memory(&fd, memory, false).context("KVM refuses the memory")?;
+        sys::register_guest_memory(&fd, memory, /* logs_dirty_pages */ false).context("KVM refuses the memory")?;
         fd.create_irq_chip()?;
         let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
         let vcpus = vcpus.context("KVM cannot create a vCPU")?;
@@ -119,7 +119,8 @@ impl Vm {
         Ok(self.fd.register_ioevent(event, &IoEventAddress::Mmio(address), NoDatamatch)?)
     }
 
-    /// Gives the processors, which have not run yet, their model. Returns their state after a reset.
+    /// Sets the CPUID and the TSC frequency of the processors, which must not have run yet, according to `model`.
+    /// Returns the resulting initial state, which is also the state after a reset of the guest.
     pub(crate) fn apply_model(&self, model: &ProcessorModel) -> Result<KvmState> {
         if let Some(reason) = model.describe().describe_missing_features(&self.host_model.describe()) {
             anyhow::bail!("this host cannot run the guest: {reason}");
@@ -141,7 +142,7 @@ impl Vm {
         self.save()
     }
 
-    /// Lets the first processor begin at this address in long mode.
+    /// Sets up the first processor to start executing at the address `entry`, in long mode.
     pub(crate) fn set_entry_point(&self, entry: u64) -> Result<()> {
         self.vcpus.lock_each().take(1).try_for_each(|vcpu| registers::set_up_long_mode_entry(&vcpu, self.memory, entry))
     }
@@ -153,7 +154,7 @@ impl Vm {
             let mut chip = kvm_irqchip { chip_id, ..kvm_irqchip::default() };
             self.fd.get_irqchip(&mut chip).map(|()| chip)
         };
-        // Two PICs and the I/O APIC.
+        // The chip ids 0 to 2 are the two PICs and the I/O APIC.
         Ok(KvmState {
             registers,
             interrupt_controllers: (0..3).map(read_chip).collect::<Result<_, _>>()?,

@@ -16,7 +16,8 @@ use crate::topology;
 pub struct ExpectedNetwork {
     /// The prefix of the names of the network's northbound rows.
     pub row_name_prefix: String,
-    /// The name of the network's unit, the group of northbound rows that is written in one transaction: `net7`.
+    /// The name of the network's unit, the group of northbound rows that is written in one transaction, such as
+    /// `net7`.
     pub unit_name: String,
     /// The MTU of guests, in bytes.
     pub mtu: u32,
@@ -45,7 +46,7 @@ pub struct Port {
 }
 
 impl ExpectedNetwork {
-    /// The member's name for a chassis.
+    /// Returns the name of the member that has this chassis, or `chassis NAME` if no member has it.
     pub(super) fn member_name(&self, chassis: &str) -> String {
         self.members.get(chassis).cloned().unwrap_or_else(|| format!("chassis {chassis}"))
     }
@@ -91,7 +92,7 @@ pub fn expected_network(state: &ClusterState, network: &model::Network) -> Expec
     }
 }
 
-/// `eth0 of c1`, with the project unless it is the default one.
+/// Describes a port for users, as `eth0 of c1` or, outside the default project, as `eth0 of PROJECT/c1`.
 fn label(port: &port::Port<'_>) -> String {
     let instance = port.instance;
     if instance.project == ProjectName::default_project() {

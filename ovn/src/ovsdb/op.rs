@@ -1,4 +1,4 @@
-//! The operations of a transaction, and their results (RFC 7047, section 5.2).
+//! The operations of an OVSDB transaction, and their results (RFC 7047, section 5.2).
 
 mod encode;
 mod result;
@@ -10,7 +10,7 @@ use super::value::{Datum, Name, Row};
 pub use result::OpResult;
 pub(crate) use result::Reply;
 
-/// One operation of a transaction. Either all are applied, or none.
+/// One operation of a transaction. Either all operations of a transaction take effect, or none does.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
     /// Inserts a row. Columns that are not given get their default.
@@ -18,7 +18,7 @@ pub enum Operation {
         table: Name,
         /// The column values.
         row: Row,
-        /// The name by which other operations of this transaction can refer to it ([`super::value::Atom::Named`]):
+        /// The name by which other operations of this transaction refer to the row ([`super::value::Atom::Named`]):
         /// letters, digits and `_`, not starting with a digit.
         uuid_name: Option<String>,
     },
@@ -68,7 +68,7 @@ pub enum Operation {
     },
     /// Adds a comment to the database's log.
     Comment(String),
-    /// Fails the transaction (`not owner`) unless this connection holds the lock.
+    /// Fails the transaction (`not owner`) unless this connection holds the OVSDB lock of the given name.
     Assert(String),
     /// Fails the transaction.
     Abort,
@@ -86,7 +86,7 @@ pub enum Until {
 /// A condition on one column. In a list, all must hold; an empty list matches every row.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Condition {
-    /// The column; `_uuid` is the row itself.
+    /// The column; the special column `_uuid` holds the UUID of the row.
     pub column: Name,
     pub function: Function,
     /// The value to compare with.

@@ -18,7 +18,7 @@
 pub(crate) mod address;
 // A log of recently changed instances.
 mod changes;
-// What a rebuild of the root file system replaces.
+// The old root file system, which is kept while an instance is being rebuilt.
 mod former;
 // Live migrations.
 mod live;
@@ -64,18 +64,19 @@ pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Memory of a virtual machine without `limits.memory`, in bytes.
 pub const DEFAULT_VM_MEMORY: u64 = 1 << 30;
-/// File that records the virtual hardware of a VM, in the engine's directory on the VM's volume.
+/// File that records the virtual hardware of a VM, in the directory that the engine uses on the VM's root volume.
 pub const VM_HARDWARE_FILE: &str = "hardware.json";
 /// Directory with the TPM state of a virtual machine, next to [`VM_HARDWARE_FILE`].
 pub const VM_TPM_DIRECTORY: &str = "tpm";
 
-/// Whether a directory of a virtual machine has the state of its TPM. LXD and Incus append the device name.
+/// Whether `name` is the name of a directory with a virtual machine's TPM state: `tpm` or, as LXD and Incus name it,
+/// `tpm.DEVICE`.
 pub fn is_tpm_directory(name: &[u8]) -> bool {
     name.strip_prefix(VM_TPM_DIRECTORY.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
 }
 
-/// Whether a file of a virtual machine holds its UEFI variables. That file is named after the firmware's template,
-/// except in LXD 5.0.
+/// Whether a file of a virtual machine holds its UEFI variables. LXD 5.0 names that file `qemu.nvram`. Otherwise, it
+/// has the name of the OVMF template from which it was copied.
 pub fn is_uefi_variables(name: &[u8]) -> bool {
     name == b"qemu.nvram" || name.starts_with(b"OVMF_VARS") && name.ends_with(b".fd")
 }
@@ -93,7 +94,7 @@ pub enum Origin {
     Image(Fingerprint),
     /// A copy of another instance.
     Copy(Box<CopyOf>),
-    /// From feature level 9: another program or server sends the content to the owner, once.
+    /// From feature level 9: another program or server sends the content to the owner, in a single transfer.
     External,
 }
 
@@ -157,8 +158,8 @@ impl Spec {
             && self.is_same_for_guest(other)
     }
 
-    /// Returns the default engine for its kind, whose capabilities determine which devices the instance can have. For
-    /// the further limitations of microVMs, see the module `microvm`.
+    /// Returns the default engine for the instance's kind. The engine's capabilities determine which devices the
+    /// instance can have. For the further limitations of microVMs, see the module `microvm`.
     pub fn default_engine(&self) -> Engine {
         match self.kind {
             Kind::Container => Engine::Lxc,
@@ -228,15 +229,15 @@ pub enum Placement {
     },
     /// Placed on `node`. Only that agent may run the instance, and only under this epoch.
     On { node: NodeId, epoch: Epoch },
-    /// Moving to another member, or to another pool on the same one. The guest does not run during the move, unless it
-    /// is a [`Live`] one.
+    /// Moving to another member, or to another pool on the same one. The guest runs during the move only in a live
+    /// migration (see [`Live`]).
     Moving(Box<Move>),
 }
 
 /// Changes that a move makes to an instance, besides its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovePlan {
-    /// Placement target that the user wants from now on.
+    /// The member or group of members on which the user wants the instance to be placed after the move.
     #[serde(rename = "target")]
     pub placement_target: Target,
     pub project: ProjectName,
@@ -263,7 +264,7 @@ pub struct Move {
     #[serde(rename = "landing")]
     pub target_epoch: Epoch,
     pub plan: MovePlan,
-    /// `None` if the guest is down from the start.
+    /// The progress of a live migration or a failover. `None` for the move of a stopped instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<Live>,
 }
@@ -295,7 +296,8 @@ impl Placement {
         self.owner().is_some_and(|(owner, _)| owner == node) || self.moving_to(node).is_some()
     }
 
-    /// Whether the owner supervises the guest. During a move, it does so only in the precopy of a live migration.
+    /// Whether the owner's agent keeps the guest in its desired run state. During a move, the agent does so only in the
+    /// precopy of a live migration.
     pub fn is_supervised(&self) -> bool {
         match self {
             Placement::Unplaced { .. } => false,
@@ -322,7 +324,8 @@ impl Placement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     pub snapshot: SnapshotId,
-    /// Number of the request for this restore; the restore is settled when that request is.
+    /// The [`Run::request_number`] that was assigned to this restore. The restore has ended once the owner reports that
+    /// number.
     #[serde(rename = "request")]
     pub request_number: u64,
 }
@@ -347,7 +350,7 @@ pub struct PendingWork {
     /// Highest epoch ever assigned to a move or a rebuild, committed or not.
     #[serde(rename = "landings")]
     pub highest_epoch: Epoch,
-    /// Epoch under which the root file system is rebuilt, replacing the one of an earlier epoch.
+    /// The epoch that a rebuild gives to the new root file system, which replaces that of an earlier epoch.
     #[serde(rename = "remake", skip_serializing_if = "Option::is_none")]
     pub rebuild_epoch: Option<Epoch>,
     /// The root file system that the rebuild in progress will replace.
@@ -371,12 +374,13 @@ pub struct PendingWork {
     /// Evacuation of the instance, while it is evacuated or about to be.
     #[serde(rename = "trip", skip_serializing_if = "Option::is_none")]
     pub evacuation: Option<Evacuation>,
-    /// Epoch under which the owner terminates the guest when its failover lease ends, so that another member may take
-    /// over.
+    /// The epoch for which the owner's lease guard covers this instance: the guard kills the guest when the owner's
+    /// lease ends, so that another member may take over.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "guarded")]
     pub lease_guard_epoch: Option<Epoch>,
-    /// Epochs of the root volumes that were lost with former owners. They may hold data missing from the standby copy.
+    /// Epochs of the root volumes that failovers left behind on former owners. These volumes may hold data that was
+    /// missing from the standby copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "abandoned")]
     pub abandoned_epochs: BTreeSet<Epoch>,

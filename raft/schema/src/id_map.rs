@@ -1,8 +1,9 @@
-//! IDs of users and groups: `raw.idmap`, and the host IDs that a project may use in it.
+//! Parses the key `raw.idmap`, which maps user and group IDs of the host into a container, and the lists of host IDs
+//! that a project allows its instances to map.
 
 use std::ops::RangeInclusive;
 
-/// Maximum number of lines. The kernel reads at most one page for the whole map of a container.
+/// Maximum number of lines in `raw.idmap`. The kernel accepts at most one memory page of text as a container's ID map.
 const MAX_LINES: usize = 50;
 
 /// Whether an ID is a user ID or a group ID.
@@ -24,7 +25,7 @@ pub struct HostIds {
 }
 
 impl HostIds {
-    /// Whether the ranges of two lines overlap, on the host or in the container: no ID can map to two others.
+    /// Whether the ranges of two lines overlap, on the host or in the container. Mappings must be one-to-one.
     fn conflicts(&self, other: &HostIds) -> bool {
         let overlaps = |own_start: u32, other_start: u32| {
             own_start < other_start + other.count && other_start < own_start + self.count
@@ -115,8 +116,8 @@ mod tests {
             ("uid 9-5 1-5", "line 1: "),
             ("gid 4294967295 1", "line 1: "),
         ] {
-            let wrong = parse_host_ids(bad).unwrap_err();
-            assert!(wrong.starts_with(why), "{bad:?}: {wrong}");
+            let error = parse_host_ids(bad).unwrap_err();
+            assert!(error.starts_with(why), "{bad:?}: {error}");
         }
         assert!(parse_host_ids("uid 1000 5\ngid 1000 5").is_ok(), "users and groups are counted apart");
         let many: String = (0..51).map(|n| format!("uid {n} {n}\n")).collect();

@@ -17,7 +17,7 @@ impl PoolMetrics {
     /// Creates and registers the metrics.
     ///
     /// # Errors
-    /// A name is already registered: two members share one registry.
+    /// A metric of the same name is already registered, which happens if two members in one process share a registry.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let register_gauge = |name: &str, help: &str| -> prometheus::Result<IntGaugeVec> {
             let gauge = IntGaugeVec::new(Opts::new(name, help), &["pool"])?;
@@ -42,21 +42,25 @@ impl PoolMetrics {
         })
     }
 
-    pub fn set_space(&self, pool: &PoolName, free_bytes: u64, total_bytes: u64, bytes_per_second: u64) {
-        for (gauge, bytes) in [(&self.free, free_bytes), (&self.size, total_bytes), (&self.growth, bytes_per_second)] {
+    pub fn set_space(&self, pool: &PoolName, free_bytes: u64, total_bytes: u64, growth_bytes_per_second: u64) {
+        for (gauge, bytes) in
+            [(&self.free, free_bytes), (&self.size, total_bytes), (&self.growth, growth_bytes_per_second)]
+        {
             gauge.with_label_values(&[pool.as_str()]).set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
     }
 
-    pub fn set_health(&self, pool: &PoolName, is_healthy: bool, unknown_count: usize) {
+    pub fn set_health(&self, pool: &PoolName, is_healthy: bool, unknown_volume_count: usize) {
         self.healthy.with_label_values(&[pool.as_str()]).set(is_healthy.into());
-        self.unknown_volumes.with_label_values(&[pool.as_str()]).set(i64::try_from(unknown_count).unwrap_or(i64::MAX));
+        self.unknown_volumes
+            .with_label_values(&[pool.as_str()])
+            .set(i64::try_from(unknown_volume_count).unwrap_or(i64::MAX));
     }
 
     /// Removes the time series of a pool that this member has closed.
     pub fn remove_pool(&self, pool: &PoolName) {
         for gauge in [&self.size, &self.free, &self.growth, &self.healthy, &self.unknown_volumes] {
-            // The series does not exist if the pool was never measured.
+            // Ignore the error: the time series does not exist if the pool was never measured.
             let _ = gauge.remove_label_values(&[pool.as_str()]);
         }
     }

@@ -1,8 +1,13 @@
-//! A draft is volume content under construction, in an image that no volume's manifest names yet. No other member knows
-//! the image, so its client need not be recorded for fencing, and changes to it need not be crash-safe.
+//! A draft is the content of a volume in a shared pool while that content is under construction.
 //!
-//! The small files of a disk, such as its firmware state, are kept as archives in the volume's register, a key-value
-//! store in the shared storage.
+//! In this file, an image is an RBD image or a file in the shared storage, not an instance image. Each volume has a
+//! register, a key-value store in the shared storage. The register holds the volume's manifest, which lists its images
+//! and snapshots, and archives with the small files that accompany a disk, such as its firmware state. A `State` is the
+//! content of a volume at one point: an image, its size, and such an archive.
+//!
+//! No manifest lists the image of a draft until the draft is committed, so no other member knows the image. Changes to
+//! it therefore need not be crash-safe. The storage client that opens it also need not be recorded, as other clients
+//! are so that another member can cut them off when it takes over the volume.
 
 use std::fs::File;
 use std::io;
@@ -20,9 +25,9 @@ use crate::register::Register;
 use crate::scratch::Scratch;
 use crate::{SharedPool, files};
 
-/// The smallest ext4 with a journal.
+/// The size of the smallest ext4 file system that has a journal.
 const MIN_FILE_SYSTEM_BYTES: u64 = 8 << 20;
-/// Names the origin of a volume that is made from other content, in errors.
+/// How error messages refer to the source from which a volume is being created.
 pub(crate) const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 #[derive(Debug)]
@@ -98,7 +103,7 @@ impl Draft {
         }
         self.start_export().await?;
         self.export().format_ext4().await?;
-        self.export().mount(true).await?;
+        self.export().mount(/* writable */ true).await?;
         let directory = self.export().volume_directory;
         let restrict_mode = move || std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
         self.backend().run_blocking("create file system", restrict_mode).await
@@ -114,8 +119,8 @@ impl Draft {
     ) -> Result<(), Error> {
         self.reset().await?;
         let image = self.new_image().await?;
-        let depth = self.backend().clone_image(source_state, snapshot, &image).await?;
-        let mut state = State { image, ancestor_count: depth, size: source_state.size, small_files_archive: None };
+        let ancestor_count = self.backend().clone_image(source_state, snapshot, &image).await?;
+        let mut state = State { image, ancestor_count, size: source_state.size, small_files_archive: None };
         if let Some(archive) = &source_state.small_files_archive {
             state.small_files_archive = Some(self.add_archive(register.get(&archive.key()).await?));
         }
@@ -139,11 +144,13 @@ impl Draft {
         export.mark_ready()
     }
 
+    /// Makes the draft usable on this host: mounts a file system, or provides a disk's device and unpacks its small
+    /// files.
     pub(crate) async fn attach(&mut self) -> Result<Attached, Error> {
         self.start_export().await?;
         if self.content != Content::Block {
             if !self.export().is_mounted() {
-                self.export().mount(true).await?;
+                self.export().mount(/* writable */ true).await?;
             }
             return self.export().attached_files().await;
         }
@@ -181,6 +188,7 @@ impl Draft {
     pub(crate) async fn copy_directory(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
         self.create(size).await?;
         let to = self.export().volume_directory;
+        // The last two arguments of `copy_volume` are the entries to exclude and a progress callback.
         let copy_files = move || copy::copy_volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
         self.backend().run_blocking("copy files", copy_files).await.map_err(|error| match error.kind() {
             ErrorKind::NoSpace => Error::invalid("size", format!("the files do not fit into {} MiB", size >> 20)),
@@ -202,7 +210,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Gives a disk or a file system this size, and adapts its content.
+    /// Resizes the image together with the partition table or file system in it.
     pub(crate) async fn resize_with_content(&mut self, size: u64) -> Result<(), Error> {
         let current_size = self.state()?.size;
         let size = disk::aligned_size(size);
@@ -220,7 +228,8 @@ impl Draft {
         }
     }
 
-    /// Copies the files to a smaller file system. `resize2fs` could not shrink the journal and the inode tables.
+    /// Shrinks a file system by copying its files to a new, smaller one. `resize2fs` is not used, because it cannot
+    /// shrink the journal and the inode tables.
     async fn shrink(&mut self, size: u64) -> Result<(), Error> {
         self.attach().await?;
         let mut smaller_draft = Draft::new(&self.scratch.pool, self.register_name.clone(), self.epoch, self.content);
@@ -241,7 +250,7 @@ impl Draft {
         export.close().await
     }
 
-    /// Closes the image, and returns the complete state.
+    /// Closes the image, packs the small files of a disk into an archive, and returns the resulting state.
     pub(crate) async fn seal(&mut self) -> Result<State, Error> {
         self.flush_and_close().await?;
         if std::mem::take(&mut self.has_unpacked_files) {
@@ -260,7 +269,8 @@ impl Draft {
         Ok(Snapshot { id, name, guid, started_at: filesystem::unix_time(), state })
     }
 
-    /// Prepares for a commit: stores the archives that `states` refer to, and gives up ownership of the draft's images.
+    /// Prepares for the commit of a manifest with `states`: stores the archives that they refer to in the register, and
+    /// exempts the draft's images from being removed with the draft.
     pub(crate) async fn prepare_commit(&mut self, register: &Register<'_>, states: Vec<&State>) -> Result<(), Error> {
         for (archive, bytes) in &self.archives {
             if states.iter().any(|state| state.small_files_archive.as_ref() == Some(archive)) {

@@ -26,7 +26,8 @@ pub(crate) struct Target<'a> {
     /// An unmodified copy of the parent state. Clone commands may refer to data that the stream has removed or
     /// overwritten.
     pub(crate) parent_state: Option<&'a Path>,
-    /// Whether `directory` is the top of a volume, which keeps its owner and mode and must not receive stamp files.
+    /// Whether `directory` is the top directory of a volume, and not a subvolume that the guest has nested in it. The
+    /// stream may neither change the file owner and mode of a volume's top directory, nor write stamp files into it.
     pub(crate) is_volume: bool,
 }
 
@@ -58,6 +59,7 @@ impl CommandApplier {
         let tree = &self.tree;
         match command.kind {
             Kind::Write => return write(self.open_for_write(path)?, command),
+            // Inode flags (chattr) are ignored.
             Kind::Flags => Ok(()),
             Kind::Allocate => return punch_hole(self.open_for_write(path)?, command),
             Kind::Truncate => return self.open_for_write(path)?.set_len(command.number(Attribute::Size)?),
@@ -76,14 +78,15 @@ impl CommandApplier {
             Kind::Owner => set_owner(&tree.node(path)?, command, &ForeignIdMap::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
             Kind::SetXattr | Kind::RemoveXattr => match apply_xattr(&tree.node(path)?, command)? {
-                // The transfer then falls back to sending files, which can drop ACLs.
+                // `Some` means an ACL that cannot be stored. After this error, the transfer falls back from a Btrfs
+                // stream to sending single files, a method that can omit ACLs.
                 Some(_) => Err(malformed_error("has an ACL that the pool cannot store")),
                 None => Ok(()),
             },
             Kind::Subvolume | Kind::Snapshot | Kind::End => Err(malformed_error("restarts before its end")),
         }?;
-        // Remove inherited ACLs. Entries are created in the top directory, which can have a default ACL only in a
-        // guest's own subvolume.
+        // Remove the ACLs that a new entry has inherited. A stream creates entries in the top directory, and renames
+        // them later. The top directory can have a default ACL only if it is a subvolume that the guest has created.
         let is_new = matches!(command.kind, Kind::File | Kind::Directory | Kind::Device | Kind::Fifo | Kind::Socket);
         if is_new && !self.is_volume {
             tree.node(path)?.remove_acls()?;
@@ -163,7 +166,8 @@ pub fn copy_range(from: &File, to: &File, command: Command<'_>) -> io::Result<()
     Ok(())
 }
 
-/// Applies a chown command. `ids` translates the IDs that the sending server has shifted.
+/// Applies a chown command. If the sending server stores its files with shifted (host) user and group IDs, `ids`
+/// translates them back to the IDs that the guest sees.
 pub fn set_owner(node: &Node, command: Command<'_>, ids: &ForeignIdMap) -> io::Result<()> {
     let read_id = |attribute| match command.number_u32(attribute)? {
         u32::MAX => Err(malformed_error("has an invalid owner")),
@@ -177,8 +181,9 @@ pub fn set_owner(node: &Node, command: Command<'_>, ids: &ForeignIdMap) -> io::R
     }
 }
 
-/// Sets or removes an extended attribute, if it is one that transfers include. For an ACL that the file system cannot
-/// store, returns the mask of the mode bits that are safe to keep.
+/// Sets or removes an extended attribute. Attributes that volume transfers exclude, such as host-specific ones, are
+/// ignored. For an ACL that the file system cannot store, returns the mask of the mode bits that the file can keep
+/// without granting access that the ACL denied.
 pub fn apply_xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
     let name = command.path(Attribute::XattrName)?.as_os_str();
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
@@ -202,6 +207,7 @@ pub fn apply_xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>>
 }
 
 fn create_device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<()> {
+    // The mask is `S_IFMT`, and the values are `S_IFCHR` and `S_IFBLK`.
     let kind = match command.number_u32(Attribute::Mode)? & 0o170_000 {
         0o020_000 => NodeKind::CharDevice,
         0o060_000 => NodeKind::BlockDevice,
@@ -217,9 +223,9 @@ mod tests {
     use super::super::stream::sample::{PARENT_UUID, STATE_UUID, Step, stream};
     use super::{Attribute as A, Kind as C, *};
 
-    /// Makes the changes in `directory`, with a copy of the state before.
+    /// Applies an incremental stream with the commands `steps` to `directory`. `before` is a copy of the parent state.
     fn change(directory: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
-        let bytes = stream(true, steps);
+        let bytes = stream(/* is_incremental */ true, steps);
         let mut stream = Stream::new(bytes.as_slice());
         let header = stream.read_header()?;
         apply(Target { directory, parent_state: Some(before), is_volume: true }, header, &mut stream)
@@ -237,7 +243,7 @@ mod tests {
             std::fs::write(directory.join("old"), "what was there").unwrap();
         }
         let number = |number: u64| number.to_le_bytes();
-        let none = number(0);
+        let zero = number(0);
         let three = number(3);
         let four = number(4);
         let owner = number(7);
@@ -252,10 +258,10 @@ mod tests {
                 C::Clone,
                 &[
                     (A::Path, b"d/f"),
-                    (A::Offset, &none),
+                    (A::Offset, &zero),
                     (A::CloneUuid, PARENT_UUID.as_bytes()),
                     (A::ClonePath, b"old"),
-                    (A::CloneOffset, &none),
+                    (A::CloneOffset, &zero),
                     (A::CloneLength, &three),
                 ],
             ),
@@ -266,7 +272,7 @@ mod tests {
                     (A::Offset, &number(6)),
                     (A::CloneUuid, STATE_UUID.as_bytes()),
                     (A::ClonePath, b"d/f"),
-                    (A::CloneOffset, &none),
+                    (A::CloneOffset, &zero),
                     (A::CloneLength, &three),
                 ],
             ),
@@ -299,25 +305,26 @@ mod tests {
         symlink(&canary, directory.join("folder")).unwrap();
         symlink(canary.join("f"), directory.join("file")).unwrap();
         symlink("/dev/null", directory.join("device")).unwrap();
-        let none = 0u64.to_le_bytes();
+        let zero = 0u64.to_le_bytes();
         let absolute = canary.join("f");
         let absolute = absolute.as_os_str().as_encoded_bytes();
         for path in [&b"folder/f"[..], b"file", b"device", b"../canary/f", b"folder/../f", absolute] {
-            let write: [(A, &[u8]); 3] = [(A::Path, path), (A::Offset, &none), (A::Data, b"changed")];
-            let size: [(A, &[u8]); 2] = [(A::Path, path), (A::Size, &none)];
-            let taken: [(A, &[u8]); 6] = [
+            let write: [(A, &[u8]); 3] = [(A::Path, path), (A::Offset, &zero), (A::Data, b"changed")];
+            let size: [(A, &[u8]); 2] = [(A::Path, path), (A::Size, &zero)];
+            let clone: [(A, &[u8]); 6] = [
                 (A::Path, b"f"),
-                (A::Offset, &none),
+                (A::Offset, &zero),
                 (A::CloneUuid, STATE_UUID.as_bytes()),
                 (A::ClonePath, path),
-                (A::CloneOffset, &none),
+                (A::CloneOffset, &zero),
                 (A::CloneLength, &[1, 0, 0, 0, 0, 0, 0, 0]),
             ];
-            for step in [(C::Write, &write[..]), (C::Truncate, &size[..]), (C::Clone, &taken[..])] {
-                let done = change(&directory, &before, &[step]);
-                assert!(done.is_err(), "{step:?}");
+            for step in [(C::Write, &write[..]), (C::Truncate, &size[..]), (C::Clone, &clone[..])] {
+                let result = change(&directory, &before, &[step]);
+                assert!(result.is_err(), "{step:?}");
             }
         }
+        // The last two paths are stamp files.
         for path in [&b"folder/f"[..], b"../canary/f", absolute, b"volume.json", b"./record.json"] {
             for kind in [C::Unlink, C::File, C::Directory] {
                 assert!(change(&directory, &before, &[(kind, &[(A::Path, path)])]).is_err(), "{kind:?}");

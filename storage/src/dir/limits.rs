@@ -1,5 +1,5 @@
-//! Size limits for file system volumes, where the host's file system supports quotas. The limits are stored only in the
-//! host's file system.
+//! Size limits for file system volumes, where the host's file system supports quotas. The limits are stored only as
+//! quotas of that file system.
 
 use std::fmt::Debug;
 use std::io;
@@ -12,7 +12,8 @@ use crate::{Content, Error, NewVolume, filesystem};
 
 /// A file system's size limits, each of which covers one directory tree. All methods do blocking I/O.
 pub(crate) trait Limits: Debug + Send + Sync {
-    /// Bytes that count towards the limit of a directory. Some file systems only count what is on disk.
+    /// Bytes that count towards the limit of a directory. Some file systems count only data that has been synced.
+    /// Enables space accounting for the directory if necessary.
     fn used(&self, directory: &Path) -> io::Result<u64>;
 
     /// Like `used`, but returns `None` instead of enabling space accounting for the directory.
@@ -47,6 +48,7 @@ impl Inner {
     pub(super) fn resize_files(&self, id: VolumeId, size: Option<u64>) -> Result<(), Error> {
         let directory = self.volume_path(id);
         if size.is_some() && self.capabilities.limits.is_some() {
+            // Sync first, because the new limit is compared with the usage, which may not include cached writes.
             filesystem::sync(&directory).map_err(|error| self.io_error("limit files", error))?;
         }
         self.apply_limit(&directory, size)
@@ -72,7 +74,7 @@ impl Inner {
         limits.set_limit(directory, Some(size)).map_err(io_error)
     }
 
-    /// See [`Limits::adjust`]. If it fails, the next call tries again.
+    /// Runs the periodic maintenance of [`Limits::adjust`]. A failure is only logged, as the next call tries again.
     pub(super) fn adjust_limits(&self) {
         if let Some(limits) = &self.capabilities.limits
             && let Err(error) = limits.adjust(&self.pool_directory.join("instances"))

@@ -1,4 +1,5 @@
-//! The image archives of this member, by fingerprint.
+//! The image archives of this member, by fingerprint. As in Incus, an image is either unified (one tarball) or split (a
+//! metadata tarball and a separate root file system, "the root").
 //!
 //! ```text
 //! <dir>/<fingerprint>           metadata tarball, or the whole of a unified image
@@ -142,8 +143,8 @@ impl ImageStore {
 
     async fn prepare(&self) -> Result<(), Error> {
         let dir = self.inner.dir.clone();
-        let sweep = || async { spawn_blocking("sweep images", move || sweep(&dir)).await? };
-        self.inner.ready.get_or_try_init(sweep).await.copied()
+        let initialize = || async { spawn_blocking("sweep images", move || sweep(&dir)).await? };
+        self.inner.ready.get_or_try_init(initialize).await.copied()
     }
 }
 
@@ -184,7 +185,7 @@ impl Import {
         Ok(())
     }
 
-    /// A temporary file next to the upload that is not part of it.
+    /// Returns a path for an additional temporary file in the store's directory. The file is not part of the image.
     pub(super) fn temporary_file(&self, extension: &str) -> TemporaryFile {
         TemporaryFile(self.metadata.0.with_extension(extension))
     }
@@ -221,6 +222,7 @@ impl Import {
         })
     }
 
+    /// Flushes and syncs the file (metadata or root) that is being uploaded.
     async fn close_part(&mut self) -> Result<(), Error> {
         let sync_file = async {
             self.file.flush().await?;
@@ -264,7 +266,7 @@ pub(super) struct TemporaryFile(pub(super) PathBuf);
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        // A single unlink is short enough to block for.
+        // This blocks the async runtime's thread, which is acceptable for a single unlink.
         match fs::remove_file(&self.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(path = %self.0.display(), %error, "temporary file not removed");
@@ -287,7 +289,7 @@ fn list_names(dir: &Path) -> Result<Vec<String>, Error> {
     read_names().map_err(|error| io_error(dir, "list images", error))
 }
 
-/// Removes uploads that a crash interrupted, and roots without metadata.
+/// Creates the directory if necessary. Removes uploads that a crash interrupted, and roots without metadata.
 fn sweep(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);

@@ -1,6 +1,6 @@
-//! Reads the members (entries) of a tar stream with bounded memory. Supports old and ustar headers; GNU long names,
-//! labels, incremental backups and sparse files; pax records (names, sizes, owners, times, extended attributes, sparse
-//! files); and concatenated archives.
+//! Reads the members (entries) of a tar stream with bounded memory. Supports pre-POSIX ("old") and ustar headers; GNU
+//! long names, labels, incremental backups and sparse files; pax records (names, sizes, file owners, times, extended
+//! attributes, sparse files); and concatenated archives.
 //!
 //! Only the header type of the `tar` crate is used. That crate's reader loads extension records of any length into
 //! memory, and accepts an archive that is truncated between two members.
@@ -20,7 +20,7 @@ use pax::Records;
 use sparse::Segment;
 
 const BLOCK_BYTES: usize = 512;
-/// Extension records and sparse maps above this are refused.
+/// Extension records and sparse maps that are larger than this are refused.
 const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 /// Type of a directory in an incremental backup by GNU tar.
 const INCREMENTAL_DIRECTORY: u8 = b'D';
@@ -107,14 +107,18 @@ impl<R: Read> TarReader<R> {
             };
             let stored_bytes = entry_size(&header)?;
             match header.entry_type().as_byte() {
+                // GNU long name.
                 b'L' => extensions.path = Some(until_zero(self.read_extension(stored_bytes)?)),
+                // GNU long link target.
                 b'K' => extensions.link_target = Some(until_zero(self.read_extension(stored_bytes)?)),
+                // pax records for the next member.
                 b'x' | b'X' => extensions.pax = Records::parse(&self.read_extension(stored_bytes)?)?,
                 // Global records describe the archive, not its members.
                 b'g' if Records::parse(&self.read_extension(stored_bytes)?)?.get("GNU.volume.offset").is_some() => {
                     return Err(multi_volume_error());
                 }
                 b'g' => {}
+                // The continuation of a file from the previous volume of a multi-volume archive.
                 b'M' => return Err(multi_volume_error()),
                 // The archive's label.
                 b'V' => {
@@ -151,7 +155,7 @@ impl<R: Read> TarReader<R> {
         Ok(())
     }
 
-    /// The member's data as a stream. It must not have holes.
+    /// Returns the member's data as a stream. Fails if the member has holes.
     pub fn stream(&mut self, member: &Member) -> io::Result<impl Read> {
         match member.segments.as_slice() {
             [] | [Segment { offset: 0, .. }] if member.stored_bytes() == member.size => {
@@ -219,7 +223,7 @@ impl<R: Read> TarReader<R> {
             MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| entry_size(header), Ok)?,
             // The member's data lists the names in the directory.
             MemberKind::Dir if header.entry_type().as_byte() == INCREMENTAL_DIRECTORY => entry_size(header)?,
-            // Old writers set a size on links and directories, but no data follows.
+            // Old tar programs set a size on links and directories, but no data follows.
             MemberKind::Dir | MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => 0,
         };
         self.unread_bytes = padded(stored_bytes)?;
@@ -285,7 +289,7 @@ impl<R: Read> Read for MemberData<'_, R> {
     }
 }
 
-/// Some writers leave a field blank instead of writing zero.
+/// Returns zero if a numeric header field is blank, as some tar programs leave it. Otherwise parses it with `read`.
 fn zero_if_blank<T: Default>(field: &[u8], read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { read() }
 }
@@ -296,6 +300,7 @@ fn entry_size(header: &Header) -> io::Result<u64> {
 
 fn member_kind(header: &Header) -> io::Result<MemberKind> {
     Ok(match header.entry_type().as_byte() {
+        // A regular file (ustar and pre-POSIX), a contiguous file, or a GNU sparse file.
         b'0' | 0 | b'7' | b'S' => MemberKind::File,
         b'1' => MemberKind::HardLink,
         b'2' => MemberKind::Symlink,
@@ -337,7 +342,7 @@ fn until_zero(mut bytes: Vec<u8>) -> Vec<u8> {
 /// Whether a block is a header, by its checksum.
 pub fn is_header(header: &Header) -> bool {
     let bytes = header.as_bytes();
-    // The eight bytes of the checksum field count as spaces (32).
+    // The eight bytes of the checksum field, at offsets 148 to 155, count as spaces (ASCII 32).
     let sum: u32 = bytes[..148].iter().chain(&bytes[156..]).map(|byte| u32::from(*byte)).sum::<u32>() + 8 * 32;
     header.cksum().is_ok_and(|header_checksum| header_checksum == sum)
 }

@@ -7,10 +7,10 @@ use basalt_types::audit::{Record, Role};
 
 use super::scrub::truncate;
 
-/// Longest name, in bytes.
+/// Maximum length of an identity's name in a record, in bytes. Longer names are truncated.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Returns `METHOD/ID`; empty if the caller has no credentials.
+/// Returns the caller's authentication method and identity id as `METHOD/ID`; empty if the caller has no credentials.
 pub fn method_and_id(caller: &Identity) -> String {
     let id = &caller.principal.username;
     if id.is_empty() { String::new() } else { format!("{}/{id}", caller.principal.protocol.as_str()) }
@@ -42,7 +42,7 @@ pub fn base_record(caller: &Identity, view: &StateView) -> Record {
     }
     let login = caller.principal.login.and_then(|id| view.access.logins.active.get(&id));
     let id = caller.id();
-    // A token can create further tokens. All of them belong to the identity that created the first.
+    // An API token can create further tokens. The owner of all of them is the identity that created the first token.
     let creator_of = |id: &IdentityId| view.access.identities.get(id)?.creator().cloned();
     let token_owner = std::iter::successors(id.as_ref().and_then(creator_of), creator_of).last();
     Record {

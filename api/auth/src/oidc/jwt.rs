@@ -1,4 +1,5 @@
-//! Signed tokens (RFC 7515, 7519) and public keys (RFC 7517, 7518, 8037).
+//! Verifies the JSON Web Tokens (RFC 7515, 7519) of an OpenID Connect provider with its public keys (RFC 7517, 7518,
+//! 8037).
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,7 +12,7 @@ use super::account::Claims;
 /// Seconds by which the provider's clock may differ.
 const MAX_CLOCK_SKEW_SECONDS: f64 = 60.0;
 
-/// A public key of the provider, with the field names of a JSON Web Key. Fields that its type does not have are empty.
+/// A public key of the provider, with the field names of a JSON Web Key. Fields of other key types are empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
@@ -37,14 +38,14 @@ pub(super) struct Key {
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Critical extensions. None is supported.
+    /// Critical extensions. No extension is supported, so a token with this field is refused.
     crit: Option<Value>,
 }
 
 enum Algorithm {
     Rsa(&'static RsaParameters),
-    /// The name of the curve, the bytes that precede the coordinates in an encoded point, and the verification
-    /// algorithm.
+    /// The name of the curve, the bytes that precede the coordinates in an encoded point (4 marks an uncompressed
+    /// point), and the verification algorithm.
     Curve(&'static str, &'static [u8], &'static dyn VerificationAlgorithm),
 }
 
@@ -69,7 +70,7 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
-/// Decodes an integer. Some providers send a leading zero, which `ring` refuses.
+/// Decodes a big-endian integer, and removes leading zero bytes: some providers send one, and `ring` refuses it.
 fn decode_integer(text: &str) -> Option<Vec<u8>> {
     Some(decode_base64(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }
@@ -83,7 +84,7 @@ pub(super) struct Jwt<'a> {
 }
 
 impl<'a> Jwt<'a> {
-    /// Returns `None` for a token of another format.
+    /// Parses a token without verifying it. Returns `None` if it is not a JSON Web Token.
     pub(super) fn parse(token: &'a str) -> Option<Self> {
         let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, claims) = signing_input.split_once('.')?;

@@ -22,7 +22,7 @@ pub(crate) enum Command {
     Show { name: String },
     /// Cancel the move of an instance, leaving it on the source
     ///
-    /// The move of a running instance can be cancelled until the instance is stopped or paused for its last changes.
+    /// The move of a running instance can be cancelled until the instance is stopped or paused for the final transfer.
     Cancel { name: String },
 }
 

@@ -1,5 +1,5 @@
 //! Preserves the IPv4 addresses that networks have assigned to an instance across a backup and restore, because
-//! forwards, ACLs and DNS records refer to them.
+//! network forwards, ACLs and DNS records refer to them. In this file, a port is a network interface of an instance.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use basalt_model::{Command, InstanceId, StateView};
 
 use crate::call::Call;
 
-/// Addresses by the name of their interface.
+/// IPv4 addresses, by the device name of their interface.
 pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
 /// Returns the dynamically assigned addresses of an instance, including its `former_addresses`.
@@ -24,8 +24,8 @@ pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addres
     addresses
 }
 
-/// Returns the addresses that interfaces had before a restore, as recorded in the instance's configuration. The
-/// instance is waiting to get them back.
+/// Returns the former addresses of the interfaces that a restore left disconnected because their settings had become
+/// invalid. The instance's configuration records these addresses, so that reconnected interfaces can get them back.
 pub(crate) fn former_addresses(spec: &Spec) -> Addresses {
     let recorded_address =
         |device: &String| Some((device.clone(), spec.config.get(&last_ipv4_key(device))?.parse().ok()?));
@@ -40,6 +40,7 @@ pub(crate) async fn reassign_saved_addresses(call: &Call, id: InstanceId, saved_
     for port in port::addressed_ports_of(&view, instance) {
         let Some(&address) = saved_addresses.get(&port.device) else { continue };
         // Skip interfaces whose IPv4 address is set by the user, is turned off, or is already the saved one.
+        // Like `fixed_addresses`, `addresses()` is a pair of an IPv4 and an IPv6 address.
         if port.fixed_addresses.0.is_some() || port.filter.is_ipv4_disabled || port.addresses().0 == Some(address) {
             continue;
         }

@@ -29,23 +29,25 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     }
     if body.source.kind == "copy"
         && body.source.refresh
-        && let Some(target) = refresh::find_copy_to_refresh(&call, &body)?
+        && let Some(existing_copy) = refresh::find_copy_to_refresh(&call, &body)?
     {
-        return refresh::refresh(call, target, body).await;
+        return refresh::refresh(call, existing_copy, body).await;
     }
     if let Some(remote_image) = resolve_remote_image(&call, &mut body.source, &body.kind)? {
         return create_from_remote_image(call, body, remote_image);
     }
+    // Warnings about the settings of the source that a copy leaves out.
     let mut omissions = copy::omission_warnings(&call, &body)?;
     let mut instance = new_instance_record(&call, body.clone())?;
     let dropped_failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
     omissions.extend(omission_warnings(Vec::from_iter(dropped_failover)));
     check_project_requirements(&call, &instance)?;
+    // The storage volumes that are copied along with the instance, if any.
     let mut volume_copies = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
     // `simulated_view` is a simulated state in which the new volumes already exist.
     let view = volume_copies.as_ref().map_or(&call.view, |volume_copies| &volume_copies.simulated_view);
-    let mut warnings = spec::warnings(view, &instance.project, &instance.spec, None);
+    let mut warnings = spec::warnings(view, &instance.project, &instance.spec, /* current_instance */ None);
     warnings.extend(omissions.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
     warnings.extend(volume_copies.iter_mut().flat_map(|volume_copies| volume_copies.warnings.drain(..)));
     if let Origin::Copy(copy) = &instance.spec.origin
@@ -80,16 +82,17 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     outcome::with_warnings(operation, warnings)
 }
 
-/// Refuses an instance that lacks several settings that its project requires, and names them all. The state machine
-/// would name only the first.
+/// Refuses an instance that lacks two or more settings that its project requires, and names them all. A single missing
+/// setting is left to apply, which also refuses such an instance, but names only the first missing setting.
 pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Result<(), Error> {
     let missing_settings = basalt_model::quota::missing_settings(&call.view, instance);
     let why = format!("lacks {}, which project {:?} requires", missing_settings.join(", "), instance.project.as_str());
     if missing_settings.len() > 1 { Err(Error::invalid("instance", why)) } else { Ok(()) }
 }
 
-/// Defers the start of a new instance to a separate request if every start takes a snapshot, because the cluster
-/// accepts a snapshot only after the owner has reported the root volume. Returns whether the start was deferred.
+/// Defers the start of a new instance to a separate command if its snapshot schedule takes a snapshot at every start.
+/// The cluster accepts a snapshot only after the owner has reported that the root volume exists. Returns whether the
+/// start was deferred.
 fn defer_start(call: &Call, instance: &mut Instance) -> bool {
     let key = &keys::instance::SNAPSHOTS_SCHEDULE;
     let schedule = key.of(&call.view.expanded_config(&instance.project, &instance.spec));
@@ -101,8 +104,8 @@ fn defer_start(call: &Call, instance: &mut Instance) -> bool {
     is_deferred
 }
 
-/// Returns the command that creates an instance. If only one member is possible, the command also places the instance,
-/// which saves a commit.
+/// Returns the command that creates an instance. If only one member is eligible, the command also places the instance,
+/// which saves a separate Raft commit for the placement.
 fn create_command(call: &Call, instance: Instance) -> Command {
     let instance = Box::new(instance);
     Command::Instance(match basalt_scheduler::only_eligible_member(&call.view, &call.member_loads(), &instance) {
@@ -117,7 +120,8 @@ fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImag
     let no_source = Source { kind: "none".into(), ..Source::default() };
     let trial_instance = new_instance_record(&call, Post { source: no_source, ..body.clone() })?;
     check_project_requirements(&call, &trial_instance)?;
-    let warnings = spec::warnings(&call.view, &trial_instance.project, &trial_instance.spec, None);
+    let warnings =
+        spec::warnings(&call.view, &trial_instance.project, &trial_instance.spec, /* current_instance */ None);
     let name = trial_instance.name;
     let project = trial_instance.project;
     if call.view.instance(&project, &name).is_some() {
@@ -154,7 +158,7 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
         return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
     }
     let spec = match body.source.kind.as_str() {
-        "copy" => copy::build_spec(call, &project, &body, &Default::default())?,
+        "copy" => copy::build_spec(call, &project, &body, /* refreshed_devices */ &Default::default())?,
         _ => {
             let image = resolve_source_image(call, &body.source)?;
             spec_from_request(call, &project, &body, image.as_ref())?
@@ -162,12 +166,12 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
     };
     let source_instance = if matches!(spec.origin, Origin::Copy(_)) {
         let (source, _, source_spec) = copy::find_source(call, &project, &body)?;
-        // Clients send the configuration of the source back, so failover counts as requested only if the source does
-        // not have it.
+        // Clients include the source's configuration in a copy request. So the user has asked for failover only if the
+        // request enables it and the source does not. In that case, refuse a copy on which failover cannot work.
         if !keys::instance::REPLICATION_FAILOVER.of(&source_spec.config)
             && keys::instance::REPLICATION_FAILOVER.of(&body.config)
         {
-            spec::unfulfilled::check_failover(&call.view, &project, &spec, None)?;
+            spec::unfulfilled::check_failover(&call.view, &project, &spec, /* previous_instance */ None)?;
         }
         Some(Instance { spec: source_spec, ..source })
     } else {
@@ -211,7 +215,7 @@ fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Opt
         Some(profiles) => profiles.iter().map(ToString::to_string).collect(),
     };
     let mut config = spec::validate_config(&call.view, body.config.clone())?;
-    // Refuse keys that Basalt manages.
+    // Refuse the `volatile.*` keys that Basalt manages, by checking the request as a change to an empty configuration.
     volatile::check_patch(&Default::default(), &config)?;
     config.retain(|key, _| keys::instance::is_editable(key));
     if let Some(image) = image {
@@ -228,10 +232,16 @@ fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Opt
         description: body.description.clone(),
         ephemeral: body.ephemeral,
         config,
-        devices: spec::validate_edited_devices(&call.view, body.devices.clone(), &Default::default())?,
+        devices: spec::validate_edited_devices(
+            &call.view,
+            body.devices.clone(),
+            /* current_devices */ &Default::default(),
+        )?,
         profiles: spec::resolve_profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default_profiles))?,
     };
     // Refuse settings that would not take effect as written.
-    spec::unfulfilled::check(&call.view, project, &spec, None)?;
-    spec::complete(&call.view, project, spec, None)
+    let current_spec = None;
+    spec::unfulfilled::check(&call.view, project, &spec, current_spec)?;
+    // Check the spec together with its profiles, and generate the missing MAC addresses.
+    spec::complete(&call.view, project, spec, current_spec)
 }

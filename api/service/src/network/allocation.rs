@@ -1,5 +1,5 @@
-//! Every address in use on the managed networks, and the object that uses it. A lease here is an address
-//! lease of an instance's interface, not the lease of failover.
+//! Lists every address in use on the managed networks, with the object that uses it. In this file, a lease is the DHCP
+//! lease or fixed address of an instance's interface, not a failover lease.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,6 +51,7 @@ fn network_allocations(network: &Network) -> Vec<Allocation> {
     } else {
         [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)]
     };
+    // Each address is paired with the uplink network that it is on; `None` for the network's own subnets.
     let subnets = subnets.into_iter().flatten().map(|net| (net, None));
     // The router's address on the uplink belongs to the logical network, but is in the uplink's subnet.
     let router_addresses = [network.router_address.ipv4.map(IpAddr::V4), network.router_address.ipv6.map(IpAddr::V6)];

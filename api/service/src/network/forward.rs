@@ -1,4 +1,5 @@
-//! Forwards of a network: addresses on its uplink whose traffic goes to addresses inside.
+//! Requests that list, show, create, change and delete network forwards. A forward sends the traffic for an external
+//! listen address to target addresses inside the network.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -67,7 +68,8 @@ fn compute_etag(forward: &Forward) -> String {
 
 pub async fn list(call: Call, name: String) -> ListResult<wire::Forward> {
     let network = call.find_network(&name)?;
-    // On a shared network, the caller sees only the ports that lead to its own instances.
+    // If the network belongs to a project in which the caller has no role, and is only shared with the caller's
+    // projects, the caller sees only the ports that are forwarded to its own instances.
     let forwards = super::shared::visible_forwards(&call, &network).await;
     Ok(forwards.iter().map(|forward| (url(&network.id(), forward.listen_address), to_wire(forward))).collect())
 }
@@ -91,7 +93,8 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
         generation: Generation(1),
     };
     listen::check_cluster_ports(&call, &network, forward.listen_address, &forward_ranges(&forward)).await?;
-    listen::check_proxies(&call, &network, &forward_ranges(&forward), &BTreeSet::new())?;
+    let previous_ranges = BTreeSet::new();
+    listen::check_proxies(&call, &network, &forward_ranges(&forward), &previous_ranges)?;
     call.check_network_can_apply(&network).await?;
     let location = url(&network, forward.listen_address);
     let event_source = path(&network, forward.listen_address);
@@ -107,7 +110,8 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
     // Waits for the members to apply the change, and proposes `removal` if one of them cannot set up the network.
     let pending_members = call.await_network_or_undo(network.clone(), commit.version, removal).await?;
     call.publish_project_event("network-forward-created", event_source, &project);
-    let warnings = reach::unreachable_target_warnings(&call, &network, &forward, None).await;
+    let previous_forward = None;
+    let warnings = reach::unreachable_target_warnings(&call, &network, &forward, previous_forward).await;
     outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), warnings)
 }
 

@@ -6,7 +6,10 @@ use basalt_types::warning as wire;
 use crate::route::{Access, Need, Parameter, Route};
 
 /// Returns the routes. `Need::Inspect` is the right to read objects that belong to no project, and `Need::Cluster` the
-/// right to change them.
+/// right to change them. `Access::Admin` excludes callers that are limited to some projects.
+///
+/// The chained methods describe a route: `in_project` adds the query parameter `project`, `returns_editable` means that
+/// the response has an ETag, and `edits_object` means that the request accepts `If-Match`.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/warnings", Access::Admin, Need::Inspect, list, "Warnings.")

@@ -11,18 +11,19 @@ export interface ButtonProps {
   label?: string | undefined;
   variant?: "primary" | "danger" | "quiet" | undefined;
   compact?: boolean | undefined;
-  /** A string gives the reason, which is shown on hover and focus. */
+  /** Disables the button. A string also gives the reason, which a tooltip shows on hover and focus. */
   disabled?: string | boolean | undefined;
   submit?: boolean;
   autoFocus?: boolean;
   className?: string;
   onPress?: (() => void) | undefined;
-  /** Makes it a link to a page of the console. */
+  /** The path of a page of the web console. If set, the button is rendered as a link to that page. */
   to?: string;
 }
 
 export function Button({ children, icon: Icon, label, variant, compact, disabled, submit, to, ...rest }: ButtonProps) {
   const className = classes("button", variant, compact && "compact", !children && "icon", rest.className);
+  // `escapeNode` escapes the invisible characters in the strings of a React node.
   const content = (
     <>
       {Icon && <Icon />}

@@ -1,5 +1,5 @@
-//! Copies of images: enough members hold each image that losing one member loses no image. Every member decides by
-//! itself whether to fetch a missing copy, and all members reach the same result.
+//! Replicates each image to enough members that the loss of one member loses no image. Every member decides by itself
+//! whether it must fetch a missing copy. The decision depends only on the cluster state, so all members agree on it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use basalt_pools::image_cache::ImageCache;
 use basalt_runtime::Shutdown;
 use sha2::{Digest, Sha256};
 
-/// Delay before copying. An instance often fetches a new image at once, and replication must not compete with that.
+/// Delay before copying. A new image is often fetched at once to create an instance, and replication must not slow
+/// down that transfer.
 const REPLICATION_DELAY: Duration = Duration::from_secs(3);
 /// Shortest interval between two checks of the cluster state.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,6 +59,7 @@ async fn wait_for_relevant_change(cluster: &dyn Cluster, old_view: &StateView) {
     let old_inputs = replication_inputs(old_view);
     let mut version = old_view.version;
     loop {
+        // This wait may ignore commands about single instances, which do not affect replication.
         let view = cluster.settings_changed_since(version).await;
         if replication_inputs(&view) != old_inputs {
             return;
@@ -79,7 +81,7 @@ fn images_to_fetch(view: &StateView, member: NodeId) -> Vec<Image> {
         candidates.sort_by_key(|node| rank(&image.fingerprint, *node));
         candidates.iter().take(replica_count.saturating_sub(holder_count)).any(|node| *node == member)
     };
-    // Several images may have the same files.
+    // Images in different projects may have the same fingerprint, and so the same files. Fetch those only once.
     let mut seen_fingerprints = BTreeSet::new();
     view.images
         .values()
@@ -108,6 +110,8 @@ mod tests {
 
     use super::*;
 
+    /// Returns a state with one image, which the members in `holders` store. `replicas` is the number of copies that
+    /// the cluster is configured to keep: -1 means one on every member, and the default is 3.
     fn state(members: u64, holders: &[u64], replicas: Option<&str>) -> ClusterState {
         let mut state = ClusterState::default();
         for id in 1..=members {
@@ -124,7 +128,7 @@ mod tests {
     /// Returns how many members would fetch a copy now.
     fn fetching(state: &ClusterState) -> usize {
         let view = StateView::new(Version(1), Arc::new(state.clone()));
-        state.members.keys().filter(|me| !images_to_fetch(&view, **me).is_empty()).count()
+        state.members.keys().filter(|member| !images_to_fetch(&view, **member).is_empty()).count()
     }
 
     #[test]

@@ -1,4 +1,7 @@
 //! Detects guests that end without a request: by a shutdown from inside, or by a crash.
+//!
+//! In each pass, the agent plans the steps that bring an instance to its desired state. A step is either an action on
+//! the host (`Step::Host`) or a message to the cluster (`Step::Notify`). This module infers the exits from those steps.
 
 use basalt_driver::State;
 use basalt_model::instance::Instance;
@@ -8,7 +11,7 @@ use basalt_step::user_error::redact_for_record;
 
 use super::plan::{Actual, Desired, HostStep, Message, Step, is_request_settled, was_reported_running};
 
-/// A guest has shut down or crashed, or its instance was deleted because of that.
+/// An event: a guest has shut down or crashed, or an ephemeral instance was deleted because its guest stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestExit {
     pub project: ProjectName,
@@ -25,7 +28,7 @@ pub enum GuestExitKind {
     Deletion,
 }
 
-/// Returns the deletion of an ephemeral instance, if `steps` have requested it.
+/// Returns a `Deletion` event if one of the planned `steps` asks the cluster to delete the ephemeral instance.
 pub(super) fn detect_ephemeral_deletion(instance: &Instance, steps: &[Step]) -> Option<GuestExit> {
     let is_deleted = steps.iter().any(|step| matches!(step, Step::Notify(Message::DeleteEphemeral)));
     is_deleted.then(|| GuestExit {
@@ -35,8 +38,9 @@ pub(super) fn detect_ephemeral_deletion(instance: &Instance, steps: &[Step]) -> 
     })
 }
 
-/// Returns the shutdown or crash that `steps`, the planned steps of a pass, react to, if any. A guest that ended with
-/// its host does not count. `desired` is what the cluster state asks for, and `actual` what was found on the host.
+/// Returns a `Shutdown` or `Crash` event if the planned `steps` are a reaction to an unrequested exit of the guest. A
+/// guest that was started before the host's last boot yields no event. `desired` is what the cluster state asks for,
+/// and `actual` is what was found on the host.
 pub(super) fn detect_shutdown_or_crash(
     view: &ClusterState,
     local_member: NodeId,
@@ -52,7 +56,7 @@ pub(super) fn detect_shutdown_or_crash(
     let reacts_to_exit = |step: &Step| match (guest.state, step) {
         (State::Stopped, Step::Host(HostStep::Start) | Step::Notify(Message::DeleteEphemeral)) => true,
         (State::Stopped, Step::Notify(Message::Report { .. })) => true,
-        // The engine keeps running after the guest's system has crashed.
+        // Match any state, because the engine can keep running after the guest's operating system has crashed.
         (_, Step::Notify(Message::Report { reason: Some(problem), .. })) => problem.cause == Cause::Crashed,
         _ => false,
     };

@@ -6,6 +6,9 @@
 //!   previous -'        |
 //!   current  <-- plug and unplug, one by one; a failure leads to another target
 //! ```
+//! `previous` is the list of devices before the change, `current` is what the guest has at the moment, and `target` is
+//! the list that the next attempt tries to reach.
+//!
 //! Most errors are detected before any change. If a new device fails only after the device that it replaces was
 //! unplugged, the old device is restored and the new one is not retried, because each attempt would briefly interrupt
 //! the old device.
@@ -30,10 +33,10 @@ const NEEDS_RESTART_MESSAGE: &str =
 /// Plugs devices into a running guest, and unplugs them.
 #[async_trait]
 pub(super) trait Hotplug: Send + Sync {
-    /// Plugs in a device. After a failure, nothing is left of the device.
+    /// Plugs in a device. A failure leaves no part of the device in the guest.
     async fn plug(&self, device: &Device) -> io::Result<()>;
 
-    /// Succeeds if the guest does not have the device.
+    /// Unplugs a device. Also succeeds if the guest does not have the device.
     async fn unplug(&self, device: &Device) -> io::Result<()>;
 
     /// Whether the guest has an interface of this name, even one that the guest has created itself.
@@ -54,7 +57,7 @@ pub(super) enum Failure {
 /// A device that failed after another one was unplugged for it. It is not retried while the guest runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NoRetryDevice {
-    /// The device's lines in the config.
+    /// The device's lines in the LXC configuration file, which identify its settings.
     lines: Vec<String>,
     /// The error message.
     why: String,
@@ -79,7 +82,8 @@ impl Failure {
     /// Classifies the failure to plug in a device.
     fn for_failed_plug(device: &Device, reason: String) -> Self {
         match device {
-            // A host address that is in use is still in use at a new start, unlike an address inside the guest.
+            // If a proxy cannot listen on the host, restarting the guest does not help. A restart can, however, free
+            // a listen address inside the guest.
             Device::Proxy(proxy) if !proxy.listens_in_guest() => Failure::Refused(reason),
             Device::Proxy(_) | Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) => {
                 Failure::Failed(reason)
@@ -127,12 +131,12 @@ impl DeviceReconciler<'_> {
         }
     }
 
-    /// Finds a device that cannot change on the way to `target`.
+    /// Finds a device whose change from `current` to `target` is known to fail. Returns its name and the failure.
     fn find_unchangeable_device(&self, target: &[DeviceEntry]) -> Option<(String, Failure)> {
         let (removed_devices, added_devices) = removed_and_added(&self.current, target);
         let has_not_failed = |entry: &&&DeviceEntry| !self.failures.contains_key(&*entry.id());
         let with_name = |entry: &DeviceEntry, failure| (entry.id().into_owned(), failure);
-        // Include devices that were plugged in before another one failed.
+        // Compare with `previous`, to include the devices that were already plugged in before another device failed.
         let (_, added_since_previous) = removed_and_added(&self.previous, target);
         let blocked_device = added_since_previous
             .iter()
@@ -151,7 +155,7 @@ impl DeviceReconciler<'_> {
             .or_else(|| Some(with_name(find_start_only()?, Failure::NeedsRestart(NEEDS_RESTART_MESSAGE.to_owned()))))
     }
 
-    /// Checks whether a device whose change has failed conflicts with `new_entry`.
+    /// Returns a failure for `new_entry` if it conflicts with an old device that stays because its own change failed.
     fn conflict_with_failed_device(&self, new_entry: &DeviceEntry) -> Option<Failure> {
         let is_failed_and_conflicts = |entry: &&DeviceEntry| {
             entry.device.conflicts_with(&new_entry.device) && self.failures.contains_key(&*entry.id())
@@ -166,7 +170,7 @@ impl DeviceReconciler<'_> {
         })
     }
 
-    /// Detects the usual mistakes in `new_entry`, before `removed_devices` are unplugged.
+    /// Detects common reasons why plugging in `new_entry` would fail, before `removed_devices` are unplugged for it.
     fn predict_failure(&self, new_entry: &DeviceEntry, removed_devices: &[&DeviceEntry]) -> Option<Failure> {
         let no_retry_device =
             self.devices_not_to_retry.iter().find(|no_retry_device| no_retry_device.lines == new_entry.lines);
@@ -206,7 +210,8 @@ impl DeviceReconciler<'_> {
             return Some(Failure::Refused(format!("{link} is not a bridge")));
         }
         let missing_link = new_interface.link.as_ref().filter(|link| !interface_exists(link));
-        // A physical interface inside the guest returns to the host before the next start.
+        // The link may be missing only because it is a physical interface that was moved into this guest. It returns to
+        // the host when the guest stops, so the change can be made at the next start.
         let is_physical = |link: &str| {
             let holds_link = |entry: &DeviceEntry| matches!(&entry.device, Device::Interface(interface) if interface.is_physical(link));
             self.current.iter().any(holds_link)
@@ -219,8 +224,9 @@ impl DeviceReconciler<'_> {
             }
             Some(_) => Some(Failure::NeedsRestart(NEEDS_RESTART_MESSAGE.to_owned())),
             None if is_start_only => Some(Failure::NeedsRestart(NEEDS_RESTART_MESSAGE.to_owned())),
-            // The guest has made the interface itself, or an earlier release has left it until the next start. This is not
-            // `Refused`, which would also prevent the restart that frees the name.
+            // The name is taken by an interface that the guest has created itself, or whose removal an earlier release
+            // of Basalt deferred to the next start. The failure is not `Refused`, because that would also prevent the
+            // restart that frees the name.
             None if self.guest.has_interface(&new_interface.name) && !removed_devices.iter().any(is_removed) => {
                 Some(Failure::Failed(format!("name: the guest already has an interface {}", new_interface.name)))
             }
@@ -239,7 +245,7 @@ impl DeviceReconciler<'_> {
             let (unplug_first, unplug_later): (Vec<DeviceEntry>, Vec<DeviceEntry>) =
                 removed_devices.into_iter().partition(must_unplug_first);
             removed_devices = unplug_later;
-            // Nested disks are unmounted too, and mounted again later.
+            // Disks whose mount points are nested with that of `entry` are unmounted too, and mounted again later.
             let is_plugged_again = |old_entry: &DeviceEntry| {
                 old_entry.device != entry.device && added_devices.iter().any(|e| e.device == old_entry.device)
             };
@@ -278,6 +284,8 @@ impl DeviceReconciler<'_> {
         true
     }
 
+    /// Plugs in a device, and returns whether that succeeded. `is_replacement` means that another device was unplugged
+    /// for it, in which case it is not retried after a failure.
     async fn try_plug(&mut self, new_entry: &DeviceEntry, is_replacement: bool) -> bool {
         let Err(error) = self.guest.plug(&new_entry.device).await else {
             self.current.push(new_entry.clone());
@@ -304,8 +312,11 @@ impl DeviceReconciler<'_> {
     }
 }
 
-/// Whether the host has an interface of this name that is certainly not a bridge. `/sys` may show another network
-/// namespace. It shows Open vSwitch bridges, which LXC can use at a start, as Ethernet devices without hardware.
+/// Whether the host has an interface of this name that is certainly not a bridge.
+///
+/// Two cases are uncertain, and return `false`. An interface that is missing from `/sys` may still exist, because
+/// `/sys` may show another network namespace. An Ethernet interface without a hardware device may be an Open vSwitch
+/// bridge, which LXC can use when it starts a guest.
 fn is_known_non_bridge(interface: &str) -> bool {
     /// As in the kernel's `ARPHRD_ETHER`.
     const ETHERNET: &str = "1";

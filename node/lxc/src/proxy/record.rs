@@ -1,8 +1,8 @@
-//! The record that the process of a proxy device writes before it serves, so that a restarted agent finds every such
-//! process.
+//! Each proxy device is served by a separate process. Before that process forwards any traffic, it writes a record, so
+//! that a restarted agent can find it. The record is a file below the agent's state directory:
 //!
 //! ```text
-//!   STATE/lxc/<id>/proxies/<pid>
+//!   STATE/lxc/<instance id>/proxies/<pid>
 //! ```
 
 use std::io::{self, ErrorKind};
@@ -27,27 +27,21 @@ pub(super) struct Record {
     boot_id: String,
     /// The process that serves the proxy device.
     process: Process,
-    /// Init of the guest that the proxy serves.
+    /// The init process of the guest that the proxy serves.
     pub(super) init: Process,
     pub(super) proxy: Proxy,
-    /// Device and inode of the socket file, if the proxy listens on one in the guest.
+    /// Device and inode of the socket file, if the proxy listens on a Unix socket in the guest.
     #[serde(rename = "file")]
     pub(super) socket_device_and_inode: Option<(u64, u64)>,
 }
 
 impl Record {
     pub(super) fn new(process: Process, init: Process, proxy: Proxy) -> io::Result<Self> {
-        let file = proxy.socket_inode_in_guest(init);
-        Ok(Record {
-            boot_id: boot_id().map_err(io::Error::other)?,
-            process,
-            init,
-            proxy,
-            socket_device_and_inode: file,
-        })
+        let socket_device_and_inode = proxy.socket_inode_in_guest(init);
+        Ok(Record { boot_id: boot_id().map_err(io::Error::other)?, process, init, proxy, socket_device_and_inode })
     }
 
-    /// `directory` is the guest's runtime directory.
+    /// Writes the record below `directory`, the guest's runtime directory.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let directory = directory.join(RECORDS_DIRECTORY);
         fs::create_dir_all(&directory)?;
@@ -70,7 +64,7 @@ impl Record {
             Some((Side::Member, path)) => remove_on_host(&path)?,
             Some((Side::Instance, path)) => {
                 let result = remove_in_guest(self.init, path).await;
-                // If the guest has stopped, the next proxy on that path removes the file.
+                // Ignore a failure if the guest has stopped: the next proxy that listens on that path removes the file.
                 if self.init.is_alive() {
                     result?;
                 }
@@ -90,7 +84,7 @@ pub(super) fn read_records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)
     let mut records = Vec::new();
     for entry in entries {
         let path = entry?.path();
-        // A process that ran out of space before completing its record does not serve.
+        // Skip incomplete records. A process that ran out of space while writing its record never forwards traffic.
         let record = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
         records.extend(record.map(|record| (path, record)));
     }

@@ -1,4 +1,4 @@
-//! Ports of bridges that filter VLANs, and interfaces for VLANs.
+//! Creates VLAN interfaces, and attaches ports to bridges that have VLAN filtering.
 
 use basalt_model::device::Vlans;
 
@@ -16,7 +16,7 @@ impl Host {
             let parent = find_link(parent).await?.ok_or_else(|| not_found_error(parent))?.index;
             netlink::create_vlan(name, parent, vlan).await.map_err(netlink_error(name, "create it"))?;
         }
-        // Set on every call: an earlier attempt may have been interrupted after it created the interface.
+        // Enable proxy NDP even on an existing interface: an earlier call may have been interrupted after creating it.
         sysctl::enable_proxy_ndp(name);
         let link = find_link(name).await?.ok_or_else(|| not_found_error(name))?;
         bring_up(name, &link).await
@@ -41,6 +41,7 @@ impl Host {
         };
         let attach_result = attach.await;
         if attach_result.is_err() {
+            // A master index of 0 detaches the interface from its bridge.
             let detach_result =
                 netlink::change(index, LinkChange { master_index: Some(0), ..LinkChange::default() }).await;
             detach_result.map_err(netlink_error(port, "detach it from its bridge"))?;

@@ -2,11 +2,15 @@
 //! this file is always the guest agent.
 //!
 //! ```text
-//!   POST exec --> operation --+-- control <---- resizes, signals; closed by the host to kill, by the agent at the exit
-//!                             +-- 0, 1, 2 <---> GuestIo                                                 see `pump`
-//!                             '-- GET --------> exit code, for some seconds after the end
+//!   POST exec --> operation --+-- websocket "control" <-------- terminal resizes and signals
+//!                             +-- websockets "0", "1", "2" <--> the host's pipes or socket (`GuestIo`)
+//!                             '-- GET of the operation -------> the exit code
 //! ```
-//! The exit code is reported once all output has been handed over, as for a process that writes into a pipe by itself.
+//! The host closes the control websocket to kill the process, and the agent closes it when the process exits. The agent
+//! then keeps the exit code for a few seconds. The module `pump` copies the data of the websockets.
+//!
+//! The exit code is reported only after all output has been written to the host's pipes or socket. Callers thus see the
+//! same order as with a local process.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,14 +36,14 @@ const HOME: &str = "/root";
 /// A shell's exit code for a program that exists and cannot be run.
 const NOT_EXECUTABLE: i32 = 126;
 const SIGKILL: i32 = 9;
-/// Status codes from here on mean that the operation has ended.
+/// Operation status codes of this value or higher mean that the operation has ended.
 const FIRST_FINAL_STATUS: u16 = 200;
 /// Delays between polls of an operation whose process has ended: output may still be in transit.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between attempts to start a process.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Websockets that open within this time are safely within the 5 s that the agent waits for them.
+/// The agent waits 5 s for the websockets. If they open within this shorter time, the agent has certainly not given up.
 const SAFE_ATTACH_TIME: Duration = Duration::from_secs(4);
 /// The error text of an operation whose websockets were not opened in time.
 const NOT_ATTACHED: &str = "Timed out waiting for websockets";
@@ -98,13 +102,15 @@ struct ExitCode {
 }
 
 impl OperationStatus {
-    /// The exit code as a shell reports it. `signal` is the last one sent.
+    /// Returns the exit code as a shell reports it. `signal` is the last signal that the host sent to the process.
     fn exit_code(self, signal: Option<i32>) -> Result<i32, Error> {
         match self.metadata.and_then(|metadata| metadata.code) {
             Some(code) if code >= 0 => Ok(code),
-            // Agents do not report which signal ended a process.
+            // A negative code without an error means that a signal ended the process. The agent does not report which
+            // signal, so assume the last one that was sent.
             Some(_) if self.err.is_empty() => Ok(128 + signal.unwrap_or(SIGKILL)),
-            // The process could not be started. Guest agents have exit codes only for the usual reasons.
+            // The process could not be started. The agent reports a shell's exit code only for common reasons, such as
+            // a missing program, and a negative code for all others.
             Some(_) => Ok(NOT_EXECUTABLE),
             None => Err(Error::Refused(self.err)),
         }
@@ -117,7 +123,7 @@ struct AttachedProcess {
     io: GuestIo,
     streams: Streams,
     control: WebSocket,
-    /// The result of the process, if it is already known. The guest agent does not keep it for long.
+    /// The final status of the operation, if it was already read. It is kept here because the agent soon discards it.
     result: Option<OperationStatus>,
 }
 
@@ -139,8 +145,8 @@ async fn attach(client: &Client, request: &ExecRequest) -> Result<AttachedProces
     };
     let (io, streams) = streams.map_err(pipe_error)?;
     let mut result = None;
-    // If the guest agent's timer expires during an upgrade, the agent accepts that websocket, but neither starts the
-    // process nor closes the websocket. So after a slow attach, check whether the operation has failed.
+    // If the agent's 5 s expire during the HTTP upgrade of a websocket, the agent accepts that websocket, but neither
+    // starts the process nor closes the websocket. So after a slow attach, check whether the operation has failed.
     if started_at.elapsed() > SAFE_ATTACH_TIME {
         let reply = client.get::<OperationStatus>(&operation.path(), CALL_TIMEOUT).await;
         result = reply.ok().filter(|status| status.status_code >= FIRST_FINAL_STATUS);
@@ -165,12 +171,12 @@ pub(super) async fn start(
             attach_result => break attach_result?,
         }
     };
-    let (requests, receiver) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
-    let (sender, code) = watch::channel(None);
+    let (requests, request_receiver) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
+    let (exit_code_sender, exit_code) = watch::channel(None);
     let client = client.clone();
     let task = spawn("agent exec", async move {
         let wait_for_exit_code = async {
-            let signal = pump::forward_control(control, receiver).await;
+            let signal = pump::forward_control(control, request_receiver).await;
             match result {
                 Some(result) => result.exit_code(signal),
                 None => poll_until_ended(&client, &operation.path()).await?.exit_code(signal),
@@ -184,9 +190,9 @@ pub(super) async fn start(
             }
             (code, _) => code,
         };
-        sender.send_replace(Some(code.map_err(|error| error_chain(&error))));
+        exit_code_sender.send_replace(Some(code.map_err(|error| error_chain(&error))));
     });
-    Ok((io, Box::new(Process { id, requests, exit_code: code, _task: task })))
+    Ok((io, Box::new(Process { id, requests, exit_code, _task: task })))
 }
 
 /// Waits for the operation of a process that has ended. Polls, because not every guest agent supports waiting for an
@@ -279,13 +285,14 @@ impl GuestProcess for Process {
 mod tests {
     use super::*;
 
-    fn code(ended: &str, signal: Option<i32>) -> Result<i32, String> {
-        serde_json::from_str::<OperationStatus>(ended).unwrap().exit_code(signal).map_err(|e| e.to_string())
+    /// Returns the exit code that follows from the final status of an operation.
+    fn code(status_json: &str, signal: Option<i32>) -> Result<i32, String> {
+        serde_json::from_str::<OperationStatus>(status_json).unwrap().exit_code(signal).map_err(|e| e.to_string())
     }
 
     #[test]
     fn exit_codes_are_those_of_a_shell() {
-        for (ended, signal, expected) in [
+        for (status_json, signal, expected) in [
             (r#"{"status_code":200,"err":"","metadata":{"return":3}}"#, Some(15), Ok(3)),
             (r#"{"status_code":200,"err":"","metadata":{"return":-1}}"#, Some(15), Ok(143)),
             (r#"{"status_code":200,"err":"","metadata":{"return":-1}}"#, None, Ok(137)),
@@ -294,7 +301,7 @@ mod tests {
             (r#"{"status_code":400,"err":"Timed out","metadata":{"fds":{}}}"#, None, Err("Timed out".to_owned())),
             (r#"{"status_code":400,"err":"gone","metadata":null}"#, None, Err("gone".to_owned())),
         ] {
-            assert_eq!(code(ended, signal), expected, "{ended}");
+            assert_eq!(code(status_json, signal), expected, "{status_json}");
         }
     }
 

@@ -14,12 +14,17 @@ use tokio::time::timeout;
 use super::Agent;
 use super::script::script_request;
 
-/// How long the guest may take for each step. It may have much to write.
+/// Time limit for each step: starting the script, freezing, and thawing. Freezing may have to flush much data.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Arguments: the mount table, the mount point that must freeze, and the seconds after which the file systems are
-/// thawed unconditionally, because nobody could log in to a guest that its host left frozen. The script prints a line
-/// once they are frozen, and fails if they did not stay frozen until the end. `all` lists the file systems on block
-/// devices as `DEVICE=MOUNT_POINT`, and `held` lists those that were frozen.
+/// The shell script that runs in the guest. It prints a line once the file systems are frozen, thaws them when its
+/// input is closed, and fails if they did not stay frozen until then.
+///
+/// Its arguments are the path of the mount table, the mount point without whose freeze the script fails, and a timeout
+/// in seconds. After the timeout, the file systems are thawed unconditionally, because nobody could log in to a guest
+/// that its host left frozen.
+///
+/// The variable `all` lists the file systems on block devices as `DEVICE=MOUNT_POINT`, and `held` lists those that were
+/// frozen. `at` is a mount point, or an entry of these lists.
 const SCRIPT: &str = r#"
 trap '' PIPE
 set -f
@@ -44,7 +49,7 @@ exit $code
 "#;
 const ARGUMENTS: [&str; 3] = ["/proc/self/mountinfo", "/", "30"];
 
-/// The script, once the file systems are frozen.
+/// The running script, which keeps the file systems frozen until `stdin` is closed.
 #[derive(Debug)]
 struct FreezeScript {
     stdin: OwnedFd,
@@ -61,7 +66,7 @@ impl Quiesced for FreezeScript {
 }
 
 impl Agent {
-    /// Freezes the file systems of the guest. `None` if it cannot do that.
+    /// Freezes the file systems of the guest. Returns `None` if they cannot be frozen.
     pub async fn quiesce(&self) -> Option<Box<dyn Quiesced>> {
         let (io, process) =
             timeout(TIMEOUT, Box::pin(self.exec(script_request(SCRIPT, &ARGUMENTS)))).await.ok()?.ok()?;
@@ -85,7 +90,8 @@ mod tests {
 
     use super::*;
 
-    /// Stands in for the program. Freezes what is not called `boot`.
+    /// A fake `fsfreeze` that logs its calls, and represents each frozen file system by a directory. It fails to freeze
+    /// a mount point named `boot`.
     const FSFREEZE: &str = r#"#!/bin/sh
 echo "$*" >>"${0%/*}/log"
 case $1 in
@@ -100,9 +106,10 @@ esac
         25 22 8:3 / /no-such/my\\040data rw - ext4 /dev/sda3 rw\n\
         26 22 8:3 /sub /no-such/again rw - ext4 /dev/sda3 rw\n";
 
-    /// Runs the script, and thaws a file system behind its back if one is `lost`. Returns whether it succeeds, and its calls.
+    /// Runs the script, with `root` as the mount point that must freeze. If `thawed_early` names a file system, thaws
+    /// it while the script is waiting. Returns whether the script succeeded, and its calls of `fsfreeze`.
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the script works")]
-    fn run(directory: &Path, root: &str, lost: Option<&str>) -> (bool, String) {
+    fn run(directory: &Path, root: &str, thawed_early: Option<&str>) -> (bool, String) {
         std::fs::write(directory.join("mounted"), MOUNTED).unwrap();
         let program = directory.join("fsfreeze");
         std::fs::write(&program, FSFREEZE).unwrap();
@@ -112,8 +119,8 @@ esac
         script.env("PATH", format!("{}:/usr/bin:/bin", directory.display()));
         let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let frozen = script.stdout.take().unwrap().read(&mut [0]).unwrap() > 0;
-        if let Some(lost) = lost {
-            std::fs::remove_dir(directory.join(lost)).unwrap();
+        if let Some(file_system) = thawed_early {
+            std::fs::remove_dir(directory.join(file_system)).unwrap();
         }
         drop(script.stdin.take());
         let succeeded = script.wait().unwrap().success();

@@ -1,4 +1,8 @@
 //! Transfers a VM to another monitor: through a file (save and restore), or over a connection (live migration).
+//!
+//! A VM is "empty" until a guest has been loaded, restored or received into it. "The lock" is that of the machine's
+//! `Lifecycle`. Its field `unsent_pages` holds the pages that have changed since they were last sent, and is `Some`
+//! only during an outgoing migration; resuming the guest clears it, and thereby ends the migration.
 
 use std::fs::File;
 use std::os::unix::net::UnixStream;
@@ -16,7 +20,7 @@ use crate::layout::GENERATION_LINE;
 use crate::memory::{self, file, stream};
 use crate::protocol::{Round, Stage};
 
-/// The first byte of a serialized state. Fields with a default can be added without changing it.
+/// The first byte of a serialized state. Adding a field with a default value needs no new version.
 const FORMAT_VERSION: u8 = 1;
 /// The longest time for which `halt_processors_for` halts the processors.
 const MAX_STALL: Duration = Duration::from_secs(1);
@@ -77,7 +81,8 @@ impl Machine {
             self.write_generation_id()?;
             self.vm.interrupts().pulse_line(GENERATION_LINE);
         }
-        // A disk may have grown, and a network card may have another address.
+        // Make the guest reread the configuration of its devices: since the state was saved, a disk may have grown, and
+        // a network card may have been given another MAC address.
         self.bus.notify_config_change();
         self.set_stage(Stage::Paused);
         Ok(())
@@ -94,7 +99,9 @@ impl Machine {
         let mut lifecycle = lock(&self.lifecycle);
         // `model_and_reset_state` is `None` while the VM is empty.
         ensure!(lifecycle.model_and_reset_state.is_none(), "the VM already has a guest");
-        self.restore_state(&mut lifecycle, &file::map(self.memory, source_file)?)
+        // Maps the saved memory into the guest's memory, and returns the rest of the saved state.
+        let serialized_state = file::map(self.memory, source_file)?;
+        self.restore_state(&mut lifecycle, &serialized_state)
     }
 
     pub(crate) fn receive(&self, connection: &UnixStream) -> Result<()> {
@@ -110,6 +117,7 @@ impl Machine {
             let mut lifecycle = lock(&self.lifecycle);
             if is_first_round {
                 self.vm.set_dirty_logging(true)?;
+                // Clear the dirty log, because this round sends all pages.
                 self.vm.take_dirty_pages()?;
                 lifecycle.unsent_pages = Some(memory::PageBitmap::default());
             }
@@ -159,7 +167,7 @@ impl Machine {
             (state, pages)
         };
         stream::send(self.memory, Some(&pages), connection)?;
-        // If the guest has run meanwhile, the pages do not match the state.
+        // Fail if the guest was resumed while the pages were being sent, because they would not match `state`.
         ensure!(lock(&self.lifecycle).unsent_pages.is_some(), "the move has ended");
         stream::send_state_and_await_ack(&state, connection)
     }

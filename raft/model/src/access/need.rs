@@ -1,6 +1,6 @@
 //! The rights that requests require. Each route declares one [`Need`], and each role grants a set of them.
 
-/// A right that a route requires.
+/// A right that a route requires. The order of the variants matters: a role grants all needs up to its highest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// Public routes, and those that any authenticated identity may use.
@@ -59,7 +59,7 @@ impl Need {
     }
 }
 
-/// Set of needs.
+/// A set of needs, as a bit mask with one bit for each variant of [`Need`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Needs(u16);
 

@@ -1,5 +1,6 @@
 //! Chooses addresses for interfaces on logical networks, and for routers on their uplinks. The leader's network
-//! controller proposes these choices; apply accepts them only if the addresses are still free and fit.
+//! controller proposes these choices; apply accepts them only if the addresses are still free and valid for the
+//! network. In this file, a port is an instance's interface on a logical network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,8 +17,8 @@ const MAX_BATCH_SIZE: usize = 256;
 /// Maximum number of addresses to try on an uplink.
 const MAX_TRIES: usize = 1 << 16;
 
-/// Returns the commands that give every router and every interface its missing addresses; empty if no missing address
-/// is available.
+/// Returns the commands that give every router and every interface its missing addresses. The list is empty if no
+/// address is missing, or if no free address is left for those that are.
 pub fn allocation_commands(state: &ClusterState) -> Vec<NetworkCommand> {
     let mut commands = router_commands(state);
     let mut free_addresses: BTreeMap<NetworkKey, FreeAddresses<'_>> = BTreeMap::new();
@@ -52,7 +53,8 @@ pub fn describe_missing_address(state: &ClusterState, instance: InstanceId, devi
     }
 }
 
-/// Returns the addresses that the port has or can get.
+/// Returns the IPv4 and IPv6 addresses that the port should have. A port keeps its current IPv4 address if that is
+/// still usable and the user has set no other. Its IPv6 address, unless the user has set one, is derived from its MAC.
 fn choose_port_addresses<'a>(
     state: &'a ClusterState,
     port: &Port<'a>,
@@ -69,11 +71,11 @@ fn choose_port_addresses<'a>(
             free_addresses.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet)).take(state)
         }
     };
-    let holder_of = |address: Ipv6Addr| state.nics_by_address.get(&(network.id(), IpAddr::V6(address)));
+    let interface_with_address = |address: Ipv6Addr| state.nics_by_address.get(&(network.id(), IpAddr::V6(address)));
     let is_this_port = |(id, device): &(InstanceId, String)| *id == port.instance.id && *device == port.device;
     let ipv6 = network.subnet6().and_then(|subnet| {
         let candidate = port.fixed_addresses.1.or_else(|| eui64(subnet, port.mac?))?;
-        holder_of(candidate).is_none_or(is_this_port).then_some(candidate)
+        interface_with_address(candidate).is_none_or(is_this_port).then_some(candidate)
     });
     (ipv4, ipv6)
 }

@@ -1,5 +1,5 @@
-//! Checks of the listen addresses of forwards and load balancers. Logical networks listen on addresses of the uplink,
-//! bridges on addresses of members.
+//! Checks of the listen addresses of forwards and load balancers. A logical network listens on addresses of its
+//! uplink, the network through which its router reaches the outside. A bridge listens on addresses of the members.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,9 +10,9 @@ use super::{Network, NetworkKind, port, subnet};
 use crate::ClusterState;
 use crate::keys::uplink;
 
-/// Checks that a logical network may listen on an address. The address must be in the uplink's router ranges or routes,
-/// and nothing else may use it. An error names the current holder, if any; `describe_for` hides the names of other
-/// projects' networks.
+/// Checks that a logical network may listen on an address. The address must be unused, and must be in the uplink's
+/// routes or in the ranges that the uplink sets aside for OVN routers. An error names the object that uses the address,
+/// if any; `describe_for` hides the names of other projects' networks.
 pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<(), String> {
     let Some(id) = network.uplink() else {
         return Err(format!("network {} has no uplink to listen on", network.name));
@@ -83,7 +83,8 @@ fn is_in_subnet(network: &Network, ip: IpAddr) -> bool {
     }
 }
 
-/// Checks that the listen address and ports of a bridge's forward are unused elsewhere. An error names the holder.
+/// Checks that the listen address and ports of a bridge's forward are unused elsewhere. An error names the object that
+/// uses them.
 pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
     let ip = forward.listen_address;
     for other in state.networks.values().filter(|other| !other.is_same_network(network)) {
@@ -100,11 +101,14 @@ pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, for
         if is_for_routers {
             return Err(format!("{ip} is for routers of networks behind {name}"));
         }
-        // Members have addresses in the subnet of an uplink, but only the gateway address in other subnets.
+        // The subnet of a physical network is allowed, because members can have their own addresses in it. In the
+        // subnet of any other network, a member has at most the gateway address.
         if other.kind != NetworkKind::Physical && is_in_subnet(other, ip) {
             return Err(format!("{ip} is in the subnet of {name}"));
         }
     }
+    // The forward must not capture the API or cluster port of a member. A port mapping consists of the transport, the
+    // listen port, the target address and the target port. A default target receives all ports that have no mapping.
     for member in state.members.values() {
         for member_address in member.addresses() {
             let uses_member_port = |(transport, listen_port, ..): &(Transport, u16, IpAddr, u16)| {
@@ -120,17 +124,17 @@ pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, for
     Ok(())
 }
 
-/// Whether routers on this uplink answer for every address behind them (`ovn.ingress_mode=l2proxy`). Otherwise the next
-/// hop has routes to these addresses.
+/// Whether the OVN routers on this uplink answer ARP and NDP requests for the addresses behind them
+/// (`ovn.ingress_mode=l2proxy`). Otherwise, the uplink's gateway needs routes to these addresses.
 pub fn uses_l2_proxy(uplink: &Network) -> bool {
     uplink::OVN_INGRESS_MODE.of(&uplink.config) != "routed"
 }
 
 /// Maximum number of host bits in an external route (a subnet from the uplink's routes that is routed to an instance)
-/// that a router answers for address by address: 64 addresses.
+/// for whose addresses a router answers ARP and NDP requests. Each address is proxied separately; 6 bits allow 64.
 pub const MAX_PROXIED_HOST_BITS: u8 = 6;
 
-/// Returns every address of an external route, or none if the route is too large to answer for.
+/// Returns every address of an external route, or none if the route exceeds [`MAX_PROXIED_HOST_BITS`].
 pub fn proxied_addresses(route: &IpNet) -> impl Iterator<Item = IpAddr> + use<> {
     let host_bits = route.max_prefix_len() - route.prefix_len();
     let count: u32 = if host_bits <= MAX_PROXIED_HOST_BITS { 1 << host_bits } else { 0 };
@@ -160,7 +164,7 @@ mod tests {
         let mut state = ClusterState::default();
         state.members.insert(member.id, member);
         let network = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
-        let verdict = |listen: &str, protocol, listen_port: &str, rest: &[(&str, &str)]| {
+        let verdict = |listen: &str, protocol, listen_port: &str, forward_config: &[(&str, &str)]| {
             let listen: IpAddr = listen.parse().unwrap();
             let description = String::new();
             let target_port = String::new();
@@ -171,19 +175,19 @@ mod tests {
                 target_port,
                 target_address: listen,
             };
-            let config = testing::map(rest);
+            let config = testing::map(forward_config);
             let forward =
                 Forward { listen_address: listen, description, config, ports: vec![port], generation: Generation(1) };
             check_free_for_bridge(&state, &network, &forward)
         };
-        let rest = [("target_address", "10.0.0.9")];
+        let default_target = [("target_address", "10.0.0.9")];
         assert_eq!(verdict("192.0.2.1", Transport::Tcp, "80,443", &[]), Ok(()));
         assert_eq!(verdict("192.0.2.1", Transport::Udp, "8443", &[]), Ok(()));
-        assert_eq!(verdict("192.0.2.2", Transport::Tcp, "8443", &rest), Ok(()));
-        for (listen, port, rest) in
-            [("192.0.2.1", "8000-9000", &[][..]), ("192.0.2.1", "80", &rest), ("2001:db8::1", "8444", &[])]
+        assert_eq!(verdict("192.0.2.2", Transport::Tcp, "8443", &default_target), Ok(()));
+        for (listen, port, forward_config) in
+            [("192.0.2.1", "8000-9000", &[][..]), ("192.0.2.1", "80", &default_target), ("2001:db8::1", "8444", &[])]
         {
-            let why = verdict(listen, Transport::Tcp, port, rest).unwrap_err();
+            let why = verdict(listen, Transport::Tcp, port, forward_config).unwrap_err();
             assert!(why.ends_with("is an address of member node1"), "{why}");
         }
     }

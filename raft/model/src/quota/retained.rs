@@ -1,4 +1,5 @@
 //! Counts the memory and the CPUs that running virtual machines keep after their limits were lowered.
+//! These "retained" resources count towards the project's quotas until the guest is stopped or restarted.
 
 use super::{Demand, Resource, demand, instances};
 use crate::ClusterState;
@@ -38,6 +39,8 @@ pub(crate) fn newly_retained(old_state: &ClusterState, state: &ClusterState, ins
     })
 }
 
+/// Returns the amount of a resource that the configuration of a virtual machine asks for. A `Demand::Relative` value is
+/// not an absolute figure, and counts as 0.
 fn declared_amount(state: &ClusterState, instance: &Instance, resource: &Resource) -> u64 {
     match demand(state, instance, resource) {
         Demand::Amount(amount) => amount,
@@ -50,6 +53,7 @@ fn declared_amount(state: &ClusterState, instance: &Instance, resource: &Resourc
 pub(crate) fn release_retained(instance: &mut Instance) {
     let Some(retained) = instance.pending.retained_resources else { return };
     let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.is_running_or_starting();
+    // A report has a `reason` only if there is a problem.
     let has_succeeded =
         instance.is_settled() && instance.current_report().is_some_and(|report| report.reason.is_none());
     // `start_number` counts the requests that need a fresh guest: starts and restarts.
@@ -60,7 +64,8 @@ pub(crate) fn release_retained(instance: &mut Instance) {
     }
 }
 
-/// Returns the end of the refusal for an exceeded limit, if a restart would make room.
+/// Returns advice to append to the error message about an exceeded quota, if restarting an instance of the project
+/// would release retained resources.
 pub(super) fn restart_advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
     let retains_more = |instance: &&Instance| amount(instance, resource) > declared_amount(state, instance, resource);
     let name = &instances(state, &project.name).find(retains_more)?.name;

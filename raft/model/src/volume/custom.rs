@@ -6,11 +6,14 @@
 //!                    |                                      ^
 //!                    +--owner--> Failed ----user Delete-----+
 //!
-//!  user Begin --> JobRecord { number: 3, work: Some(..) } -owner--> JobRecord { number: 3, work: None, failed }
+//!  user BeginJob --> JobRecord { number: 3, work: Some(..) } -owner--> JobRecord { number: 3, work: None, failure }
 //! ```
-//! The user requests a change; the owner executes it and reports it under the volume's epoch. A volume never changes
-//! its pool, and changes its owner only along with an instance: see `attached_move`. Any other move is a copy that replaces its
-//! source once it is ready. On disk a volume is named by its id, so a rename changes only records.
+//! The first diagram shows the stages of a volume, and the second shows a job (a restore or refresh). The user requests
+//! a change with a command; the owner executes the change, and reports the result with the volume's epoch.
+//!
+//! A volume never changes its pool. It changes its owner only when it moves with an instance to which it is attached
+//! (see the module `attached_move`). Any other move creates a copy, which replaces the original volume once the copy is
+//! ready. On disk, a volume is named by its id, so a rename changes only the replicated state.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,11 +34,11 @@ pub(crate) const COLLECTION: &str = "storage-pools";
 pub struct CustomVolume {
     pub id: VolumeId,
     pub pool: PoolName,
-    /// A project that has volumes of its own.
+    /// The project of the volume. It is never a project that shares the volumes of the default project.
     pub project: ProjectName,
-    /// Unique in the pool and project on this member: other members may have a volume of the same name.
+    /// Unique in the pool and project on the owner: other members may have a volume of the same name.
     pub name: VolumeName,
-    /// The only member that may change the data, chosen by the proposer.
+    /// The only member that may change the data. The command that creates the volume names it.
     #[serde(rename = "home")]
     pub owner: NodeId,
     /// The owner's epoch, which is stamped on the data and is part of every report.
@@ -60,7 +63,7 @@ impl CustomVolume {
         self.stage == Stage::Ready
     }
 
-    /// Whether users see the volume, and its name is taken.
+    /// Whether the volume is visible to users and occupies its name, which is the case until its deletion begins.
     pub fn is_not_being_deleted(&self) -> bool {
         match self.stage {
             Stage::Pending | Stage::Ready | Stage::Failed { .. } => true,
@@ -68,7 +71,7 @@ impl CustomVolume {
         }
     }
 
-    /// Returns the size in bytes that the user has chosen, or the default one. A file system may have none.
+    /// Returns the size in bytes that the user has chosen, or the default size. `None` if no size applies.
     pub fn size(&self) -> Option<u64> {
         size(self.content, &self.config)
     }
@@ -102,11 +105,11 @@ impl CustomVolume {
 pub enum Origin {
     Empty,
     Copy(Box<CopyOf>),
-    /// Another program or server sends the content, once: if it is lost on the way, the volume has failed.
+    /// Another program or server sends the content. If the transfer is interrupted, the volume becomes `Failed`.
     External,
     /// Its owner found the complete volume on disk, unknown to the cluster.
     Recovered,
-    /// From feature level 9: a disk that its owner has kept after another member took over the instance in a failover.
+    /// From feature level 9: a disk that an instance left behind on its former owner in a failover, kept as a volume.
     Abandoned,
 }
 

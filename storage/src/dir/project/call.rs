@@ -22,9 +22,11 @@ struct Attributes {
     padding: [u8; 8],
 }
 
+/// `FS_IOC_FSGETXATTR`.
 const GET_ATTRIBUTES: Opcode = opcode::read::<Attributes>(b'X', 31);
+/// `FS_IOC_FSSETXATTR`.
 const SET_ATTRIBUTES: Opcode = opcode::write::<Attributes>(b'X', 32);
-/// New entries of the directory belong to its project.
+/// `FS_XFLAG_PROJINHERIT`: new entries of the directory belong to its project.
 const PROJECT_INHERIT_FLAG: u32 = 0x200;
 
 /// `PRJQUOTA`.
@@ -107,6 +109,7 @@ fn quotactl(command: u32, file: impl AsFd, project: u32, quota: &mut libc::dqblk
         libc::syscall(
             libc::SYS_quotactl_fd,
             file.as_fd().as_raw_fd(),
+            // The kernel's macro `QCMD(command, type)`.
             (command << 8) | PROJECT_QUOTAS,
             project,
             &raw mut *quota,

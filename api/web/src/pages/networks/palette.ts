@@ -6,5 +6,7 @@ import { useKindEntries } from "../objects/palette";
 
 export default function useEntries() {
   const { project } = useProject();
+  // `useKindEntries` returns an entry for each object of one kind, and one for creating such an object. Its last
+  // argument is the icon of the entries.
   return [...useKindEntries(networks, { project }, Network), ...useKindEntries(acls, { project }, Shield)];
 }

@@ -1,4 +1,8 @@
-//! Specs of managed bridges: each follows from the definition of its network and from the instances here.
+//! Derives the desired configuration (`BridgeSpec`) of a managed bridge from the definition of its network and from the
+//! instances on this member.
+//!
+//! A bridge "spans the cluster" if VXLAN joins it with the same bridge on all other members. In this file, a lease is a
+//! DHCP lease, and a port is an instance's network interface or another interface that is attached to the bridge.
 
 pub(super) mod names;
 
@@ -21,7 +25,7 @@ use crate::network::acl;
 
 /// MTU of a bridge without `bridge.mtu`.
 const DEFAULT_MTU: u32 = 1500;
-/// Default MTU of a bridge with tunnels, which add their own headers: the value of LXD and Incus.
+/// Default MTU of a bridge with tunnels, which leaves room for the tunnel headers. LXD and Incus use the same value.
 const MTU_WITH_TUNNELS: u32 = 1400;
 
 /// Shortest lease in seconds that dnsmasq(8) grants.
@@ -34,7 +38,7 @@ pub(super) fn desired_bridge_spec(
     local_member: NodeId,
 ) -> Result<BridgeSpec, String> {
     let mut spec = spec_from_config(network, view, local_member)?;
-    // Always set: a bridge would otherwise keep the MTU that was configured before.
+    // Always set an MTU. Otherwise, the bridge would keep its old MTU after `bridge.mtu` is unset.
     spec.mtu.get_or_insert(if spec.tunnels.is_empty() { DEFAULT_MTU } else { MTU_WITH_TUNNELS });
     Ok(spec)
 }
@@ -48,8 +52,8 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
     spec.mtu = bridge::BRIDGE_MTU.text(config).and_then(|text| text.parse().ok());
     spec.ipv4 = network.subnet4();
     spec.ipv6 = network.subnet6();
-    spec.ipv4_nat = network.has_nat(true);
-    spec.ipv6_nat = network.has_nat(false);
+    spec.ipv4_nat = network.has_nat(/* is_ipv4 */ true);
+    spec.ipv6_nat = network.has_nat(/* is_ipv4 */ false);
     spec.ipv4_routing = bridge::IPV4_ROUTING.of(config);
     spec.ipv6_routing = bridge::IPV6_ROUTING.of(config);
     spec.ipv4_firewall = bridge::IPV4_FIREWALL.of(config);
@@ -98,8 +102,9 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
 }
 
 /// Returns the settings for a bridge that spans the cluster: the other members as the ends of the VXLAN tunnel, and the
-/// interfaces that must not reach each other through it.
+/// interfaces with port isolation, which must not reach each other through the tunnel.
 fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span {
+    // `ovn_number` is a unique number that the cluster assigns to each network, including bridges.
     let mut span =
         Span { vxlan_id: network.ovn_number, guest_interface_prefix: HOST_INTERFACE_PREFIX, ..Span::default() };
     for member in view.members.values() {
@@ -129,14 +134,15 @@ fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span
     span
 }
 
-/// Returns one MAC address for all members if the bridge spans the cluster or is an uplink. A guest caches its
-/// gateway's MAC address across a move, and a logical router caches its next hop's when the gateway member changes.
+/// Returns the MAC address that the bridge has on every member, if it spans the cluster or is the uplink of a logical
+/// network. The address must be the same everywhere because neighbours cache it: a guest keeps the MAC address of its
+/// gateway when it migrates, and an OVN router keeps that of its next hop when another member becomes its gateway.
 fn shared_mac(network: &Network, view: &StateView) -> Option<HwAddr> {
     if !network.spans_cluster() {
         view.networks.values().filter_map(Network::uplink).find(|uplink| uplink.name == network.name)?;
     }
     let digest = Sha256::new().chain_update(view.cluster_id).chain_update(network.name.as_str()).finalize();
-    // Locally administered, and distinct from the addresses of logical routers.
+    // The first byte marks the address as locally administered, and distinguishes it from those of OVN routers.
     Some(HwAddr([0x06, digest[0], digest[1], digest[2], digest[3], digest[4]]))
 }
 
@@ -157,13 +163,14 @@ fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
     Some(ExternalPort { name: to_if_name(&interface.name)?, vlan_parent_and_id: vlan })
 }
 
-/// Returns the static DHCP leases: the addresses and the names of all local interfaces on this network. An interface
-/// belongs to it until its instance is gone, so that a guest that is being removed gets no new lease.
+/// Returns the static DHCP leases: the addresses and the names of all local interfaces on this network. An instance
+/// that is being deleted keeps its static leases until it is gone, so that its guest is not given a new lease.
 fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> Vec<StaticLease> {
     let mut names = names::TakenNames::default();
     let mut leases = Vec::new();
     for instance in lease_candidates(network, view, local_member) {
-        // The limits and filters that a project imposes do not matter here, and take time to compute.
+        // `configured_devices` omits the limits and filters that a project imposes on devices. They do not affect
+        // leases, and take time to compute.
         let configured_devices = view.configured_devices(&instance.project, &instance.spec).into_iter();
         let mut devices: Vec<(String, Device)> = configured_devices
             .filter_map(|(name, device_config)| Some((name, device::parse(&device_config).ok()?)))
@@ -186,7 +193,8 @@ fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> V
             let hostname = names.claim(instance);
             let subdomain = names::subdomain(instance);
             let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
-            // Filters and other members know only the address that follows from the MAC address.
+            // Make DHCPv6 assign the EUI-64 address, which is derived from the MAC address. The confinement's packet
+            // filters and the other members would not know an address that dnsmasq chose freely.
             if bridge::IPV6_DHCP_STATEFUL.of(&network.config)
                 && !nic.filter.is_ipv6_disabled
                 && (network.spans_cluster() || confinement::of(view, &instance.project).is_some())
@@ -195,8 +203,8 @@ fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> V
             }
             if network.spans_cluster() {
                 lease.ipv4 = view.nic_addresses.get(&(instance.id, name)).and_then(|assigned| assigned.ipv4);
-                // Omit stopped instances: a dnsmasq reload is quadratic in the number of addresses. IPv6 leases stay,
-                // because only a restart of dnsmasq ends them.
+                // Omit stopped instances, because the time of a dnsmasq reload is quadratic in the number of addresses.
+                // Keep leases with an IPv6 address, because removing one would require a restart of dnsmasq.
                 if stays_stopped(instance) && lease.ipv6.is_none() {
                     continue;
                 }
@@ -208,8 +216,8 @@ fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> V
     leases
 }
 
-/// Returns the local instances that may have a static lease or a DNS name, oldest first. Every start needs the leases,
-/// so this avoids parsing the devices of stopped instances that cannot have one.
+/// Returns the local instances that may have a static lease or a DNS name, oldest first. The leases are computed for
+/// every start of an instance, so it saves time not to parse the devices of stopped instances that cannot have a lease.
 fn lease_candidates<'a>(network: &Network, view: &'a StateView, local_member: NodeId) -> Vec<&'a Instance> {
     let mut instances: Vec<&Instance> = view.instances_owned_by(local_member).collect();
     if network.spans_cluster() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {
@@ -217,11 +225,12 @@ fn lease_candidates<'a>(network: &Network, view: &'a StateView, local_member: No
             stays_stopped(instance) && !view.has_device_key(instance, &[nic::IPV6_ADDRESS.name()])
         };
         let instances_without_lease: Vec<&Instance> = instances.extract_if(.., has_no_lease).collect();
+        // Keep an instance without a lease if it competes for a DNS name with an instance that may have a lease.
         let names: BTreeSet<DnsName> = instances.iter().copied().filter_map(names::of_instance).collect();
         let has_same_name = |other: &&Instance| names::of_instance(other).is_some_and(|name| names.contains(&name));
         instances.extend(instances_without_lease.into_iter().filter(has_same_name));
     }
-    // If names differ only in case, the oldest instance has the name.
+    // If the names of several instances differ only in case, the oldest instance gets the DNS name.
     instances.sort_by_key(|instance| (instance.created_at, instance.id));
     instances
 }
@@ -245,7 +254,7 @@ mod tests {
 
     const ADDRESSES: [(&str, &str); 2] = [("ipv4.address", "10.9.0.1/24"), ("ipv6.address", "fd42:9::1/64")];
 
-    /// A value of each key that makes the bridge another one.
+    /// For each configuration key, a value that changes the resulting `BridgeSpec`.
     const VALUES: &[(&str, &str)] = &[
         ("bridge.external_interfaces", "eth1"),
         ("bridge.hwaddr", "00:16:3e:00:00:05"),
@@ -281,8 +290,8 @@ mod tests {
         ("raw.dnsmasq", "log-queries"),
     ];
 
-    /// Families of keys for users, zones, logical networks on the bridge, access lists, confinement and tunnels, which
-    /// other code reads.
+    /// Prefixes of the keys that other modules read: those for user data, DNS zones, logical networks with this bridge
+    /// as their uplink, ACLs, confinement and tunnels.
     const OTHERS: [&str; 5] = ["user.", "dns.zone.", "ipv4.ovn.", "security.", "tunnel."];
 
     fn bridge_with(config: &[(&str, &str)]) -> BridgeSpec {

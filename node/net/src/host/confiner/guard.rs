@@ -1,9 +1,11 @@
-//! Disconnects the guests on bridges while the tables of the confinement are missing, as after `nft flush ruleset`.
+//! Disconnects the guests on bridges while the nftables tables of the confinement are missing, for example after
+//! `nft flush ruleset`. In this file, "the guard" means the tables in `guard.nft`, not the lease guard.
 //!
-//! The tables in `guard.nft` drop every frame from or to a guest that `rules.nft` has not just marked. They have the
-//! nftables flag `owner`, so the kernel lets only the process that created them change or flush them, and removes them
-//! when that process exits. This owner process is an idle `nft --interactive` that outlives the agent. The rules are
-//! constant, so starting a guest needs no change.
+//! The confinement's tables (`rules.nft`) set a packet mark on the frames from and to guests, and the guard drops every
+//! such frame that lacks the mark. The guard's tables have the nftables flag `owner`, so the kernel lets only the
+//! process that created them change or flush them, and removes them when that process exits. This owner process is an
+//! idle `nft --interactive` that outlives the agent. The guard's rules are constant, so they need no update when a
+//! guest starts.
 
 use std::io;
 use std::path::Path;
@@ -41,7 +43,8 @@ pub(super) enum Guard {
 }
 
 impl Guard {
-    /// Starts the owner process unless it runs. Load the tables that mark the frames first.
+    /// Starts the owner process unless it runs. The caller must load the confinement's tables first, or the guard would
+    /// disconnect the guests.
     pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, scope: CheckScope) -> Result<(), Error> {
         // With `CheckScope::Changes`, the host is assumed to be as the last pass left it.
         if *self == Guard::Loaded && scope == CheckScope::Changes {
@@ -49,7 +52,7 @@ impl Guard {
         }
         *self = Guard::Unknown;
         if read_guard_state(runner).await? == Guard::Absent {
-            // An owner process whose rules the kernel refused would otherwise run forever.
+            // Kill any earlier owner process whose rules the kernel refused, because it would otherwise run forever.
             kill_owners()?;
             let shell =
                 Invocation::new("sh").args(["-c", START_SCRIPT, "sh"]).arg(rules_as_one_line()).args(OWNER_ARGUMENTS);
@@ -60,7 +63,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Ends the owner process, if it runs. Remove the tables that mark the frames only afterwards.
+    /// Ends the owner process, if it runs. The caller must call this before it removes the confinement's tables.
     pub(super) async fn remove(&mut self, runner: &dyn CommandRunner) -> Result<(), Error> {
         if *self == Guard::Absent {
             return Ok(());
@@ -75,8 +78,8 @@ impl Guard {
     }
 }
 
-/// Returns the rules in one line, which nft loads in one transaction. Creating and deleting `MARKER_TABLE` marks the
-/// transaction as Basalt's.
+/// Returns the rules in one line, which nft loads in one transaction. The transaction also creates and deletes
+/// `MARKER_TABLE`, by which the task that watches the firewall tells Basalt's changes from those of other programs.
 fn rules_as_one_line() -> String {
     let lines: Vec<&str> = RULES.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
     format!("{} table inet {MARKER_TABLE}; delete table inet {MARKER_TABLE}", lines.join(" "))
