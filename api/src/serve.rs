@@ -4,6 +4,8 @@
 //!  accept -> under the limit? -> [PROXY header, TLS handshake, deadline] -> hyper (header deadline, header size)
 //!         -> router + Origin
 //! ```
+//! Each request carries an `Origin`, which tells the router how the caller is connected and who the caller is.
+//!
 //! Public listeners speak only HTTP/1.1: the LXD and Incus clients use nothing else, and websockets need it. The
 //! cluster port also accepts HTTP/2 for gRPC, and an `OtherProtocol`.
 //!
@@ -54,7 +56,10 @@ const MAX_CONCURRENT_REFUSALS: usize = 16;
 /// Send buffer of a unix socket, in bytes. With the small default, each chunk of a file has to wait for the client.
 const UNIX_SEND_BUFFER_BYTES: usize = 1 << 20;
 
-/// Time for which the name of a local user is cached.
+/// The smallest buffer size that hyper accepts, in bytes.
+const MIN_HYPER_BUFFER_BYTES: usize = 8192;
+
+/// Time for which the name of a user of this host is cached.
 const USER_NAME_CACHE_TIME: Duration = Duration::from_secs(5);
 
 /// Limits of a listener.
@@ -86,7 +91,7 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns the defaults, with a connection limit low enough that connections cannot use up the process's file
-    /// descriptors.
+    /// descriptors: a quarter of them, but at least 64.
     pub fn for_open_file_limit(max_open_files: u64) -> Self {
         let defaults = Limits::default();
         let connections =
@@ -114,8 +119,8 @@ pub struct OtherProtocol {
     pub name: &'static [u8],
     /// Serves a connection to its end. Shutdown does not interrupt it.
     pub serve: Arc<dyn Fn(TlsConnection) -> BoxFuture<'static, ()> + Send + Sync>,
-    /// Returns a separate TLS configuration for clients that offer only this protocol. Without one, the listener's
-    /// configuration is used.
+    /// Returns a separate TLS configuration for clients that offer only this protocol. If the function is missing or
+    /// returns `None`, the listener's configuration is used.
     pub config: Option<Arc<dyn Fn() -> TlsConfigFuture + Send + Sync>>,
 }
 
@@ -145,6 +150,7 @@ enum HttpVersions {
 struct Listener {
     router: Router,
     limits: Limits,
+    /// Enforces the connection limit: each open connection holds one slot.
     slots: Arc<ConnectionSlots>,
     refusal_permits: Arc<Semaphore>,
     spawner: Spawner,
@@ -181,8 +187,8 @@ impl Listener {
     }
 }
 
-/// Caches the last caller on the unix socket: its uid, the time of the lookup, and the result. Programs connect for
-/// each request, and looking up a user name costs as much as a small request.
+/// Caches the last caller on the unix socket: its uid, the time of the lookup, and the result. Client programs open a
+/// new connection for each request, and looking up a user name costs as much as a small request.
 #[derive(Debug, Default)]
 struct LastUserCache(Mutex<Option<(u32, Instant, Origin)>>);
 
@@ -397,7 +403,7 @@ where
             // No `pipeline_flush`: with it, hyper copies a response into a buffer without a limit.
             http.timer(TokioTimer::new())
                 .header_read_timeout(shared_state.limits.header_timeout)
-                .max_buf_size(shared_state.limits.max_header_bytes.max(8192));
+                .max_buf_size(shared_state.limits.max_header_bytes.max(MIN_HYPER_BUFFER_BYTES));
             let connection = http.serve_connection(TokioIo::new(shared_stream.clone()), service).with_upgrades();
             let result = {
                 let mut connection = std::pin::pin!(connection);
@@ -432,7 +438,7 @@ where
             http.http1()
                 .timer(TokioTimer::new())
                 .header_read_timeout(shared_state.limits.header_timeout)
-                .max_buf_size(shared_state.limits.max_header_bytes.max(8192));
+                .max_buf_size(shared_state.limits.max_header_bytes.max(MIN_HYPER_BUFFER_BYTES));
             http.http2()
                 .timer(TokioTimer::new())
                 .keep_alive_interval(Some(Duration::from_secs(20)))

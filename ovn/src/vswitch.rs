@@ -8,7 +8,7 @@
 //! ```
 //! Invariants: each change is planned from the current tables and written in one transaction, so every call can be
 //! repeated, and repeating it writes nothing. Our ports are tagged; a port without the tag is never changed or removed.
-//! A device, and a logical port, is bound only once: binding it elsewhere removes the old binding in the same
+//! A device, and a logical port, has at most one binding: binding it elsewhere removes the old binding in the same
 //! transaction.
 //!
 //! After a failure, either nothing was written, or the next call sees what was written. A wait that reaches its
@@ -60,7 +60,7 @@ pub struct Switch {
 pub struct SwitchSettings {
     /// The chassis name.
     pub system_id: Option<String>,
-    /// `geneve`, ...; comma-separated if there are several.
+    /// The tunnel protocol, such as `geneve`; comma-separated if there are several.
     pub encap_type: Option<String>,
     /// The address of the tunnel endpoint.
     pub encap_ip: Option<String>,
@@ -81,7 +81,7 @@ pub struct SwitchSettings {
 pub enum Datapath {
     /// The kernel module.
     System,
-    /// Userspace, in the daemon.
+    /// Userspace, in the daemon `ovs-vswitchd`.
     Netdev,
 }
 
@@ -125,7 +125,7 @@ impl Switch {
     /// Connects in the background. The remote is usually `unix:/run/openvswitch/db.sock`.
     ///
     /// # Errors
-    /// Never for a remote without TLS.
+    /// Only a remote that uses TLS can cause an error.
     pub fn connect(remote: Remote) -> Result<Self, SessionError> {
         Session::connect(vec![remote], Self::options()).map(Self::new)
     }
@@ -281,11 +281,12 @@ impl Switch {
             let select_index = operations.len() + 1;
             operations.extend(plan::increment_next_cfg(&tables)?);
             attempts += 1;
-            // `link_number` is the number of the database connection that the tables came from. No other connection
-            // sends the change.
+            // `link_number` is the number of the database connection that the tables came from. The change was planned
+            // from these tables, so it is sent only over that connection.
             match self.session.transact_on_link(tables.link_number(), operations).await {
                 Ok(results) => return Ok(Some(next_cfg_of(&results, select_index))),
-                // The update with the other client's change arrives before this refusal, so the tables are current.
+                // Another client has written a conflicting change. The server sends the update with that change before
+                // this refusal, so the next attempt sees current tables.
                 Err(error) if attempts < MAX_ATTEMPTS && (error.is_conflict() || plan::is_duplicate(&error)) => {
                     debug!(doing = action, %error, "conflicting change; retrying");
                 }
@@ -300,10 +301,11 @@ impl Switch {
         }
     }
 
-    /// Waits for tables from a connection whose number is higher than `epoch`.
-    async fn wait_for_reload(&self, action: &'static str, epoch: u64) -> Result<(), Error> {
+    /// Waits for tables from a connection whose number is higher than `old_link_number`.
+    async fn wait_for_reload(&self, action: &'static str, old_link_number: u64) -> Result<(), Error> {
         let mut monitor = self.watch();
-        let result = monitor.wait_for(LOAD_TIMEOUT, |tables| (tables.link_number() > epoch).then_some(())).await;
+        let result =
+            monitor.wait_for(LOAD_TIMEOUT, |tables| (tables.link_number() > old_link_number).then_some(())).await;
         result.map(drop).map_err(|source| Error::Session { operation: action, source })
     }
 

@@ -1,11 +1,13 @@
 //! Copies a whole file tree, with shared blocks (reflinks) where the file system supports them, and otherwise within
 //! the kernel. Holes are preserved.
 //!
-//! Owners, modes, times, hard links, attributes, flags and special files are preserved. Nothing else uses the target
-//! meanwhile. The source may belong to a running guest: a file that vanishes is skipped, and a file that shrinks is
-//! copied as far as it can be read.
+//! File owners, modes, times, hard links, extended attributes, inode flags (as in `chattr`) and special files are
+//! preserved. Nothing else may use the target tree during the copy. The source tree may belong to a running guest: a
+//! file that vanishes is skipped, and a file that shrinks is copied as far as it can be read.
+//!
+//! A `Tree` is a directory that paths cannot lead out of, and a `Node` is an open entry in a tree.
 
-// A copy that is brought up to date in passes.
+// A copy that is updated repeatedly, each time with only the entries that have changed.
 pub(crate) mod mirror;
 
 use std::collections::HashMap;
@@ -21,9 +23,9 @@ use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, flags};
 /// The extended attribute that cannot be removed on a host with SELinux.
 pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 
-/// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id
-/// map of the tree. Entries of the root directory that `exclude` names are left out. `on_copied` is called with the size
-/// of each file. Blocks.
+/// Copies a whole volume into an empty directory. The file owner and mode of the root directory are copied too, because
+/// they depend on the volume's mapping of user and group ids. Entries of the root directory that `exclude` names are
+/// left out. `on_copied` is called with the size of each file. This function does blocking I/O.
 pub fn copy_volume(source: &Path, target: &Path, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
     let source = Tree::open(source)?;
     let target = Tree::open(target)?;
@@ -67,7 +69,8 @@ impl TreeCopy<'_> {
                 return Ok(());
             }
             match self.copy_entry(path, node, visit) {
-                // The source entry was removed after it was listed. The target is private, so it cannot be the cause.
+                // The source entry was removed after it was listed. Nothing else changes the target tree, so the
+                // missing entry cannot be there.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && !source.exists(path)? => Ok(()),
                 Ok(()) if node.attributes().kind == NodeKind::File => {
                     on_copied(node.attributes().size);
@@ -91,6 +94,7 @@ impl TreeCopy<'_> {
             && let Some(first_path) = self.first_links.get(&attributes.device_and_inode)
         {
             let copy = self.target.node(first_path)?;
+            // An immutable or append-only file cannot get a link, so these flags are cleared and then set again.
             copy.with_protection_cleared(|| self.target.hard_link(first_path, path))?;
             return copy.set_flags(node.flags()?).map(drop);
         }
@@ -112,8 +116,8 @@ impl TreeCopy<'_> {
     }
 
     fn copy_file(&mut self, path: &Path, node: &Node) -> io::Result<()> {
-        // Read-only: the flags are read, write and append.
-        let from = node.reopen(true, false, false)?;
+        let (read, write, append) = (true, false, false);
+        let from = node.reopen(read, write, append)?;
         let to = self.target.create(path, 0o600)?;
         let attributes = node.attributes();
         if attributes.size > 0 {
@@ -211,8 +215,8 @@ fn copy_buffered(from: &File, to: &File, mut offset: u64, end: u64) -> io::Resul
     Ok(())
 }
 
-/// Copies the attributes of an entry. The owner is set first, because changing it clears set-uid bits and capabilities.
-/// The flags are set last, because they may forbid changes.
+/// Copies the attributes of an entry. The file owner is set first, because changing it clears set-uid bits and
+/// capabilities. The flags are set last, because they may forbid changes.
 pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
     let attributes = from.attributes();
     to.chown(attributes.uid, attributes.gid)?;

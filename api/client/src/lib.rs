@@ -3,7 +3,7 @@
 //! ```text
 //!   typed calls (instances, images, cluster, ...)      sessions (exec, consoles)     events
 //!                     \                                       |                       /
-//!                      Client: project, target, envelope -> typed result or Error
+//!                      Client: adds ?project= and ?target=; JSON response -> typed result or Error
 //!                                             |
 //!                      Transport: reused HTTP/1.1 connections, streamed bodies, websockets
 //!                                             |
@@ -22,8 +22,10 @@ mod backup_targets;
 mod backups;
 mod client;
 mod cluster;
+// API tokens and logins.
 mod credential;
 mod endpoint;
+// The JSON object that wraps the result or the error in a response.
 mod envelope;
 mod error;
 mod events;
@@ -31,11 +33,15 @@ mod files;
 mod fingerprint;
 // A stream that stays readable after its writing side has failed.
 mod half_closed;
+// The client's certificate and key.
 mod identity;
 mod images;
 mod instances;
+// Copies between two clusters.
 mod migration;
+// Moves of instances within a cluster.
 mod moves;
+// The calls that profiles, projects, networks and storage pools have in common.
 mod objects;
 // Reports the client's requests, and the warnings of members, to an observer.
 mod observe;
@@ -43,23 +49,30 @@ mod operation;
 mod path;
 // Copies bytes between local streams and the websockets of exec and console.
 mod pump;
+// Recovers volumes that exist in storage pools, but not in the cluster state.
 mod recover;
 mod response;
+// Sessions with the graphical screen of a guest.
 mod screen;
 mod session;
 mod snapshots;
+// Decodes the text that users give to the client.
 pub mod text;
 mod tls;
 mod token;
 mod transport;
+// Trusted certificates. A client adds its own certificate by redeeming a token.
 mod trust;
+// Forwards connections from a local port to a member.
 mod tunnel;
 mod upload;
 mod volumes;
+// The live table of instances, and past resource usage.
 mod watch;
 
 pub use backups::ExportedFile;
 pub use basalt_types as types;
+// `Tagged` is an object with its `ETag`.
 pub use client::{Client, Submitted, Tagged};
 pub use credential::Credential;
 pub use endpoint::server_certificate;

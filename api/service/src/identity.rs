@@ -4,6 +4,7 @@
 pub mod isolation;
 // Ends a long-running stream when its caller loses its rights.
 pub mod lease;
+// Logins that exist only in this member's memory.
 pub mod local_login;
 mod rights;
 
@@ -78,7 +79,9 @@ pub enum Protocol {
     /// Another member, acting on its own behalf.
     Cluster,
     Oidc,
+    /// A user whose password the cluster itself stores.
     Local,
+    /// An API token.
     Bearer,
 }
 
@@ -126,7 +129,7 @@ impl Identity {
         }
     }
 
-    /// Returns a caller with these rights and no other details.
+    /// Returns a caller with the rights that `trust` implies, and without a name or an address.
     pub fn with_trust(trust: Trust) -> Self {
         Identity::new(new_principal(trust, Protocol::Tls, String::new(), String::new()))
     }
@@ -160,8 +163,8 @@ impl Identity {
         matches!(self.principal.trust, Trust::Full | Trust::Projects(_))
     }
 
-    /// Whether the caller has the right that its request needs on the whole server. For [`Need::View`], that includes
-    /// viewers.
+    /// Whether the caller has the right that its request needs on the whole server. The caller need not be an
+    /// administrator: for a request that needs only [`Need::View`], the right to view everything is enough.
     pub fn has_full_access(&self) -> bool {
         self.principal.trust == Trust::Full
     }
@@ -170,7 +173,8 @@ impl Identity {
         self.rights.has_in_project(need, project)
     }
 
-    /// Whether the caller's rights come from the state, and may be withdrawn without this member knowing yet.
+    /// Whether the caller's rights come from the replicated state. Such rights can be revoked, and this member may
+    /// learn of that late.
     pub fn is_revocable(&self) -> bool {
         let is_permanent =
             matches!(self.principal.protocol, Protocol::Unix | Protocol::Cluster) && self.principal.login.is_none();
@@ -253,6 +257,7 @@ impl Identity {
 
     /// Returns the header value that identifies this caller to another member.
     pub fn to_header_value(&self) -> String {
+        // `token::encode` produces JSON in base64.
         match self.principal.rights_version {
             // Omit `trust`, which may be too long for a header: the receiver derives it from the state.
             Some(_) => token::encode(&Principal { trust: Trust::Untrusted, ..self.principal.clone() }),
@@ -261,8 +266,8 @@ impl Identity {
     }
 }
 
-pub fn new_principal(access: Trust, protocol: Protocol, username: String, address: String) -> Principal {
-    Principal { trust: access, protocol, username, address, login: None, rights_version: None }
+pub fn new_principal(trust: Trust, protocol: Protocol, username: String, address: String) -> Principal {
+    Principal { trust, protocol, username, address, login: None, rights_version: None }
 }
 
 /// Returns all identities, including the trusted certificates that have no identity record.

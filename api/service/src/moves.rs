@@ -20,7 +20,8 @@ pub async fn get(call: Call, name: String) -> ObjectResult<Migration> {
     outcome::without_etag(to_wire(&call, &instance, &current_move).await)
 }
 
-/// Aborts a move, as cancelling its operation would. That operation may be on another member, or may have been lost.
+/// Aborts a move, as cancelling its operation would. Unlike cancelling, this also works if the operation runs on
+/// another member or has been lost.
 pub async fn delete(call: Call, name: String) -> Outcome {
     let (instance, current_move) = find(&call, &name)?;
     if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
@@ -42,6 +43,8 @@ fn find(call: &Call, name: &str) -> Result<(Instance, Move), Error> {
 }
 
 pub async fn to_wire(call: &Call, instance: &Instance, current_move: &Move) -> Migration {
+    // `Paused` and `Sent`: a VM is paused while, and after, the rest of its memory is sent. `Lost`: the guest was lost
+    // with its former owner, and is to be started from its standby copy.
     let status = match (current_move.to, current_move.stage()) {
         (None, _) => "waiting",
         (Some(_), None | Some(LiveStage::Copying)) => "copying",

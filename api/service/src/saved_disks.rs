@@ -7,7 +7,8 @@ use basalt_model::{StateView, restriction};
 
 use crate::error::Error;
 
-/// Names each disk with data that a backup or snapshot omits, with the reason.
+/// Names each disk with data that a backup or snapshot omits, with the reason. `with_volumes` says whether the backup
+/// or snapshot includes the instance's storage volumes.
 pub(crate) fn describe_omitted_disks(view: &StateView, instance: &Instance, with_volumes: bool) -> Vec<String> {
     let backed_up_devices: Vec<String> =
         view.volumes_to_back_up(instance).into_iter().flat_map(|(_, devices)| devices).collect();
@@ -27,7 +28,8 @@ pub(crate) fn describe_omitted_disks(view: &StateView, instance: &Instance, with
     descriptions.collect()
 }
 
-/// Warns if saving an instance with its volumes pauses it for a long time.
+/// Warns if a backup of an instance with its volumes pauses the instance for a long time, which happens if one of the
+/// pools has to copy the data instead of cloning it.
 pub(crate) fn long_pause_warning(view: &StateView, instance: &Instance) -> Option<String> {
     let backed_up_volumes = view.volumes_to_back_up(instance);
     if backed_up_volumes.is_empty() {
@@ -53,8 +55,8 @@ pub(crate) fn host_path(properties: &basalt_types::Map) -> Option<&str> {
     disk::SOURCE.text(properties).filter(|source| source.starts_with('/') && disk::TYPE.of(properties).is_some())
 }
 
-/// Checks that the restriction `key` does not block the request in the project that holds the instance's volumes, which
-/// may differ from the instance's project.
+/// Checks that the project that holds the instance's volumes does not block the request with its `restricted.*` key
+/// `key`. That project may differ from the instance's project.
 pub(crate) fn check_volume_project_restriction(
     view: &StateView,
     instance: &Instance,

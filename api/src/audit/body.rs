@@ -1,4 +1,5 @@
-//! Reads the bodies of requests and responses as they pass, without changing them.
+//! Reads the bodies of requests and responses for the audit log, without changing them. The envelope of a response is
+//! the JSON object that wraps its result or error.
 
 use std::io::Read;
 use std::pin::Pin;
@@ -24,9 +25,9 @@ use crate::reply;
 /// Size of the largest response that is parsed, in bytes. A response may repeat the request's body.
 const MAX_ENVELOPE_BYTES: usize = 4 * MAX_JSON_BYTES;
 
-/// Returns a body that copies what is read from it into `attempt`, the audit record of the request in progress.
-pub(super) fn copy_while_reading(original: Body, attempt: Arc<AuditedRequest>) -> Body {
-    Body::new(CopyingBody { original, audited_request: attempt })
+/// Returns a body that copies what is read from it into the audit record of the request in progress.
+pub(super) fn copy_while_reading(original: Body, audited_request: Arc<AuditedRequest>) -> Body {
+    Body::new(CopyingBody { original, audited_request })
 }
 
 struct CopyingBody {

@@ -54,20 +54,20 @@ pub struct Plan {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
     pub guest: Guest,
-    /// Whether the guest is paused. Only set in the results of an evacuation or a restore.
+    /// Whether the guest is paused. Only set in the results of evacuating a member, or of restoring an evacuated member.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// What prevents the instance from moving, or its guest from staying up.
+    /// What prevents the instance from moving, or its guest from running during the move.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
-    /// Estimated downtime in milliseconds, from the instance's last shutdown, start and move. Absent if the guest does
-    /// not keep running during the move, or if the downtime is unknown.
+    /// Estimated downtime in milliseconds, from the instance's last shutdown, start and move. Absent unless `guest` is
+    /// `runs` or `restarts`, or if the downtime is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downtime_ms: Option<u64>,
     /// Estimated bytes that the move would send: its volumes, their snapshots, and the memory of a VM that migrates live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
-    /// Whether the volumes could not be measured, so that `size` has only the last sample of the root disk.
+    /// Whether the volumes could not be measured, so that `size` counts only the last measured use of the root disk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub size_is_fallback: bool,
 }

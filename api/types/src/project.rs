@@ -17,7 +17,7 @@ pub struct Project {
     pub used_by: Vec<String>,
 }
 
-/// `GET …/state`.
+/// The resource use of a project, as `GET /1.0/projects/{name}/state` returns it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ProjectState"))]
 #[serde(default)]

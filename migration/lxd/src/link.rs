@@ -1,5 +1,5 @@
-//! Connects the two websockets of a copy to or from another server: one for control messages, one for data. Either
-//! server may open them.
+//! Connects the two websockets over which an instance or volume is copied to or from another server: `control` carries
+//! control messages, and `files` carries the data. Either server may open them.
 
 use std::future::ready;
 use std::io;
@@ -23,8 +23,8 @@ use crate::protocol::{Message, Socket};
 
 /// How long the other server, or its client, may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Largest message in bytes, as on the websockets of this API. Other servers send data in 32 kB chunks, but the
-/// description of an instance as one message.
+/// Largest message in bytes; the websockets that Basalt's API accepts have the same limit. Other servers send data in
+/// 32 kB chunks, but they send the whole description of an instance in one message.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
 
 /// The control websocket and the data websocket.

@@ -24,8 +24,9 @@ struct Digest {
     target_epoch: Option<Epoch>,
     migration_stage: Option<LiveStage>,
     generation: Generation,
-    /// Changes whenever configuration that the instance inherits is edited: see [`desired::inherited_edit_counts`].
+    /// Changes whenever a profile or an attached volume of the instance is edited.
     inherited_edit_counts: u64,
+    /// Counts the user's requests to run or stop the guest. `desired_run` is the latest of these requests.
     request_number: u64,
     is_deleted: bool,
     snapshots: Vec<SnapshotRequest>,
@@ -88,6 +89,7 @@ impl Digests {
             .get(&id)
             .is_some_and(|old_instance| is_metadata_edit_while_stopped(old_instance, instance))
         {
+            // Such an edit needs no pass, so the comparison ignores the generation.
             old_digest.generation = digest.generation;
         }
         old_digest != digest
@@ -104,8 +106,9 @@ impl Digests {
     }
 }
 
-/// Whether only the description or the `user.*` keys of a stopped instance were edited. Its next start reads them. A running
-/// guest records the generation that it follows, so it needs a pass after any edit.
+/// Whether only the description or the `user.*` keys of a stopped instance were edited. That needs no pass, because
+/// its next start reads them. A running instance needs a pass after any edit, because it records the generation of the
+/// configuration that it runs with.
 fn is_metadata_edit_while_stopped(old: &Instance, new: &Instance) -> bool {
     let is_idle = new.desired_run.intent == Intent::Stopped && new.is_settled() && new.phase() == Some(Phase::Stopped);
     is_idle && old.name == new.name && old.spec != new.spec && old.spec.is_same_except_user_metadata(&new.spec)
@@ -122,7 +125,7 @@ mod tests {
 
     const ME: NodeId = NodeId(1);
 
-    /// Whether an instance in this phase gets a pass after an edit, and after one of its profile at the same time.
+    /// Whether an instance in this phase gets a pass after `edit`. With `edits_profile`, its profile is edited too.
     fn is_woken(phase: Phase, edit: impl Fn(&mut Instance), edits_profile: bool) -> bool {
         let mut instance = testing::instance("c1");
         let mut profile = testing::profile("default");
@@ -165,7 +168,8 @@ mod tests {
     fn notes_on_a_stopped_instance_need_no_pass() {
         assert!(!is_woken(Phase::Stopped, set("user.note"), false));
         assert!(!is_woken(Phase::Stopped, |instance| instance.spec.description = "new".into(), false));
-        assert!(is_woken(Phase::Stopped, set("user.note"), true));
+        let edits_profile = true;
+        assert!(is_woken(Phase::Stopped, set("user.note"), edits_profile));
         for phase in [Phase::Running, Phase::Frozen, Phase::Failed] {
             assert!(is_woken(phase, set("user.note"), false), "{phase:?}");
         }

@@ -38,6 +38,7 @@ fn chains(spec: &BridgeSpec) -> Vec<String> {
     let default_order_rules = [forward::hairpin_rules(spec), nat_rules(NatOrder::LoadOrder)].concat();
     let chains = [
         base_chain("inward", "nat hook prerouting priority dstnat", &network_forward_rules),
+        // The same rules for the host's own connections. -100 is the priority of destination NAT.
         base_chain("inward_own", "nat hook output priority -100", &network_forward_rules),
         base_chain("nat_first", "nat hook postrouting priority srcnat - 5", &nat_rules(NatOrder::Before)),
         base_chain("nat", "nat hook postrouting priority srcnat", &default_order_rules),
@@ -73,6 +74,7 @@ fn source_nat_statement(address: Option<impl std::fmt::Display>) -> String {
 fn input_rules(spec: &BridgeSpec) -> Vec<String> {
     let from_bridge = format!("iifname \"{}\"", spec.name);
     let mut rules = Vec::new();
+    // Guests may reach the host's DNS (port 53), DHCP (67) and DHCPv6 (547) services.
     if spec.ipv4.is_some() && spec.ipv4_firewall {
         rules.push(format!("{from_bridge} meta nfproto ipv4 udp dport {{ 53, 67 }} accept"));
         rules.push(format!("{from_bridge} meta nfproto ipv4 tcp dport 53 accept"));
@@ -91,9 +93,9 @@ fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
         ("ipv6", spec.ipv6.is_some(), spec.ipv6_routing, spec.ipv6_firewall),
     ];
     let mut rules = Vec::new();
-    // NAT gives guests a member's address, which the VXLAN tunnels of other members trust, so guests must not reach the
-    // tunnel port. This rule needs no list of members, so it also holds while that list is outdated or missing. A
-    // bridge with a `span` extends to other members through such a tunnel.
+    // A bridge with a `span` extends to other members through VXLAN tunnels, which use the UDP port `PORT` and trust
+    // packets from the addresses of members. Source NAT gives the packets of guests such an address, so guests must not
+    // reach that port. This rule needs no list of members, so it also holds while that list is outdated or missing.
     if spec.span.is_some() || !source_nat_rules(spec).is_empty() {
         rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {PORT} drop", spec.name));
     }
@@ -102,8 +104,9 @@ fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
         let forwarding_rule = |side: &str, other_side: &str| match (has_address, has_routing, has_firewall) {
             (false, _, _) | (true, true, false) => None,
             (true, true, true) => Some(format!("{side} \"{bridge}\" meta nfproto {family} accept")),
-            // The host may forward for other reasons, so disabled routing needs a rule. Traffic between two ports of
-            // the bridge is not routed, although br_netfilter passes it through this chain.
+            // IP forwarding may be enabled on the host for other purposes, so a rule must reject the packets if the
+            // bridge's routing is disabled. The rule exempts traffic between two ports of the bridge, which is not
+            // routed, although br_netfilter passes it through this chain.
             (true, false, _) => {
                 Some(format!("{side} \"{bridge}\" {other_side} != \"{bridge}\" meta nfproto {family} reject"))
             }

@@ -34,7 +34,8 @@ use crate::url::Url;
 
 /// Time limit for resolving a name, and for connecting to one address, handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for resolving a name that a proxy resolves anyway: hosts behind one often reach no name server.
+/// Time limit for resolving a name when the request goes through an HTTP proxy. It is short, because the proxy resolves
+/// the name anyway, and hosts behind a proxy often cannot reach a name server.
 const PROXIED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit from the request to the head of the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,6 +44,10 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a body that is read as a whole.
 const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_REDIRECTS: usize = 5;
+/// Size of the largest error response that is parsed, in bytes.
+const MAX_ERROR_BODY_BYTES: usize = 64 << 10;
+/// A server's error message is shown only if it is shorter than this, in bytes.
+const ERROR_MESSAGE_LIMIT_BYTES: usize = 500;
 /// The `User-Agent`. LXD and Incus servers choose their responses by it.
 const CLIENT_NAME: HeaderValue =
     HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION"), " (Linux; image pull)"));
@@ -96,8 +101,9 @@ impl Fetcher {
         if certificate.is_empty() {
             return self.default_tls.get_or_try_init(|| load_trusted_roots(self.ca_file.clone())).await.cloned();
         }
+        let client_identity = None;
         let pinned_config = basalt_client::pem_fingerprint(certificate)
-            .and_then(|fingerprint| basalt_client::pinned_config(&fingerprint, None));
+            .and_then(|fingerprint| basalt_client::pinned_config(&fingerprint, client_identity));
         pinned_config
             .map(Arc::new)
             .map_err(|error| Error::Refused { url: "certificate".into(), why: error.to_string() })
@@ -133,7 +139,7 @@ impl Fetcher {
     /// Opens a websocket at `url`.
     pub async fn websocket(&self, access: &ServerAccess, url: &Url) -> Result<Upgraded, Error> {
         let (mut sender, driver) = connect(access, url).await?;
-        // The driver task ends once the connection is upgraded.
+        // `driver` performs the connection's I/O. Its task ends once the connection is upgraded.
         let _driver = basalt_runtime::spawn("websocket to another server", async move {
             let _ = driver.with_upgrades().await;
         });
@@ -206,7 +212,7 @@ impl Connection {
     pub(super) async fn open(access: &ServerAccess, url: &Url) -> Result<Self, Error> {
         let (sender, driver) = connect(access, url).await?;
         let _driver = basalt_runtime::spawn("outbound connection", async move {
-            // The request reports the same error; no other task waits for the driver.
+            // `driver` performs the connection's I/O. Its error is ignored, because the request fails with that error.
             let _ = driver.await;
         });
         Ok(Connection { sender, _driver })
@@ -256,7 +262,8 @@ async fn resolve(url: &Url, timeout: Duration) -> Result<Vec<SocketAddr>, Error>
 }
 
 /// Resolves the host name, checks its addresses, and connects to one of the checked addresses without resolving the
-/// name again. A proxy receives the name instead.
+/// name again. If an HTTP proxy is used, the proxy is given the name instead of an address. The returned `Driver` is
+/// the future that performs the connection's I/O.
 async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>, Driver), Error> {
     let proxy = access.proxies.for_host(url.host());
     let resolve_result = resolve(url, if proxy.is_some() { PROXIED_RESOLVE_TIMEOUT } else { CONNECT_TIMEOUT }).await;
@@ -288,9 +295,12 @@ async fn status_error(status: StatusCode, response: OpenResponse) -> Error {
         return Error::Missing(url.to_string());
     }
     // Include the message of an LXD-style error response. The bodies of other servers are not shown.
-    let message = response.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
     let message =
-        message.filter(|text| !text.is_empty() && text.len() < 500).map(|text| format!(": {text}")).unwrap_or_default();
+        response.json::<basalt_types::envelope::Envelope<()>>(MAX_ERROR_BODY_BYTES).await.ok().map(|e| e.error);
+    let message = message
+        .filter(|text| !text.is_empty() && text.len() < ERROR_MESSAGE_LIMIT_BYTES)
+        .map(|text| format!(": {text}"))
+        .unwrap_or_default();
     Error::invalid_response(&url, format!("answered {status}{message}"))
 }
 

@@ -1,6 +1,6 @@
-//! Removes unconfirmed members from a restored state. Any member may have been removed since the backup, and would be
-//! sent the cluster's state and secrets as soon as the agent starts. The administrator therefore confirms the members
-//! before the restore.
+//! Removes unconfirmed members from a cluster state that is restored from a backup. The backup may list members that
+//! were removed from the cluster after it was taken. Those would be sent the cluster's state and secrets as soon as the
+//! agent starts. The administrator therefore confirms, by name, the members that still belong to the cluster.
 
 use anyhow::{Context, bail, ensure};
 use basalt_model::command::MemberCommand;

@@ -13,8 +13,8 @@ use super::engine;
 use crate::adapter::doctor::examine_host;
 use crate::config::Config;
 
-/// Checks this host, whether its agent runs or not. Does not touch the state directory: the drivers create
-/// their directories in `scratch_directory`.
+/// Checks this host, whether its agent runs or not. Does not touch the state directory: the drivers of the
+/// instance engines create their directories in `scratch_directory`.
 ///
 /// # Errors
 /// The drivers cannot be set up, which would also keep the agent from starting.
@@ -25,7 +25,10 @@ pub async fn doctor(config: &Config, scratch_directory: &Path) -> anyhow::Result
     let (_, facts) = engine::probe_capabilities(&probe_config, &engines, &runner).await;
     let state_dir = fs::canonicalize(&config.state_dir).unwrap_or_else(|_| config.state_dir.clone());
     let hostname = facts.hostname.clone();
-    let mut checkup = examine_host(&state_dir, facts, false).await;
+    // Without an agent, the host is checked as if it belonged to no cluster.
+    let is_member = false;
+    let mut checkup = examine_host(&state_dir, facts, is_member).await;
+    // List this host in the report. It has no measurements of its clock or of its connections to other members.
     checkup.hosts.insert(hostname, Examined::default());
     let socket = config.state_dir.join("unix.socket");
     let no_agent_finding = |error: std::io::Error| {
@@ -36,6 +39,7 @@ pub async fn doctor(config: &Config, scratch_directory: &Path) -> anyhow::Result
         Finding::new(ERROR, "agent", format!("no agent answers on {}: {error}", socket.display()), remedy)
     };
     checkup.add("agent", UnixStream::connect(&socket).err().map(no_agent_finding));
+    // Sort the findings, and derive from them whether the host is healthy.
     checkup.conclude();
     Ok(checkup)
 }

@@ -1,4 +1,5 @@
 //! The first serial port of a VM: a byte stream for the attached client, and a log file of everything the guest prints.
+//! The socket and the log files are in the VM's `Directory` on this host.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -16,9 +17,9 @@ use tokio::net::UnixStream;
 
 /// How much of the log is returned, in bytes.
 const MAX_LOG_SIZE: u64 = 1 << 20;
-/// Size from which the log is rotated, as a guest may print without end. Only one old log is kept.
+/// Size above which the log is rotated, so that a guest cannot fill the disk. Only one old log is kept.
 const ROTATION_SIZE: u64 = 2 * MAX_LOG_SIZE;
-/// How many console lines are reported, and how much of each.
+/// How many of the last console lines are added to the reason for a failure, and how many characters of each.
 const REPORTED_LINES: usize = 5;
 const MAX_LINE_LENGTH: usize = 200;
 
@@ -60,7 +61,7 @@ pub fn log(directory: &Directory) -> io::Result<Vec<u8>> {
     Ok(log)
 }
 
-/// Clears the log by truncation: the engine has the files open in append mode.
+/// Clears the log. The files are truncated instead of removed, because the engine keeps its log open in append mode.
 pub fn clear(directory: &Directory) -> io::Result<()> {
     block_in_place(|| {
         let truncate = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));
@@ -121,7 +122,7 @@ impl GuestProcess for ConsoleClient {
         Err(Error::Unsupported("a serial port does not accept signals".into()))
     }
 
-    /// A serial port has no size.
+    /// Does nothing, because a serial port has no window size.
     fn resize(&self, _columns: u16, _rows: u16) -> Result<(), Error> {
         Ok(())
     }

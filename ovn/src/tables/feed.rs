@@ -1,4 +1,5 @@
-//! A feed: the state of one OVSDB monitor, which is its replicated tables and the last transaction that they contain.
+//! A feed holds the state of one OVSDB monitor (a subscription to tables, RFC 7047): the local copy of the monitored
+//! tables, and the id of the last transaction that this copy contains.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub(crate) struct Feed {
     id: u64,
     monitored_tables: Vec<MonitorTable>,
     state: Mutex<State>,
+    /// Publishes the generation of the tables, which increases with each change, to the tasks that wait for changes.
     generation: watch::Sender<u64>,
 }
 
@@ -59,6 +61,7 @@ struct State {
     /// The ID of the last transaction in `tables`; nil if the server does not report it.
     last_transaction: Uuid,
     layout: Layout,
+    /// The server's error, if it refused the latest monitor request.
     refusal: Option<Refusal>,
 }
 
@@ -127,9 +130,15 @@ impl Feed {
         (table_requests.collect(), state.last_transaction)
     }
 
-    /// Applies the reply to the monitor request, received over connection number `epoch`. Returns true if the reply had
-    /// only the changes since the last known transaction. Does not wake waiters: see [`Feed::notify_waiters`].
-    pub(crate) fn apply_initial_reply(&self, method: MonitorMethod, reply: &[u8], epoch: u64) -> Result<bool, String> {
+    /// Applies the reply to the monitor request, received over the connection with this `link_number`. Returns true if
+    /// the reply had only the changes since the last known transaction. Does not wake waiters: see
+    /// [`Feed::notify_waiters`].
+    pub(crate) fn apply_initial_reply(
+        &self,
+        method: MonitorMethod,
+        reply: &[u8],
+        link_number: u64,
+    ) -> Result<bool, String> {
         let (is_resumed, last_transaction, updates) = match method {
             MonitorMethod::Since => parse::<(bool, Uuid, Updates)>(reply)?,
             MonitorMethod::Cond => (false, Uuid::nil(), parse(reply)?),
@@ -139,7 +148,7 @@ impl Feed {
         let mut tables = if is_resumed { state.tables.clone().unwrap_or_default() } else { Arc::default() };
         let new_tables = Arc::make_mut(&mut tables);
         new_tables.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
-        new_tables.epoch = epoch;
+        new_tables.epoch = link_number;
         apply(new_tables, &state.layout, updates)?;
         state.tables = Some(tables);
         state.last_transaction = last_transaction;
@@ -158,7 +167,7 @@ impl Feed {
         let State { tables, layout, .. } = &mut *state;
         let Some(tables) = tables else { return Err("an update for tables that are not loaded yet".into()) };
         check(tables, layout, &updates)?;
-        // Copies only if a reader still holds the old tables, and then only the tables that change.
+        // `make_mut` copies only if a reader still holds the old tables, and only the tables that change are copied.
         let new_tables = Arc::make_mut(tables);
         new_tables.generation += 1;
         apply(new_tables, layout, updates)?;

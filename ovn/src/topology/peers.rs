@@ -1,5 +1,9 @@
 //! Generates the northbound rows for peerings, which connect the routers of two networks. Each network adds the rows
 //! for its own end.
+//!
+//! Each network has a unique number, which is part of the names of its rows. The number, subnets and gateways of a
+//! `Peering` are those of the other network. A row's key identifies it among the generated rows: `Rows::add` returns
+//! the row with that key, and creates it if necessary.
 
 use std::net::IpAddr;
 
@@ -8,7 +12,7 @@ use ipnet::IpNet;
 use super::facts::{Network, Peering};
 use crate::nb::{Rows, Table};
 
-/// Adds the rows for one network's ends.
+/// Adds the rows for this network's end of each of its peerings.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     // A router without an address cannot be reached by others.
     if net.subnets().next().is_none() {
@@ -53,19 +57,34 @@ fn add_peer_routes(rows: &mut Rows, net: &Network, peer: &Peering) {
     }
 }
 
-/// Packets from the peer must have a source address of the peer, and packets from the uplink must not.
+/// Adds router policies against spoofing: packets from the peer must have a source address of the peer, and packets
+/// from the uplink must not.
 fn add_peer_policies(rows: &mut Rows, net: &Network, peer: &Peering) {
     let from_peer = format!("inport == \"{}\"", port_name(net.number, peer.number));
     let from_uplink = format!("inport == \"{}-lr-lrp-ext\"", net.row_name_prefix());
-    let mut policies = vec![("rest".to_owned(), 500, "drop", from_peer.clone())];
+    // The policy with the higher priority wins.
+    let (allow_priority, drop_priority) = (600, 500);
+    // Each policy has a label for its row key, a priority, an action and a condition.
+    let mut policies = vec![("rest".to_owned(), drop_priority, "drop", from_peer.clone())];
     for (family, is_ipv4) in [("ip4", true), ("ip6", false)] {
         if !peer.subnets.iter().any(|net| net.addr().is_ipv4() == is_ipv4) {
             continue;
         }
+        // The OVN address set holds the peer's subnets, and the subnets that are routed to its interfaces.
         let has_peer_source = format!("{family}.src == $basalt_net{}_routes_{family}", peer.number);
-        policies.push((format!("inside-{family}"), 600, "allow", format!("{from_peer} && {has_peer_source}")));
+        policies.push((
+            format!("inside-{family}"),
+            allow_priority,
+            "allow",
+            format!("{from_peer} && {has_peer_source}"),
+        ));
         if net.uplink.is_some() {
-            policies.push((format!("outside-{family}"), 500, "drop", format!("{from_uplink} && {has_peer_source}")));
+            policies.push((
+                format!("outside-{family}"),
+                drop_priority,
+                "drop",
+                format!("{from_uplink} && {has_peer_source}"),
+            ));
         }
     }
     for (label, priority, action, condition) in policies {

@@ -1,4 +1,5 @@
-//! Builds the packet that an interface would send to an address.
+//! Builds the packet that an instance's interface would send to an address, so that its path through a logical network
+//! can be traced. `Facts` describes all logical networks and their ports.
 
 use std::net::IpAddr;
 
@@ -11,7 +12,8 @@ use crate::topology::facts::Network;
 pub enum PacketError {
     /// The request is invalid.
     Invalid(String),
-    /// The guest would ask for the hardware address, and get no reply.
+    /// The destination is in the guest's subnet, but no interface has that address, so ARP or neighbour discovery would
+    /// get no reply.
     NoNeighbour(String),
 }
 
@@ -63,6 +65,7 @@ fn next_hop_mac(net: &Network, destination: IpAddr) -> Option<basalt_model::Mac>
         IpAddr::V6(_) => net.gateway6.map(|gateway| IpAddr::V6(gateway.addr())),
     };
     if !is_in_subnets(net, destination) || router == Some(destination) {
+        // `net.mac` is the hardware address of the network's router.
         return router.map(|_| net.mac);
     }
     let has_destination_address = |port: &&crate::topology::facts::Port| {

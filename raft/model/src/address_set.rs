@@ -29,7 +29,7 @@ pub struct AddressSet {
     #[serde(rename = "number")]
     pub ovn_number: u32,
     pub description: String,
-    /// `user.*` only.
+    /// Only `user.*` keys are allowed.
     pub config: BTreeMap<String, String>,
     /// Addresses and networks of both families, as the user wrote them.
     pub addresses: Vec<String>,
@@ -62,8 +62,8 @@ fn parse_net(text: &str) -> Option<IpNet> {
 }
 
 /// Checks the configuration and the addresses of a set. An error names the invalid key or field.
-pub fn check(set: &AddressSet, level: u32) -> Result<(), InvalidKey> {
-    if let Err(errors) = keys::validate(keys::address_set::TABLE, &set.config, level)
+pub fn check(set: &AddressSet, feature_level: u32) -> Result<(), InvalidKey> {
+    if let Err(errors) = keys::validate(keys::address_set::TABLE, &set.config, feature_level)
         && let Some(first_error) = errors.into_iter().next()
     {
         return Err(InvalidKey { key: format!("config.{}", first_error.key), why: first_error.why });
@@ -82,8 +82,15 @@ pub fn check(set: &AddressSet, level: u32) -> Result<(), InvalidKey> {
 /// Commands that change address sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AddressSetCommand {
-    Put { set: Box<AddressSet>, expect: Expect },
-    Rename { name: SetKey, to: SetName },
+    /// Creates or replaces a set. `expect` says whether the set must already exist, and with which generation.
+    Put {
+        set: Box<AddressSet>,
+        expect: Expect,
+    },
+    Rename {
+        name: SetKey,
+        to: SetName,
+    },
     Remove(SetKey),
 }
 
@@ -158,7 +165,7 @@ fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
 fn find_unused(state: &ClusterState, id: &SetKey) -> Result<AddressSet, Rejected> {
     let set = state.address_sets.get(id).cloned().ok_or_else(|| not_found(OBJECT_TYPE, &id.name))?;
     match state.address_set_user_urls(id).into_iter().next() {
-        Some(user) => Err(Rejected::Taken(format!("{OBJECT_TYPE} {} is used by {user}", id.name))),
+        Some(referrer_url) => Err(Rejected::Taken(format!("{OBJECT_TYPE} {} is used by {referrer_url}", id.name))),
         None => Ok(set),
     }
 }

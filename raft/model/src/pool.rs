@@ -1,4 +1,4 @@
-//! Storage pools: defined once in the cluster, realised on every member.
+//! Storage pools: each is defined once in the cluster state, and set up on every member by its agent.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ pub const ZFS_FUSE: &str = "zfs-fuse";
 /// Storage driver of a pool.
 ///
 /// The methods of this type report the driver's capabilities. Code outside the storage drivers calls them and names no
-/// variant, so that a new driver must define each capability here. Apply depends on the capabilities: changing one for
-/// an existing driver needs a feature level.
+/// variant, so that a new driver must define each capability here. Apply depends on the capabilities, so changing a
+/// capability of an existing driver needs a new feature level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PoolKind {
@@ -80,7 +80,8 @@ impl PoolKind {
         }
     }
 
-    /// Whether LXD and Incus can read the native send streams of this driver's instances.
+    /// Whether LXD and Incus can read the native send streams, such as those of `btrfs send`, of instances in such a
+    /// pool.
     pub fn has_lxd_compatible_streams(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
@@ -112,7 +113,8 @@ impl PoolKind {
         }
     }
 
-    /// Whether a container starts without its I/O limits on a host that lacks cgroup v2, unless its project imposes them.
+    /// Whether a container may start without its I/O limits on a host that lacks cgroup v2. Limits that its project
+    /// imposes are never optional.
     pub fn has_optional_io_limits(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
@@ -128,8 +130,8 @@ impl PoolKind {
         }
     }
 
-    /// Whether a container can create subvolumes, which the size limit of its volume does not cover when they are
-    /// created.
+    /// Whether a container can create subvolumes. A new subvolume is initially outside the size limit of the
+    /// container's volume.
     pub fn has_guest_subvolumes(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
@@ -137,7 +139,8 @@ impl PoolKind {
         }
     }
 
-    /// Whether the processes that export volumes hold file locks, which prevent a failover until they end.
+    /// Whether the processes that export volumes hold locks on the volumes' files. The locks prevent a failover until
+    /// these processes have ended.
     pub fn holds_file_locks(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => false,
@@ -154,7 +157,7 @@ impl PoolKind {
     }
 
     /// Whether a standby copy can receive native streams only while it shares a linear snapshot history with its
-    /// original. Otherwise it has to be sent again, or updated by comparing files.
+    /// original. If the histories diverge, the copy has to be sent again, or updated by comparing files.
     pub fn streams_need_linear_history(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => false,

@@ -9,7 +9,8 @@ use crate::keys::instance::{
 };
 use crate::microvm::{self, Fault};
 
-/// Why a VM whose vsock is provided by a program cannot be migrated while it is paused.
+/// Why a paused VM cannot be migrated if its vsock device is provided by the helper program `vhost-device-vsock`
+/// instead of the kernel.
 pub const VSOCK_NEEDS_RUNNING_GUEST: &str = "only a running guest can release the device of vhost-device-vsock";
 
 /// Returns the refusal to move a paused VM that cannot be migrated because of `obstacle`.
@@ -62,9 +63,11 @@ impl UnsavableDevice {
 }
 
 impl ClusterState {
-    /// Returns why a paused VM must stay on its member; `None` for other instances. Both planning and moving use this
-    /// check.
+    /// Returns why a paused VM must stay on its member; `None` if it can be moved, and for other instances. The plan of
+    /// a move and the move itself both use this check.
     pub fn paused_migration_blocker(&self, instance: &Instance) -> Option<String> {
+        // `can_move_paused` checks only that this is a settled VM that its user has paused, and that the feature level
+        // supports moving such VMs.
         if !self.can_move_paused(instance) {
             return None;
         }

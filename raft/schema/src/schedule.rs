@@ -53,7 +53,8 @@ struct Fields {
     days: BTreeSet<u8>,
     months: BTreeSet<u8>,
     weekdays: BTreeSet<u8>,
-    /// Whether both the day of the month and the day of the week are given. As in cron, either of them then matches.
+    /// Whether both the day of the month and the day of the week are given. As in cron, a date then matches if
+    /// either field matches it.
     matches_day_or_weekday: bool,
 }
 
@@ -146,8 +147,8 @@ fn parse_fields(text: &str) -> Result<Fields, String> {
     })
 }
 
-/// Parses one cron field: a list of `*`, `?` (the same), `7` or `1-5`, each with an optional step such as `/2`. `names`
-/// are the names of the numbers from `first` on.
+/// Parses one cron field: a list of `*`, `?` (the same as `*`), `7` or `1-5`, each with an optional step such as `/2`.
+/// `first` and `last` are the lowest and highest valid number. `names` are the names of the numbers from `first` on.
 fn parse_field(text: &str, first: u8, last: u8, names: &[&str]) -> Result<BTreeSet<u8>, String> {
     let invalid = || format!("{text:?} is not a list of numbers or ranges between {first} and {last}, nor *");
     let mut values = BTreeSet::new();
@@ -185,7 +186,7 @@ mod tests {
 
     #[test]
     fn as_cron_has_it() {
-        for (text, yes, no) in [
+        for (text, matching_time, other_time) in [
             ("0 3 * * *", at(0, 3, 9, 9, 2), at(0, 4, 9, 9, 2)),
             ("*/15 * * * *", at(45, 7, 1, 1, 1), at(46, 7, 1, 1, 1)),
             ("5,10-12 0-6/2 * * 1-5", at(11, 4, 9, 9, 5), at(11, 5, 9, 9, 5)),
@@ -205,7 +206,7 @@ mod tests {
             ("0 6 * * 1,3, @daily", at(0, 0, 9, 9, 2), at(0, 6, 9, 9, 2)),
         ] {
             let schedule = Schedule::parse(text).unwrap();
-            assert!(schedule.matches(yes) && !schedule.matches(no), "{text}");
+            assert!(schedule.matches(matching_time) && !schedule.matches(other_time), "{text}");
         }
     }
 
@@ -250,7 +251,7 @@ mod tests {
         }
     }
 
-    /// What an earlier release refuses must wait, and what it accepts must not.
+    /// A schedule that an earlier release refuses must require a feature level; one that it accepts must not.
     #[test]
     fn old_members_read_old_schedules() {
         for (text, since) in [

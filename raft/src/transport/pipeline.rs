@@ -5,8 +5,11 @@
 //!             engine's progress <-- a reply each ----------------------------- connection
 //!   follower: connection --> check, decode --> engine (syncs its log meanwhile) --> replies, in order
 //! ```
-//! This is the leader's side; the follower's is in [`crate::server`]. Dropping the [`Pipeline`] drops the engine's
-//! requests with it: nothing takes requests in the background.
+//! In this module, "engine" means the consensus engine, openraft. The outbox holds entries back briefly, to send them
+//! in one message. A `Progress` is the follower's reply to one message: how far its log has advanced, or its refusal.
+//!
+//! This is the leader's side; the follower's is in [`crate::server`]. Dropping the [`Pipeline`] also drops the stream
+//! of the engine's requests: no background task reads that stream.
 
 use std::future::pending;
 
@@ -28,14 +31,15 @@ const WINDOW_BYTES: usize = 8 << 20;
 /// One stream of the consensus engine's requests to one member.
 pub(super) struct Pipeline<'a, S> {
     dialer: &'a Dialer,
-    /// The member's id in the Raft group.
+    /// The id of the receiving member in the Raft group.
     target: u64,
     address: &'a str,
     connection: &'a mut Connection,
     /// The engine's requests; `None` once the stream has ended.
     requests: Option<S>,
     outbox: Outbox,
-    /// The time until which a caller on the member is assumed to wait for entries, so that they are urgent.
+    /// Until this time, entries are urgent: the member has forwarded a command or a read, whose caller is assumed to be
+    /// waiting until the member has applied the result.
     urgent_until: watch::Receiver<Instant>,
     /// Number of outstanding answers that belong to an earlier, dropped stream.
     stale_replies: usize,
@@ -45,7 +49,8 @@ pub(super) struct Pipeline<'a, S> {
 }
 
 impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
-    /// Sends `first_request`, which precedes `requests`. It does not wait in the outbox, because it may be a heartbeat.
+    /// Sends `first_request`, which precedes `requests`. It may be a heartbeat, so it bypasses the outbox if the
+    /// connection can take a message.
     pub(super) fn start(
         dialer: &'a Dialer,
         target: u64,
@@ -55,7 +60,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
         requests: S,
     ) -> Result<Self, Status> {
         let stale_replies = connection.unanswered_count();
-        let generation = connection.generation;
+        let tls_generation = connection.generation;
         let urgent_until = dialer.subscribe_urgent_until(target);
         let outbox = Outbox::new(Instant::now());
         let mut pipeline = Pipeline {
@@ -67,7 +72,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             outbox,
             urgent_until,
             stale_replies,
-            generation,
+            generation: tls_generation,
         };
         if pipeline.has_space() {
             pipeline.send(&first_request)?
@@ -125,8 +130,8 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
         Ok(send_at)
     }
 
-    /// Whether the connection uses replaced TLS settings. It then gets no more messages, and is reopened once all are
-    /// answered.
+    /// Whether the connection uses replaced TLS settings. Such a connection gets no more messages, and is reopened once
+    /// all its messages are answered.
     fn has_outdated_certificate(&self) -> bool {
         self.connection.generation < self.generation
     }

@@ -1,16 +1,20 @@
 //! Opens backup targets from this member.
 //!
 //! ```text
-//!  state: Series { current } --sender--> snapshot of the volume -----save------> directory | other member | S3 store
-//!                                              '--retention, then End { failed }--> state
+//!  backup requested in the cluster state --> snapshot of the volume --save--> directory | other member | S3 store
+//!                                              '--> retention of old backups --> result recorded in the cluster state
 //!  /etc/basalt/backup/TARGET.key, TARGET.s3 ---> BackupTargets::open
 //! ```
+//! In this module, "target" always means a backup target. A `Repository` is the encrypted backups in a target, and an
+//! `ObjectStore` is the directory or S3 store that holds them.
+//!
 //! **Keys** and logins (the credentials for S3) are files that the operator provides, the same on each member that has
 //! something to back up. They are read for each backup, so that a new login takes effect at once, and never leave the
 //! member.
 //!
-//! **Failure.** The next backup removes what a killed member has left in a target. A failed backup is reported with the
-//! reason, and the leader requests another one: see `basalt_controller::backup_schedule`.
+//! **Failure.** If an agent is killed during a backup, the next backup removes the incomplete data from the target. A
+//! failed backup is reported with the reason, and the leader requests another one: see
+//! `basalt_controller::backup_schedule`.
 
 mod secret;
 
@@ -42,7 +46,8 @@ pub struct BackupTargets {
     pub s3: S3Client,
     /// Directory with the operator's key and login files.
     pub key_directory: PathBuf,
-    /// When this agent started. Temporary objects of trial restores from before then are leftovers.
+    /// When this agent started. A trial restore, which tests a backup, creates temporary objects. Those that are older
+    /// than this time were left behind by an earlier agent process.
     pub started_at: Timestamp,
 }
 
@@ -50,7 +55,7 @@ impl BackupTargets {
     /// Opens a target that the cluster knows.
     ///
     /// # Errors
-    /// The target does not exist, cannot be reached, or has another key than this member.
+    /// The target does not exist, cannot be reached, or is encrypted with a key other than this member's.
     pub async fn open(&self, name: &BackupTargetName) -> Result<Repository, Error> {
         let view = self.cluster.view();
         let target =
@@ -59,25 +64,27 @@ impl BackupTargets {
     }
 
     /// Records in the cluster state what a target holds of a volume's series (its backups on that target). `None` makes
-    /// the volume's owner check the series again. Returns whether that succeeded.
+    /// the volume's owner check the series again. Returns whether the record was written.
     pub(crate) async fn record_contents(&self, key: &(VolumeId, BackupTargetName), contents: Option<Contents>) -> bool {
         if self.cluster.view().feature_level < LEVEL_11 {
             return false;
         }
-        let command = BackupTargetCommand::RecordContents { backup_target: key.1.clone(), volume: key.0, contents };
+        let (volume, backup_target) = key.clone();
+        let command = BackupTargetCommand::RecordContents { backup_target, volume, contents };
         let result = self.cluster.propose(Command::BackupTarget(command)).await;
         result.inspect_err(|error| tracing::debug!(%error, "cannot record the check of a backup series")).is_ok()
     }
 
-    /// Makes the owner of a volume read its series again, after a backup was deleted or could not be restored. `series`
-    /// may be that of a storage volume within the backups of an instance.
+    /// Makes the owner of a volume read its series again, after a backup was deleted or could not be restored. The
+    /// backups of an instance include a series for each of its storage volumes. If `series` is the id of such a series,
+    /// the instance's series is checked.
     pub async fn request_check(&self, name: &BackupTargetName, series: VolumeId) {
         let view = self.cluster.view();
         let is_affected = |known_series: &Series| known_series.id == series || belongs_to(series, known_series.id);
         let key = view
             .backup_series
             .iter()
-            .find(|(key, known_series)| key.1 == *name && is_affected(known_series))
+            .find(|((_, target_name), known_series)| *target_name == *name && is_affected(known_series))
             .map(|(key, _)| key.clone());
         if let Some(key) = key {
             // If this fails, the hourly check finds the change.

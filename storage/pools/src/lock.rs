@@ -1,15 +1,15 @@
-//! Locks of volumes. The table shows which modes can be held at the same time; `send` is the mode of an export.
+//! Locks of volumes. A `+` in the table marks two modes that can be held at the same time.
 //!
 //! ```text
-//!  at the same time   read   send   snapshot   write
+//!  at the same time   read  export  snapshot   write
 //!  read                +      +
-//!  send                +      +        +
+//!  export              +      +        +
 //!  snapshot                   +
 //!  write
 //! ```
-//! A volume is exported while it is sent to a standby copy. That may take days, and its snapshots are taken and removed
-//! meanwhile. A caller that needs the whole volume recalls the export, and waits until it has ended; the exporter
-//! [watches](VolumeLock::wait_for_recall) for such callers.
+//! An export is a long read, such as sending the volume to a standby copy. It may take days, so snapshots of the volume
+//! can be taken and removed meanwhile. A caller that waits for the `write` mode recalls all exports, which asks them to
+//! end early. Each exporter [watches](VolumeLock::wait_for_recall) for a recall.
 
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -26,8 +26,11 @@ pub(super) struct Locks(KeyedLocks<VolumeId, LockState>);
 
 #[derive(Debug, Default)]
 struct LockState {
+    /// Shared in the mode `read`, and exclusive in the modes `snapshot` and `write`.
     content: Arc<RwLock<()>>,
+    /// Shared in the mode `export`, and exclusive in the mode `write`.
     exports: Arc<RwLock<()>>,
+    /// Held while the size of an export is estimated.
     estimates: Arc<tokio::sync::Mutex<()>>,
     /// Signals each release, and each caller that starts to wait for exports.
     changes: Notify,
@@ -76,8 +79,8 @@ impl VolumeLock {
         self.guard(exports)
     }
 
-    /// Like [`Self::lock_for_export`], for a size estimate. Only one estimate runs at a time, as any user may request
-    /// many.
+    /// Like [`Self::lock_for_export`], for a size estimate. Only one estimate of a volume runs at a time, so that a
+    /// user cannot overload the pool by requesting many.
     pub async fn lock_for_estimate(self) -> VolumeGuard {
         let estimate_guard = self.0.estimates.clone().lock_owned().await;
         let exports = self.0.exports.clone().read_owned().await;
@@ -108,7 +111,8 @@ impl VolumeLock {
         let content = self.0.content.clone().write_owned().await;
         let mut exports_future = pin!(self.0.exports.clone().write_owned());
         let exports = poll_fn(|context| {
-            // The poll queues this caller, so the signal must follow it.
+            // Polling puts this caller into the lock's queue, which makes `is_recalled` true. The exporters must
+            // therefore be woken after the poll, not before it.
             let poll_result = exports_future.as_mut().poll(context);
             self.0.changes.notify_waiters();
             poll_result
@@ -154,6 +158,7 @@ mod tests {
 
     #[tokio::test]
     async fn snapshots_come_and_go_while_a_volume_is_lent() {
+        // "lend" stands for the mode `export`.
         const KINDS: [&str; 5] = ["read", "lend", "estimate", "snapshot", "write"];
         let locks = Locks::default();
         let lock = || locks.for_volume(VolumeId(uuid::Uuid::nil()));
@@ -164,7 +169,7 @@ mod tests {
             "snapshot" => lock().lock_for_snapshot().now_or_never(),
             _ => lock().write().now_or_never(),
         };
-        for (first, together) in [
+        for (first, compatible_kinds) in [
             ("read", &["read", "lend", "estimate"][..]),
             ("lend", &["read", "lend", "estimate", "snapshot"]),
             ("estimate", &["read", "lend", "snapshot"]),
@@ -173,7 +178,7 @@ mod tests {
         ] {
             let _held = take(first).expect("nobody else has it");
             let found: Vec<&str> = KINDS.into_iter().filter(|kind| take(kind).is_some()).collect();
-            assert_eq!(found, together, "{first}");
+            assert_eq!(found, compatible_kinds, "{first}");
         }
     }
 
@@ -182,11 +187,11 @@ mod tests {
         let locks = Locks::default();
         let lock = || locks.for_volume(VolumeId(uuid::Uuid::nil()));
         let _exported = lock().lock_for_export().await;
-        let taking = lock().lock_for_snapshot().await;
+        let snapshot_guard = lock().lock_for_snapshot().await;
         let mut recalled = pin!(lock().wait_for_recall());
         assert!(recalled.as_mut().now_or_never().is_none());
         assert!(lock().try_lock_for_snapshot().is_none());
-        drop(taking);
+        drop(snapshot_guard);
         assert!(lock().try_lock_for_snapshot().is_some());
         let mut writer = Box::pin(lock().write());
         assert!(writer.as_mut().now_or_never().is_none());

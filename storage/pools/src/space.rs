@@ -20,7 +20,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// A measurement of a pool, which yields its free bytes and size, or `None` if the pool cannot report them.
 pub type Measurement = BoxFuture<'static, Option<(u64, u64)>>;
 
-/// Last measured free bytes and size of each pool. Neither heartbeats nor metrics scrapes wait for a disk.
+/// Last measured free bytes and size of each pool. The member's heartbeats and metrics use these cached figures, so
+/// that they never wait for a disk.
 #[derive(Debug, Default)]
 pub struct PoolSpace(Mutex<BTreeMap<String, (u64, u64)>>);
 
@@ -30,14 +31,14 @@ impl PoolSpace {
     pub async fn run(self: Arc<Self>, open_pools: impl Fn() -> Vec<(String, Measurement)>, shutdown: Shutdown) {
         let mut tick = tokio::time::interval(DISCOVERY_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut busy_pools = BTreeSet::new();
+        let mut pools_being_measured = BTreeSet::new();
         let mut pending_measurements = FuturesUnordered::new();
         loop {
             // Cancelling any arm loses nothing: unfinished measurements stay in `pending_measurements`.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Some((name, space)) = pending_measurements.next() => {
-                    busy_pools.remove(&name);
+                    pools_being_measured.remove(&name);
                     match space {
                         Some(space) => self.0.lock().insert(name, space),
                         None => self.0.lock().remove(&name),
@@ -47,7 +48,7 @@ impl PoolSpace {
                     let pools = open_pools();
                     self.0.lock().retain(|name, _| pools.iter().any(|(pool_name, _)| pool_name == name));
                     for (name, measurement) in pools {
-                        if busy_pools.insert(name.clone()) {
+                        if pools_being_measured.insert(name.clone()) {
                             let pause = if self.0.lock().contains_key(&name) { MEASURE_INTERVAL } else { Duration::ZERO };
                             pending_measurements.push(async move {
                                 tokio::time::sleep(pause).await;

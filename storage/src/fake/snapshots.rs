@@ -1,4 +1,6 @@
 //! Snapshots of the fake pool that tests use. Its directory trees are small, so they are copied synchronously.
+//!
+//! A `Guid` identifies the content of a snapshot, and stays the same in every copy of that snapshot.
 
 use std::path::{Path, PathBuf};
 
@@ -7,6 +9,9 @@ use basalt_model::{SnapshotId, VolumeId};
 
 use super::{FakeStore, State, host_error, remove_directory, require_volume};
 use crate::{Attached, Error, Guid, Point, Snapshots, TreeView, copy, disk};
+
+/// The space that every snapshot is reported to use, and the size of a snapshot that has no disk.
+const FAKE_SNAPSHOT_BYTES: u64 = 4096;
 
 impl FakeStore {
     pub(super) fn snapshots_directory(&self, id: VolumeId) -> PathBuf {
@@ -33,7 +38,8 @@ impl FakeStore {
 pub(super) fn copy_directory(from: &Path, to: &Path) -> Result<(), Error> {
     remove_directory(to)?;
     std::fs::create_dir_all(to).map_err(host_error)?;
-    copy::copy_volume(from, to, &[], &mut |_| {}).map_err(host_error)
+    let excluded_names = [];
+    copy::copy_volume(from, to, &excluded_names, &mut |_| {}).map_err(host_error)
 }
 
 #[async_trait]
@@ -46,7 +52,7 @@ impl Snapshots for FakeStore {
             return Ok(());
         }
         copy_directory(&self.path(id), &self.snapshot_directory(id, snapshot))?;
-        state.volumes.entry(id).and_modify(|volume| volume.snapshots.push((snapshot, snapshot.into())));
+        state.volumes.entry(id).and_modify(|volume| volume.snapshots.push((snapshot, Guid::from(snapshot))));
         Ok(())
     }
 
@@ -82,15 +88,16 @@ impl Snapshots for FakeStore {
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         let state = self.lock_or_inject_fault("usage_snapshot")?;
-        self.directory_at(&state, id, Point::Snapshot(snapshot)).map(|_| 4096)
+        self.directory_at(&state, id, Point::Snapshot(snapshot)).map(|_| FAKE_SNAPSHOT_BYTES)
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        Ok(disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?.unwrap_or(4096))
+        Ok(disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?.unwrap_or(FAKE_SNAPSHOT_BYTES))
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let state = self.lock_or_inject_fault("view")?;
-        Ok(TreeView::new(self.directory_at(&state, id, point)?, None, None))
+        let (id_map, held_resources) = (None, None);
+        Ok(TreeView::new(self.directory_at(&state, id, point)?, id_map, held_resources))
     }
 }

@@ -1,8 +1,9 @@
 //! The authorization code flow with PKCE (RFC 7636), for browsers.
 //!
-//! No member stores anything about a login in progress. Its cookie holds an expiry and random bytes. `state`, `nonce`
-//! and the verifier are HMACs of the cookie under a key of the cluster, so every member can compute them, and a matching
-//! `state` proves that this cluster issued the cookie.
+//! No member stores anything about a login in progress. The browser's cookie holds an expiry, in microseconds since
+//! 1970, and random bytes. The OAuth parameters `state`, `nonce` and `code_verifier` are HMACs of the cookie under a
+//! key of the cluster, so every member can compute them, and a matching `state` proves that this cluster issued the
+//! cookie.
 
 use basalt_model::ClusterState;
 use basalt_model::keys::cluster::CORE_WEB_URL;
@@ -25,8 +26,10 @@ use super::provider::{Provider, parse_json_response, provider_unavailable_error,
 pub const CALLBACK_PATH: &str = "/oidc/callback";
 /// Seconds that a user has to log in at the provider.
 pub const LOGIN_TIMEOUT_SECONDS: u64 = 600;
+/// Number of characters of the provider's error that are shown.
+const MAX_REASON_CHARS: usize = 300;
 
-/// Returns the public URL of the console, or an error if `core.web_url` is not set.
+/// Returns the public URL of the web console, or an error if `core.web_url` is not set.
 pub fn web_url(state: &ClusterState) -> Result<String, Error> {
     let not_set_error =
         || Error::Refused("logins through the provider need the URL of the console: set core.web_url".into());
@@ -65,11 +68,13 @@ impl BrowserFlow {
         )
     }
 
-    /// Continues the login of a cookie, if the provider has returned its `state`.
+    /// Continues the login that `cookie` belongs to. Fails if the cookie has expired, or if `returned_state`, which the
+    /// provider has sent back, is not the OAuth `state` of this cookie.
     pub(super) fn resume(state: &ClusterState, cookie: &str, returned_state: &str) -> Result<Self, Error> {
         let flow = BrowserFlow::from_cookie(state, cookie.to_owned())?;
         let expiry = cookie.split('.').next().and_then(|expiry| expiry.parse::<u64>().ok());
-        // The time that a comparison of hashes takes reveals nothing about the expected value.
+        // Compare hashes instead of the values, so that the duration of the comparison reveals nothing about the
+        // expected value.
         let has_matching_state = sha256(returned_state.as_bytes()) == sha256(flow.derive_secret("state").as_bytes());
         if has_matching_state && expiry.is_some_and(|expiry| clock::now().0 < expiry) {
             return Ok(flow);
@@ -165,6 +170,6 @@ impl BrowserFlow {
 /// Returns the error for the fields `error` and `error_description` of the provider.
 pub fn login_declined_error(error: &str, description: Option<&str>) -> Error {
     let reason = description.map_or_else(|| error.to_owned(), |description| format!("{error}: {description}"));
-    let reason: String = reason.chars().take(300).collect();
+    let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
     Error::Refused(format!("the provider refused the login: {reason}"))
 }

@@ -7,10 +7,10 @@ use basalt_model::keys::cluster as keys;
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) issuer: String,
-    /// Client of browsers.
+    /// The OAuth client id for logins in a browser.
     pub(super) client_id: String,
     pub(super) client_secret: Option<String>,
-    /// Client of the device flow.
+    /// The OAuth client id for the device flow (RFC 8628), which command-line clients use.
     pub(super) device_client_id: String,
     pub(super) audience: Option<String>,
     pub(super) scopes: Vec<String>,
@@ -20,7 +20,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Returns `None` unless the issuer and the client are set.
+    /// Returns `None` unless the issuer and the client id are set.
     pub(super) fn from_state(state: &ClusterState) -> Option<Self> {
         let config = &state.config;
         let issuer = keys::OIDC_ISSUER.of(config)?;

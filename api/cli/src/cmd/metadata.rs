@@ -72,10 +72,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&output::to_yaml(&client.get::<Metadata>(metadata_path(&instance)).await?)?)
         }
         Command::Edit { instance } => {
+            // `get_tagged` returns the metadata with its ETag, so that `replace` cannot overwrite a concurrent change.
             let tagged_metadata = client.get_tagged::<Metadata>(metadata_path(&instance)).await?;
+            // All fields of the metadata are writable.
+            let writable_fields = &tagged_metadata.value;
             let edited_metadata: Metadata =
-                // The first argument is the writable part of the second; here, everything is writable.
-                edit::edit(&tagged_metadata.value, &tagged_metadata.value, context.editor.as_deref())?;
+                edit::edit(writable_fields, &tagged_metadata.value, context.editor.as_deref())?;
             Ok(client.replace(metadata_path(&instance), &edited_metadata, tagged_metadata.etag.as_deref()).await?)
         }
     }

@@ -58,7 +58,8 @@ impl DestinationArgs {
         (self.no_profiles || !self.profiles.is_empty()).then(|| self.profiles.clone())
     }
 
-    /// Returns the changed devices, completed with their other keys from `source`, since each replaces a whole device.
+    /// Returns the devices that `--device` names. A device in the request replaces the whole device of the same name,
+    /// so the keys that the user did not specify are filled in from `source`.
     fn changed_devices(&self, source: &Instance) -> Result<Devices> {
         let mut devices = pairs::parse_devices(&self.devices)?;
         for (name, keys) in &mut devices {
@@ -206,6 +207,7 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     } else {
         Some(destination.changed_devices(&client.with_target(None).instance(&args.name).await?.value)?)
     };
+    // The API uses the same request body for renaming and for moving an instance.
     let request = Rename {
         name: args.new_name.clone().unwrap_or_else(|| args.name.clone()),
         migration: has_destination,

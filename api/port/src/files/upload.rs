@@ -1,8 +1,8 @@
 //! Writes a guest's file so that its old content stays until the new content is complete.
 //!
 //! ```text
-//!   begin --> temporary file beside the target --> commit --+--> rename, if that changes only the content
-//!                              '--> discard                 '--> copy into the existing file
+//!   begin --> temporary file beside the destination --> commit --+--> rename, if that changes only the content
+//!                              '--> discard                      '--> copy into the existing file
 //! ```
 //! A rename would detach hard links and drop ACLs and security labels, and it cannot replace a mount point. Files that
 //! have or may have any of these are overwritten in place, and keep their inode. If that copy fails, the complete
@@ -16,7 +16,7 @@ use crate::secret::random_secret;
 
 /// Start of the names of temporary files.
 const TEMPORARY_PREFIX: &str = ".basalt-upload-";
-/// Directory for the temporary file if the target is writable, but its directory is not.
+/// Directory for the temporary file if the destination file is writable, but its directory is not.
 const FALLBACK_DIRECTORY: &str = "/tmp";
 /// Bytes that are copied at once.
 const COPY_SIZE: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub struct Upload {
     files: Arc<dyn Files>,
     /// The guest or volume that contains the file.
     tree: Tree,
-    /// The target path, with links in its last component resolved.
+    /// The destination path, with links in its last component resolved.
     path: PathBuf,
     options: OpenOptions,
     /// The file at `path`, if there is one.
@@ -99,9 +99,11 @@ impl Upload {
     /// attributes that `attributes` does not set.
     ///
     /// # Errors
-    /// The file is unchanged, unless the error names the temporary file.
+    /// After an error, the file's content is unchanged, with two exceptions. If overwriting in place fails, the error
+    /// names the temporary file, which has the complete new content. If only setting `attributes` fails afterwards, the
+    /// file already has the new content.
     pub async fn commit(&self, attributes: SetAttributes) -> Result<Arc<dyn OpenFile>, FileError> {
-        // Check the new owner first, so that a refusal leaves the file unchanged.
+        // Try the new file owner on the temporary file first, so that a refusal leaves the existing file unchanged.
         if let Err(error) = self.check_owner(attributes).await {
             self.discard().await;
             return Err(error);
@@ -119,11 +121,11 @@ impl Upload {
             return Ok(Arc::clone(&self.temporary_file));
         }
         self.copy_into(&**existing_file).await?;
-        // Sync before the temporary file is removed. Errors are ignored, because guest agents do not support this
-        // request.
+        // Sync before the temporary file is removed. Errors are ignored, because the guest agent of a VM does not
+        // support syncing a file.
         let _ = existing_file.sync().await;
         self.discard().await;
-        // Set last, since writing clears set-uid bits.
+        // The attributes are set last, since writing clears set-uid bits.
         if attributes != SetAttributes::default() {
             existing_file.set_attributes(attributes).await?;
         }
@@ -142,6 +144,7 @@ impl Upload {
     /// Makes the new content durable: otherwise a power cut could lose both the old and the new content. Returns
     /// whether the temporary file can be renamed over the existing file.
     async fn prepare_replacement(&self, existing_file: &dyn OpenFile) -> bool {
+        // First ask the guest to sync the temporary file, and to give it the extended attributes of the existing file.
         if self.files.prepare_replacement(self.tree, &self.path, &self.temporary_path).await {
             return true;
         }
@@ -153,8 +156,8 @@ impl Upload {
 
     async fn replace(&self, existing_file: &dyn OpenFile, attributes: SetAttributes) -> Result<(), FileError> {
         let current_attributes = existing_file.attributes().await?;
-        // The old attributes are applied before `attributes`, so that a new owner clears the set-uid bits, as it would
-        // on the old file.
+        // The old attributes are applied before `attributes`, so that a new file owner clears the set-uid bits, as it
+        // would on the old file.
         let old_attributes = SetAttributes {
             uid: Some(current_attributes.uid),
             gid: Some(current_attributes.gid),
@@ -167,7 +170,8 @@ impl Upload {
 
     async fn rename(&self, attributes: SetAttributes) -> Result<(), FileError> {
         self.temporary_file.set_attributes(attributes).await?;
-        self.files.rename(self.tree, &self.temporary_path, &self.path, true).await
+        let replace_existing = true;
+        self.files.rename(self.tree, &self.temporary_path, &self.path, replace_existing).await
     }
 
     async fn copy_into(&self, existing_file: &dyn OpenFile) -> Result<(), FileError> {
@@ -227,8 +231,9 @@ async fn truncate(file: &dyn OpenFile, size: u64) -> Result<(), FileError> {
 /// Follows the links in the last component of `path`. Returns the resulting path, and whether it exists.
 async fn follow_links(files: &dyn Files, tree: Tree, path: &Path) -> Result<(PathBuf, bool), FileError> {
     let mut path = path.to_owned();
+    let follow_symlinks = false;
     for _ in 0..MAX_LINKS {
-        match files.stat(tree, &path, false).await {
+        match files.stat(tree, &path, follow_symlinks).await {
             Ok(attributes) if attributes.kind == FileKind::Symlink => {
                 path = link_destination(&path, &files.readlink(tree, &path).await?);
             }

@@ -9,9 +9,11 @@ use basalt_types::Devices;
 use super::invalid_device_error;
 use crate::error::Error;
 
-/// Checks that NAT proxies lead to interfaces of the instance. Proxies unchanged from `current_devices` are skipped,
-/// because the interface may have lost its address since. Proxies of profiles are not checked, like other devices in
-/// [`super::complete`]; the member checks them when it starts the instance.
+/// Checks that the `connect` address of each NAT proxy is the fixed address of one of the instance's interfaces.
+///
+/// Proxies that are unchanged from `current_devices` are skipped: the interface may have lost its address since they
+/// were added, and that must not block other changes. Proxies of profiles are skipped too; the member checks them when
+/// it starts the instance.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
@@ -22,6 +24,7 @@ pub(super) fn check(
     for (name, device) in parsed_devices.iter().filter(|(name, _)| spec.devices.get(name) != current_devices.get(name))
     {
         if let Device::Proxy(proxy) = device {
+            // `nat::target` looks up the interface with that address, and fails if there is none.
             nat::target(state, project, &parsed_devices, proxy)
                 .map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
         }
@@ -42,7 +45,9 @@ mod tests {
         let listen = ("listen", "tcp:192.0.2.1:80");
         let connect = ("connect", "tcp:10.0.0.5:80");
         spec.devices.insert("web".into(), map(&[("type", "proxy"), ("nat", "true"), listen, connect]));
-        let check = |spec: &Spec, present: &Devices| check(&state, &ProjectName::default_project(), spec, present);
+        let check = |spec: &Spec, current_devices: &Devices| {
+            check(&state, &ProjectName::default_project(), spec, current_devices)
+        };
         let refused = check(&spec, &Devices::new()).unwrap_err().to_string();
         assert!(refused.starts_with("devices.web.connect: "), "{refused}");
         assert!(check(&spec, &spec.devices).is_ok(), "it was there before");

@@ -1,5 +1,5 @@
-//! Detects port conflicts of proxies with forwards, load balancers and proxies with `nat=true`. The firewall redirects
-//! the packets of the latter, so another proxy on the same port would receive nothing.
+//! Detects proxy devices whose TCP or UDP port is taken by a network forward, a load balancer or a proxy with
+//! `nat=true`. The firewall redirects the packets for all three, so a proxy on the same port would receive nothing.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -34,10 +34,11 @@ pub(super) fn describe_conflict(
             }
         }
     }
+    // The proxies of `current_devices` that `devices` changes or removes. They release their ports.
     let replaced_proxies: Vec<Proxy> =
         super::changed_devices(current_devices, devices).filter_map(|(_, device)| parse_member_proxy(device)).collect();
-    // Proxies with the same `nat` setting may share a port: a member refuses to start the second one, so their instances
-    // can take turns.
+    // Proxies with the same `nat` setting may be configured with the same port, because their instances may run at
+    // different times. While one of them listens, its member refuses to start the other.
     let other_proxies =
         all_proxies(state).filter(|other| other.proxy.nat != proxy.nat && !replaced_proxies.contains(&other.proxy));
     for other_range in other_proxies.flat_map(|other| listen_ranges(&other.proxy.listen)) {
@@ -89,11 +90,11 @@ pub fn describe_displaced_proxy(
 fn displaces(network: &Network, network_range: &ListenRange, proxy_range: &ListenRange) -> bool {
     let (_, network_ip, first_port, last_port) = *network_range;
     let (_, proxy_ip, ..) = *proxy_range;
-    // A wildcard proxy is not affected by the addresses of a logical network, which no member has, nor by an address
-    // that is forwarded as a whole, which belongs to its target.
-    let may_be_shared = network.kind == NetworkKind::Bridge && (first_port, last_port) != (0, u16::MAX);
+    // A proxy on a wildcard address listens on the addresses of its member. The listen address of a logical network is
+    // never one of them. Nor is an address of which all ports are forwarded: it belongs to the forward's destination.
+    let may_be_member_address = network.kind == NetworkKind::Bridge && (first_port, last_port) != (0, u16::MAX);
     ports_overlap(proxy_range, network_range)
-        && (proxy_ip == network_ip || may_be_shared && is_wildcard_for(proxy_ip, network_ip))
+        && (proxy_ip == network_ip || may_be_member_address && is_wildcard_for(proxy_ip, network_ip))
 }
 
 /// A proxy of an instance or a profile that listens on a member.
@@ -104,8 +105,8 @@ struct ConfiguredProxy<'a> {
     description: String,
 }
 
-/// Returns all proxies that listen on a member. Includes those of unused profiles, as adding a profile to an instance
-/// is not checked.
+/// Returns all proxies that listen on a member. The proxies of unused profiles are included, because no check for port
+/// conflicts runs when a profile is later added to an instance.
 fn all_proxies(state: &ClusterState) -> impl Iterator<Item = ConfiguredProxy<'_>> {
     let instances = state
         .instances
@@ -214,12 +215,12 @@ mod tests {
             id
         });
         let other = testing::instance("c1");
-        let mut reported = |listen: &str, nat: &str, network: &NetworkKey, sees: bool| {
+        let mut reported = |listen: &str, nat: &str, network: &NetworkKey, can_see_project: bool| {
             let mut other = other.clone();
             other.spec.devices = proxy(listen, nat);
             state.instances.insert(other.id, other);
             let taken = BTreeSet::from([(Transport::Tcp, "192.0.2.1".parse().unwrap(), 80, 80)]);
-            describe_displaced_proxy(&state, network, &taken, |_| sees).unwrap_or_default()
+            describe_displaced_proxy(&state, network, &taken, |_| can_see_project).unwrap_or_default()
         };
         for (listen, nat) in [("tcp:192.0.2.1:443,70-90", "false"), ("tcp:192.0.2.1:80", "true")] {
             for network in [&bridge, &logical] {

@@ -2,8 +2,8 @@
 //! such setting is a `Fault`: the path of the field and the error message.
 //!
 //! Only settings that a user has just written are refused. Copies, imports and restores keep their settings, and an
-//! existing fault blocks no other change. Failover is the exception: a move or copy never leaves it enabled where it
-//! cannot work.
+//! existing fault blocks no other change. Failover is the exception: a moved or copied instance never keeps failover
+//! enabled if it would have no data to start from.
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Config, Instance, Kind, Spec};
@@ -46,10 +46,10 @@ pub fn check_profile_users(
 ) -> Result<(), Error> {
     let mut new_state = state.clone();
     new_state.profiles.insert((current_profile.project.clone(), current_profile.name.clone()), new_profile.clone());
-    for user in state.profile_users(&current_profile.project, &current_profile.name) {
-        let new_faults = faults(&new_state, &user.project, &user.spec);
+    for instance in state.profile_users(&current_profile.project, &current_profile.name) {
+        let new_faults = faults(&new_state, &instance.project, &instance.spec);
         if !new_faults.is_empty() {
-            refuse_new_fault(&faults(state, &user.project, &user.spec), new_faults)?;
+            refuse_new_fault(&faults(state, &instance.project, &instance.spec), new_faults)?;
         }
     }
     Ok(())
@@ -71,10 +71,12 @@ pub fn check_failover(
     failover_fault(state, project, spec).map_or(Ok(()), |(field, why)| Err(Error::invalid(field, why)))
 }
 
-/// Turns failover off in a copy that would have no data to start from. Returns a description of the dropped setting.
+/// Turns failover off in the spec of a copied instance that has neither standby copies nor a shared pool. Returns a
+/// description of the dropped setting.
 pub fn drop_unusable_failover(state: &ClusterState, project: &ProjectName, spec: &mut Spec) -> Option<String> {
     failover_fault(state, project, spec)?;
     spec.config.remove(REPLICATION_FAILOVER.name());
+    // A profile may enable failover too, and must then be overridden.
     if REPLICATION_FAILOVER.of(&state.expanded_config(project, spec)) {
         spec.config.insert(REPLICATION_FAILOVER.to_string(), "false".into());
     }
@@ -84,6 +86,7 @@ pub fn drop_unusable_failover(state: &ClusterState, project: &ProjectName, spec:
 fn failover_fault(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<Fault> {
     let config = state.expanded_config(project, spec);
     let is_shared = || state.root_pool(project, spec).is_some_and(|pool| state.is_shared_pool(&pool));
+    // `REPLICATION_TARGETS` is the number of standby copies.
     if !REPLICATION_FAILOVER.of(&config) || REPLICATION_TARGETS.of(&config) > 0 || is_shared() {
         return None;
     }
@@ -111,7 +114,8 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     faults
 }
 
-/// Finds an ID range that a container requests although it is not isolated, and so uses the shared range.
+/// Finds a key that chooses the user and group IDs of a container without `security.idmap.isolated`. The key has no
+/// effect, because such containers all share one range of IDs.
 fn unused_id_range(local_config: &Config, expanded_config: &Config) -> Option<Fault> {
     if SECURITY_IDMAP_ISOLATED.of(expanded_config) {
         return None;
@@ -122,7 +126,9 @@ fn unused_id_range(local_config: &Config, expanded_config: &Config) -> Option<Fa
     Some((format!("config.{key}"), format!("has no effect with {SECURITY_IDMAP_ISOLATED}=false: unset one of them")))
 }
 
-/// Finds a traffic filter that a device turns off but its project enforces. Returns the key and the error message.
+/// Finds a traffic filter that a device turns off but its project enforces. `local_device` is the device as the user
+/// wrote it, and `expanded_device` includes the filters that the project enforces. Returns the key and the error
+/// message.
 fn imposed_filter(local_device: &Map, expanded_device: &Map) -> Option<(&'static str, String)> {
     let effectively_disabled_filters = filters_turned_off(expanded_device);
     let key = filters_turned_off(local_device).into_iter().find(|key| !effectively_disabled_filters.contains(key))?;

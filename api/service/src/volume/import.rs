@@ -1,5 +1,5 @@
 //! Imports a volume from a backup file of Basalt, LXD or Incus. Nothing in the file is trusted, and settings that this
-//! cluster does not accept are omitted.
+//! cluster does not accept are omitted. The file's `Index` describes the volume and its snapshots.
 
 use basalt_model::keys::{self, volume};
 use basalt_model::pool::Pool;
@@ -30,8 +30,10 @@ pub async fn restore(
     file: Box<dyn BackupFile>,
     received_bytes: ReceivedBytes,
 ) -> Outcome {
-    // As in Incus, whoever names the member may add a volume with the name of one on another member.
-    let (restore, warnings) = plan_restore(&call, pool, &name, file, call.target().is_some())?;
+    // As in Incus, if the request chooses a member with `target=`, the new volume may have the same name as a volume
+    // on another member.
+    let may_share_name = call.target().is_some();
+    let (restore, warnings) = plan_restore(&call, pool, &name, file, may_share_name)?;
     outcome::with_warnings(restore.start_and_wait(call, received_bytes).await, warnings)
 }
 
@@ -51,7 +53,8 @@ pub(crate) fn plan_restore(
     Ok((Restore { record: RestoredRecord::Volume(Box::new(volume), snapshots), file }, warnings))
 }
 
-/// Refuses a name that a volume has on any member. Devices could mean either of the two.
+/// Refuses the new volume if a volume on any member has the same name, pool and project. Disk devices refer to volumes
+/// by name, and would become ambiguous.
 fn check_name_free(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
     let Some(existing_volume) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else {
         return Ok(());
@@ -82,7 +85,8 @@ pub(crate) fn build_records(call: &Call, pool: &Pool, name: &str, index: &Index)
     let mut omitted_settings = Vec::new();
     let mut accepted_config = accepted_keys(&call.view, &saved_volume.config, &mut omitted_settings);
     if content == Content::Block {
-        // The default of the pool may be smaller than that of the other server.
+        // A volume without a size had the default size of the server that wrote the backup. Set the size explicitly,
+        // because this pool's default size may be smaller.
         accepted_config.entry(volume::SIZE.to_string()).or_insert_with(|| DEFAULT_DISK_SIZE.to_string());
     }
     let old_name = if saved_volume.name.is_empty() { &index.name } else { &saved_volume.name };

@@ -19,10 +19,11 @@ pub async fn post(call: Call, params: VolumeParams, body: Change) -> Outcome {
     let new_owner = destination_member(&call, &body)?;
     // `body.target` is the receiving server in push mode; the query parameter `target=` names a member.
     if new_owner.is_none() && (body.migration || body.target.is_some()) {
-        return migrate::send(call, &params, None, body.volume_only, body.target).await;
+        let snapshot_name = None;
+        return migrate::send(call, &params, snapshot_name, body.volume_only, body.target).await;
     }
     let volume = match new_owner {
-        // A single server reports the location of its volumes as "none".
+        // A server that is not clustered reports the location of its volumes as "none", which names no member.
         Some(_) => {
             find::custom_volume_on_member(&call, &params, source_location(&body).filter(|member| *member != "none"))?
         }
@@ -31,30 +32,31 @@ pub async fn post(call: Call, params: VolumeParams, body: Change) -> Outcome {
     let owner = new_owner.unwrap_or(volume.owner);
     let pool = if body.pool.is_empty() { volume.pool.clone() } else { call.find_pool(&body.pool)?.name };
     let project = if body.project.is_empty() { call.project()? } else { call.project_named(&body.project)? };
-    // The request's own project may share the volumes of the default project.
+    // If the destination is the request's own project, the volume stays in the project that stores it. That is the
+    // default project if the request's project has no volumes of its own.
     let project = if project == call.project()? { volume.project.clone() } else { project };
     let name = match body.name.as_str() {
         "" => volume.name.clone(),
         text => VolumeName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
-    let stays_shared = (&pool, &project) == (&volume.pool, &volume.project) && call.view.is_shared_pool(&pool);
-    if stays_shared && new_owner.is_some() && name == volume.name {
+    let stays_in_shared_pool = (&pool, &project) == (&volume.pool, &volume.project) && call.view.is_shared_pool(&pool);
+    if stays_in_shared_pool && new_owner.is_some() && name == volume.name {
         return Err(Error::Refused(format!(
             "pool {pool} is shared, so any member can use storage volume {name}: attach it"
         )));
     }
-    if stays_shared || (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
+    if stays_in_shared_pool || (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
         return rename(&call, volume, name).await;
     }
     let moved_volume = CustomVolume { owner, pool, project, name, ..volume.clone() };
-    let may_ignore_size =
+    let pool_may_not_enforce_size =
         call.view.pools.get(&moved_volume.pool).is_some_and(|pool| !pool.kind.enforces_file_system_size());
-    if may_ignore_size
+    if pool_may_not_enforce_size
         && moved_volume.pool != volume.pool
         && moved_volume.size().is_some()
         && call.view.is_online(owner)
     {
-        // Only that member knows whether its file system has quotas.
+        // Only the new owner knows whether the file system of its pool has quotas, which enforce the size.
         call.forward_unless_local(owner)?;
         edit::check_size_enforced(&call, &moved_volume)?;
     }
@@ -66,8 +68,9 @@ fn source_location(body: &Change) -> Option<&str> {
     body.source.as_ref().map(|source| source.location.as_str()).filter(|location| !location.is_empty())
 }
 
-/// Returns the destination member of a volume move: the one in `target=`, if the request specifies the volume's
-/// location. In any other request, `target=` is that location.
+/// Returns the destination member of a move between members; `None` for any other request. The query parameter
+/// `target=` names the destination only if the body names the member that has the volume. In other requests, `target=`
+/// names the member that has the volume.
 fn destination_member(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
     if !body.migration || body.target.is_some() || source_location(body).is_none() || call.target().is_none() {
         return Ok(None);
@@ -93,8 +96,10 @@ async fn rename(call: &Call, volume: CustomVolume, name: VolumeName) -> Outcome 
 async fn relocate(call: Call, volume: CustomVolume, moved_volume: CustomVolume) -> Outcome {
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let id = VolumeId(uuid::Uuid::now_v7());
+    let source_snapshot = None;
     // `copy` names the source volume and the snapshots to copy; `snapshots` are the records of the new snapshots.
-    let (copy, snapshots) = copy::plan_copy(volume.id, None, copy::copied_snapshots(&call.view, &volume, id));
+    let (copy, snapshots) =
+        copy::plan_copy(volume.id, source_snapshot, copy::copied_snapshots(&call.view, &volume, id));
     let moved_volume = CustomVolume {
         id,
         epoch: Epoch(1),

@@ -1,4 +1,5 @@
-//! Passwords and second factors of local users, and new API tokens.
+//! Routes for the passwords and second factors of local users, and for creating API tokens. A local user is one whose
+//! password the cluster itself stores. Its invitation is a link at which it chooses its first password.
 
 use basalt_auth::local::{self, account};
 use basalt_auth::token;
@@ -11,6 +12,8 @@ use crate::route::{Access, Need, Route};
 pub(crate) fn routes() -> Vec<Route> {
     let trusted_callers = Access::Projects;
     let no_right = Need::Nothing;
+    // `Need::Tenancy` is the right to manage restricted projects and the identities within them. With it,
+    // `Access::Admin` also admits callers that have this right in only some projects.
     vec![
         Route::post(
             "/1.0/auth/identities/local",

@@ -1,4 +1,5 @@
-//! Instance logs: the engine log, the console log, and recorded program output. They are on the instance's owner.
+//! Instance logs: the engine log, the console log, and recordings, which hold the output of programs that were run with
+//! `exec`. The instance's owner stores them, so requests are forwarded to it.
 
 use basalt_model::instance::Instance;
 
@@ -8,6 +9,7 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    // `Access::Projects` admits all trusted clients, including those that are restricted to certain projects.
     // `Need::Guest` is the right to access the data of guests.
     vec![
         Route::get("/{name}/logs", Access::Projects, Need::Guest, list, "Logs of an instance.")

@@ -1,5 +1,6 @@
 //! Turns the frames (versions) of the live instance table into the messages for one connection, limited to what its
-//! caller may see.
+//! caller may see. One feed task produces the frames for all listeners. The first message of a connection, the
+//! snapshot, has the whole table; later messages have the changes, or are empty heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,8 @@ pub struct Listener {
     /// The frame that the caller has received; `None` before the snapshot.
     sent_frame: Option<Frame>,
     last_message_at: Instant,
-    /// The fields `stale` and `quorum` of the last message.
+    /// The fields `stale` (this member's state may be out of date) and `quorum` (this member knows a leader that has a
+    /// quorum) of the last message.
     last_stale_and_quorum: [bool; 2],
 }
 
@@ -61,7 +63,8 @@ impl Listener {
             let message = self.build_message(&frame);
             self.sent_frame = Some(frame);
             let contact_flags = [message.stale, message.quorum];
-            // Changes in other projects must not cause a message.
+            // A frame that changes only rows that the caller cannot see yields a heartbeat. Such a frame must not cause
+            // a message, so a heartbeat is sent only if it is due or the contact flags have changed.
             if message.kind != "heartbeat"
                 || contact_flags != self.last_stale_and_quorum
                 || self.last_message_at.elapsed() >= HEARTBEAT_INTERVAL
@@ -117,10 +120,10 @@ impl Listener {
         }
     }
 
-    /// Hides from tenants why a backup has failed: the reason may name paths and servers of the provider.
+    /// Hides from tenants why a backup has failed: the reason may name paths and servers of the cluster's operator.
     fn redact_backup_errors(&self, mut row: Row) -> Row {
         let backup = if self.caller.has_full_access() { None } else { row.backup.as_mut() };
-        // `trial_error` is the error of the last trial restore.
+        // `trial_error` is the error of the last trial restore, which tests that a backup can be restored.
         let errors = backup.into_iter().flat_map(|backup| [&mut backup.error, &mut backup.trial_error]);
         for error in errors.filter(|error| !error.is_empty()) {
             *error = "it has failed: contact the cluster administrators".into();

@@ -1,4 +1,5 @@
-// The command palette (Ctrl K), which finds pages, objects and actions by name.
+// The command palette (Ctrl K), which finds pages, objects and actions by name. An entry's `to` is the path of its
+// page, if it has one. Its `offers` holds its actions, and the object (`target`) on which they act.
 import { type LucideIcon, Search } from "lucide-react";
 import { Suspense, use, useState } from "react";
 import { Autocomplete, Dialog, Input, Menu, MenuItem, Modal, ModalOverlay, TextField } from "react-aria-components";
@@ -17,8 +18,8 @@ interface Hit extends Pick<PaletteEntry, "kind" | "label" | "detail"> {
 let entryHooks: Promise<(() => PaletteEntry[])[]> | undefined;
 
 /**
- * Collects the entries of all areas (groups of pages). Calling hooks in a loop is safe here, because their list never
- * changes once it is loaded.
+ * Collects the entries of all areas (groups of pages). Calling hooks in a loop is safe here, because the list of hooks
+ * never changes once it is loaded.
  */
 function useEntries(areas: Area[]): PaletteEntry[] {
   entryHooks ??= Promise.all(
@@ -33,33 +34,34 @@ function useEntries(areas: Area[]): PaletteEntry[] {
  */
 function search(entries: PaletteEntry[], text: string, availability: ReturnType<typeof useAvailability>): Hit[] {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
+  // Lower ranks come first: the label equals a word (0), starts with a word (1), or neither (2).
   const rankOf = (label: string) => (words.includes(label) ? 0 : words.some((word) => label.startsWith(word)) ? 1 : 2);
   const candidates = entries.flatMap((entry) => {
     const searchableText = `${entry.label} ${entry.detail ?? ""} ${entry.kind}`.toLowerCase();
     const unmatchedWords = words.filter((word) => !searchableText.includes(word));
     const isCandidate = !entry.to || (words.length > 0 ? unmatchedWords.length < words.length : entry.kind === "Page");
-    return isCandidate ? [{ entry, rest: unmatchedWords, rank: rankOf(entry.label.toLowerCase()) }] : [];
+    return isCandidate ? [{ entry, unmatchedWords, rank: rankOf(entry.label.toLowerCase()) }] : [];
   });
-  candidates.sort((a, b) => a.rest.length - b.rest.length || a.rank - b.rank);
+  candidates.sort((a, b) => a.unmatchedWords.length - b.unmatchedWords.length || a.rank - b.rank);
   const objects = candidates
-    .flatMap(({ entry, rest: unmatchedWords }) => (entry.to && unmatchedWords.length === 0 ? [entry] : []))
+    .flatMap(({ entry, unmatchedWords }) => (entry.to && unmatchedWords.length === 0 ? [entry] : []))
     .slice(0, MAX_HITS);
   const hits = objects.map((entry): Hit => ({ ...entry, run: () => navigate(entry.to ?? "/") }));
-  for (const { entry, rest: unmatchedWords } of candidates) {
+  for (const { entry, unmatchedWords } of candidates) {
     if (hits.length >= MAX_HITS) break;
     const { target = {}, actions = [] } = entry.offers ?? {};
     for (const action of actions.filter(({ label }) =>
       unmatchedWords.every((word) => label.toLowerCase().includes(word)),
     )) {
-      const { shown, blocked } = availability(action, target);
+      const { shown, blocked: blockedReason } = availability(action, target);
       const hit = {
         kind: "Action",
         label: titleOf(action, target),
         icon: action.icon ?? entry.icon,
-        detail: blocked ?? target.project ?? "",
+        detail: blockedReason ?? target.project ?? "",
       };
-      // Always open the dialog, because the first hit may not be the object that the user expects.
-      if (shown) hits.push({ ...hit, disabled: Boolean(blocked), run: () => openDialog(action, [target]) });
+      // Open the action's dialog instead of running it at once: the first hit may not be the intended object.
+      if (shown) hits.push({ ...hit, disabled: Boolean(blockedReason), run: () => openDialog(action, [target]) });
     }
   }
   return hits;

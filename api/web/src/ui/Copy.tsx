@@ -5,6 +5,13 @@ import { Button } from "./Button";
 import { notify } from "./Feedback";
 import { escapeInvisible } from "./format";
 
+/** How long a button shows that it has copied its text. */
+const CONFIRMATION_MS = 1500;
+/** `keepOptionsWhole` leaves longer text unchanged. */
+const MAX_FORMATTED_LENGTH = 2000;
+/** Longer text can take the focus, so that it can be scrolled with the keyboard. */
+const MAX_UNFOCUSABLE_LENGTH = 120;
+
 /** Copies text to the clipboard, and returns whether that succeeded. A failure is shown as a notification. */
 export async function copy(text: string): Promise<boolean> {
   try {
@@ -20,7 +27,7 @@ export function CopyButton({ text, label }: { text: string; label: string }) {
   const [isCopied, setIsCopied] = useState(false);
   const copyText = async () => {
     setIsCopied(await copy(text));
-    setTimeout(() => setIsCopied(false), 1500);
+    setTimeout(() => setIsCopied(false), CONFIRMATION_MS);
   };
   return (
     <Button
@@ -38,7 +45,7 @@ export function CopyButton({ text, label }: { text: string; label: string }) {
  * action, is left unchanged.
  */
 function keepOptionsWhole(line: string) {
-  if (line.length > 2000) return line;
+  if (line.length > MAX_FORMATTED_LENGTH) return line;
   return [...line.matchAll(/( ?)(--[\w-]{1,30})|.[^ ]*/gs)].map(({ 0: part, 1: space, 2: option, index }) =>
     option ? (
       <Fragment key={index}>
@@ -51,13 +58,15 @@ function keepOptionsWhole(line: string) {
   );
 }
 
-/** A token, a link or a fingerprint, with a button that copies it. */
+/** A token, a link or a fingerprint, with a button that copies it. `command` marks the text as a shell command. */
 export function Copyable({ text, label, command }: { text: string; label: string; command?: boolean }) {
+  const isMultiline = true;
+  const escapedText = escapeInvisible(text, isMultiline);
   return (
     <div className="copyable" data-command={command}>
       {command && <Terminal />}
-      <code tabIndex={text.length > 120 ? 0 : undefined}>
-        {command ? keepOptionsWhole(escapeInvisible(text, true)) : escapeInvisible(text, true)}
+      <code tabIndex={text.length > MAX_UNFOCUSABLE_LENGTH ? 0 : undefined}>
+        {command ? keepOptionsWhole(escapedText) : escapedText}
       </code>
       <CopyButton text={text} label={`Copy ${label}`} />
     </div>

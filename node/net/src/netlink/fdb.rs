@@ -13,14 +13,16 @@ use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUES
 use super::{dump, with_socket};
 use crate::HwAddr;
 
-/// The key of the entries for all frames without an entry of their own: broadcasts, and frames for unknown addresses.
+/// Entries with this all-zero MAC address apply to the frames that match no other entry: broadcasts, and frames for
+/// unknown addresses.
 pub(crate) const FLOOD_MAC: HwAddr = HwAddr([0; 6]);
 
 /// One entry of a VXLAN interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) mac: HwAddr,
-    /// The host that gets the frames; `None` for an entry of the bridge.
+    /// The host that gets the frames; `None` for an entry in the bridge's database, which makes the bridge send the
+    /// frames to the VXLAN interface.
     pub(crate) remote_host: Option<IpAddr>,
 }
 
@@ -58,6 +60,7 @@ fn message(interface_index: u32, entry: Entry) -> NeighbourMessage {
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = interface_index;
     message.header.state = NeighbourState::Permanent;
+    // `Own` (NTF_SELF) selects the database of the interface, and `Controller` (NTF_MASTER) that of its bridge.
     message.header.flags = if entry.remote_host.is_some() { NeighbourFlags::Own } else { NeighbourFlags::Controller };
     message.attributes.push(NeighbourAttribute::LinkLayerAddress(entry.mac.0.to_vec()));
     message.attributes.extend(entry.remote_host.map(|ip| NeighbourAttribute::Destination(ip.into())));

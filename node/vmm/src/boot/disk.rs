@@ -13,7 +13,14 @@ use ext4_view::{Ext4, Ext4Read};
 use super::ReadSeek;
 
 const SECTOR_BYTES: u64 = 512;
+/// The position and size of the superblock of an ext file system, and the positions of fields within it, in bytes.
 const SUPERBLOCK_OFFSET: u64 = 1024;
+const SUPERBLOCK_BYTES: usize = 1024;
+const MAGIC_OFFSET: u64 = 0x38;
+const INCOMPATIBLE_FEATURES_OFFSET: usize = 0x60;
+const CHECKSUM_OFFSET: usize = 0x3fc;
+/// The bit among the incompatible features that says that the journal must be replayed.
+const NEEDS_RECOVERY_FLAG: u8 = 4;
 const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
 const MAX_PARTITIONS: usize = 128;
 /// Limits on the reads of one disk per boot, and on the names in one directory: a damaged file system may contain
@@ -79,11 +86,11 @@ struct WithoutJournal(Partition);
 impl Ext4Read for WithoutJournal {
     fn read(&mut self, start: u64, buffer: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ext4Read::read(&mut self.0, start, buffer)?;
-        if (start, buffer.len()) == (SUPERBLOCK_OFFSET, 1024) {
+        if (start, buffer.len()) == (SUPERBLOCK_OFFSET, SUPERBLOCK_BYTES) {
             // Clear the superblock's "needs recovery" flag, and update its checksum.
-            buffer[0x60] &= !4;
-            let checksum = !crc32c::crc32c(&buffer[..0x3fc]);
-            buffer[0x3fc..].copy_from_slice(&checksum.to_le_bytes());
+            buffer[INCOMPATIBLE_FEATURES_OFFSET] &= !NEEDS_RECOVERY_FLAG;
+            let checksum = !crc32c::crc32c(&buffer[..CHECKSUM_OFFSET]);
+            buffer[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_le_bytes());
         }
         Ok(())
     }
@@ -111,6 +118,7 @@ fn read_partition_table(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
                 .is_ok();
             let first_sector = little_endian(&entry[32..40]);
             let last_sector = little_endian(&entry[40..48]);
+            // The first 16 bytes are the GUID of the partition type, which is zero in an unused entry.
             if is_read && entry[..16] != [0; 16] {
                 partitions.push((
                     index as usize + 1,
@@ -120,6 +128,8 @@ fn read_partition_table(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
             }
         }
     } else if mbr.ends_with(&[0x55, 0xaa]) {
+        // An MBR ends with this signature, after four entries of 16 bytes. In an entry, byte 4 is the partition type
+        // (0 if unused), bytes 8 to 11 are the first sector, and bytes 12 to 15 are the length.
         let entries = (1..).zip(mbr[446..510].chunks(16)).filter(|(_, entry)| entry[4] != 0);
         partitions
             .extend(entries.map(|(index, entry)| (index, little_endian(&entry[8..12]), little_endian(&entry[12..16]))));
@@ -152,10 +162,10 @@ pub(super) fn open_file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>>
             reads_left: Rc::clone(&reads_left),
         };
         let mut magic = [0; 2];
-        disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK_OFFSET + 0x38)?).ok()?;
+        disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK_OFFSET + MAGIC_OFFSET)?).ok()?;
         let reader = match magic {
-            // Only the newest journal format can be replayed here. With another, the guest must still boot after a
-            // crash.
+            // `Ext4::load` can replay only the newest journal format. If it fails, the journal is ignored, so that a
+            // guest with an older format still boots after a crash.
             EXT_MAGIC => {
                 let load_result =
                     Ext4::load(Box::new(region.clone())).or_else(|_| Ext4::load(Box::new(WithoutJournal(region))));

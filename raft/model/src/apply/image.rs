@@ -1,8 +1,9 @@
 //! Applies the commands for images and their aliases.
 //!
 //! A holder is a member that stores the files of an image. All projects that have an image share its files, so all
-//! images with the same fingerprint have the same holders. An image's `tenant_project` is the project in which a restricted
-//! client added it.
+//! images with the same fingerprint have the same holders. An image's `tenant_project` is the project in which a
+//! client that is restricted to certain projects added it. The module `own` decides whether a project has its own
+//! images or uses those of the default project.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,7 +79,7 @@ impl Change for ImageCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        // Members of level 1 only know images of the default project.
+        // Members of level 1 only know images of the default project. Other projects need level 2.
         let level_for = |project: &ProjectName| 1 + u32::from(!project.is_default());
         match self {
             ImageCommand::Add(image) if image.tenant_project.is_some() => LEVEL_10,
@@ -161,7 +162,8 @@ pub(super) fn record_use(
     used_at: Timestamp,
 ) {
     let id = state.image_key(project, fingerprint);
-    // Members of level 1 do not store this, and replicas must not differ.
+    // Members of level 1 do not store the time of last use. No member stores it below level 2, so that the state is
+    // the same on all members.
     if state.feature_level >= 2
         && let Some(image) = state.images.get_mut(&id)
     {
@@ -234,7 +236,8 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
     }
     let mut holders = image.holders.clone();
     if let Some(existing_image) = state.image_with_fingerprint(&image.fingerprint) {
-        // The fingerprint covers the bytes of all files together: the same bytes, split differently, are another image.
+        // The fingerprint is the hash of all files together, so the same bytes have the same fingerprint however they
+        // are split into files. A different split is refused, because images with one fingerprint share their files.
         if existing_image.format != image.format {
             return Err(invalid("fingerprint", "the cluster has these bytes as an image that is divided otherwise"));
         }
@@ -307,7 +310,7 @@ pub(super) fn rename_project(state: &mut ClusterState, name: &ProjectName, to: &
     }
 }
 
-/// Updates the images that a tenant has added, after its project was renamed or removed.
+/// Updates the images that a tenant has added, after its project `name` was renamed to `to`, or removed (`None`).
 pub(super) fn change_tenant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
     let tenant_images: Vec<Image> =
         state.images.values().filter(|i| i.tenant_project.as_ref() == Some(name)).cloned().collect();

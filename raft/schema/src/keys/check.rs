@@ -28,6 +28,7 @@ pub use container::Format;
 pub(super) use container::{HOST_IDS, ID_RANGES, MODULES, MOUNT_FLAGS, SECCOMP, SYSCALLS};
 use network::{check_addresses, check_domain, check_family, check_gateway, check_ranges4, check_remotes, check_subnet};
 pub use vm::VmFormat;
+// `NODES` is the format of NUMA nodes.
 pub(super) use vm::{CPU_FLAGS, CPU_MODEL, HARDWARE_ID, NODES, PCI_ADDRESS};
 
 /// Accepted format of a value.
@@ -51,11 +52,11 @@ pub enum Check {
     Number(u64, u64),
     /// One of these words.
     OneOf(&'static [&'static str]),
-    /// `limits.cpu`.
+    /// The value of `limits.cpu`: a number of CPUs, or a set of CPUs.
     Cpu,
-    /// `limits.cpu.allowance`.
+    /// The value of `limits.cpu.allowance`, which limits CPU time.
     Allowance,
-    /// `limits.memory`.
+    /// The value of `limits.memory`.
     Memory,
     /// A size in bytes.
     Size,
@@ -106,7 +107,7 @@ pub enum Check {
     HttpsUrl,
     /// The URL of an HTTP proxy.
     Proxy,
-    /// An `https` URL without a path.
+    /// A web origin: an `https` URL without a path.
     Origin,
     /// Minutes, hours or days: `30M`, `3H`, `1d`.
     Expiry,
@@ -233,10 +234,12 @@ pub(super) const ARCHITECTURE: ValueFormat<&'static str> =
     value_format(Check::Architecture, |_, text| kernel_name(text).ok());
 /// Action for traffic that no rule matches.
 pub(super) const ACTION: ValueFormat<&'static str> = one_of(&["allow", "allow-stateless", "drop", "reject"]);
+/// A number that fits into 32 bits.
 pub(super) const COUNT: ValueFormat<u64> = number(0, 4_294_967_295);
 /// Whether a restricted project may use a feature.
 pub(super) const BLOCK: ValueFormat<&'static str> = one_of(&["allow", "block"]);
-/// Like `BLOCK`, with the additional value `managed`.
+/// Like `BLOCK`, with the additional value `managed`, which allows only the devices that use a storage pool or a
+/// network that Basalt manages.
 pub(super) const MANAGED: ValueFormat<&'static str> = one_of(&["allow", "block", "managed"]);
 
 /// Text that is not checked: it is for users, or written by Basalt itself.
@@ -316,15 +319,21 @@ impl Check {
             Check::Addresses => check_addresses(value),
             Check::Mac => value.parse::<Mac>().map(|_| ()).map_err(|e| e.to_string()),
             Check::Networks => parse_networks(value).map(|_| ()),
-            Check::Networks4 => check_family(value, true),
-            Check::Networks6 => check_family(value, false),
+            Check::Networks4 | Check::Networks6 => {
+                let is_ipv4 = self == Check::Networks4;
+                check_family(value, is_ipv4)
+            }
             Check::NetworkName | Check::Interface => {
                 NetworkName::new(value).map(|_| ()).map_err(|e| format!("{value:?} {}", e.why))
             }
             Check::Remotes => check_remotes(value),
             Check::Domain => check_domain(value),
             Check::Domains => value.split(',').map(str::trim).try_for_each(|d| check_domain(d.trim_suffix('.'))),
-            Check::Listen => parse_listen(value, 1).map(|_| ()),
+            Check::Listen => {
+                // The parsed address is discarded, so any valid port will do.
+                let default_port = 1;
+                parse_listen(value, default_port).map(|_| ())
+            }
             Check::Paths => check_paths(value),
             Check::HttpsUrl => url::check_https(value),
             Check::Proxy => parse_proxy(value).map(|_| ()),

@@ -1,4 +1,8 @@
-//! Keys of cluster groups.
+//! Configuration keys of cluster groups, which are named sets of members.
+//!
+//! Each entry of the table gives the key's constant and type, its name, its accepted values, its default as the manual
+//! shows it, and its help text. `since` is the feature level from which the key is known, and `live` means that a
+//! change takes effect at once. A `Family` stands for all keys that match a pattern.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The operator's files for backup targets: `TARGET.key` encrypts the backups, `TARGET.s3` is the login for a store.
+//! Reads the files that the operator provides for a backup target: `TARGET.key` holds the key that encrypts the
+//! backups, and `TARGET.s3` holds the login (the credentials) for an S3 store.
 
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -11,10 +12,10 @@ use basalt_storage::Error;
 use crate::repository::Key;
 use crate::store::s3::Login;
 
-/// Largest file, in bytes.
+/// The number of bytes that are read of a key or login file, at most.
 const MAX_FILE_SIZE: u64 = 64 << 10;
 
-/// Reads the key of a target.
+/// Reads the encryption key of a backup target.
 pub(super) async fn read_key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
     let remedy = "create it with `basalt backup key`, and copy it to all members";
     let (path, text) = read(directory, format!("{name}.key"), remedy).await?;
@@ -22,7 +23,7 @@ pub(super) async fn read_key(directory: &Path, name: &BackupTargetName) -> Resul
     Key::parse(&text).map_err(|_| Error::Invalid { object: path, why: reason.into() })
 }
 
-/// Reads the login for the store of a target.
+/// Reads the login for the S3 store of a backup target.
 pub(super) async fn read_login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
     let remedy = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
     let (path, text) = read(directory, format!("{name}.s3"), remedy).await?;
@@ -60,20 +61,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let name = BackupTargetName::new("nas").unwrap();
         let path = dir.path().join("nas.key");
-        let said = async || read_key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
-        assert!(said().await.unwrap_err().contains("basalt backup key"));
+        let try_read = async || read_key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
+        assert!(try_read().await.unwrap_err().contains("basalt backup key"));
         std::fs::write(&path, "a".repeat(64)).unwrap();
-        for (mode, word) in [(0o644, Some("chmod 600")), (0o400, None), (0o600, None)] {
+        for (mode, expected_error) in [(0o644, Some("chmod 600")), (0o400, None), (0o600, None)] {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
-            match (said().await, word) {
-                (Err(why), Some(word)) => assert!(why.contains(word), "{why}"),
-                (outcome, word) => assert_eq!((outcome, word), (Ok(()), None)),
+            match (try_read().await, expected_error) {
+                (Err(why), Some(expected_error)) => assert!(why.contains(expected_error), "{why}"),
+                (outcome, expected_error) => assert_eq!((outcome, expected_error), (Ok(()), None)),
             }
         }
         std::fs::write(&path, format!("\u{feff}{} \r\n\r\n", "A".repeat(64))).unwrap();
-        assert_eq!(said().await, Ok(()));
+        assert_eq!(try_read().await, Ok(()));
         std::fs::write(&path, "my secret").unwrap();
-        let refused = said().await.unwrap_err();
+        let refused = try_read().await.unwrap_err();
         assert!(refused.contains("64 hexadecimal") && !refused.contains("secret"), "{refused}");
     }
 }

@@ -1,4 +1,4 @@
-// The command palette's entries for instances.
+// The command palette's entries for instances. An entry's `to` is its page, and `offers` lists its actions.
 import { useMemo } from "react";
 import { useInstances } from "../../api";
 import { type PaletteEntry, paletteActions } from "../../shell";

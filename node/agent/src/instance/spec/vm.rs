@@ -15,13 +15,14 @@ use uuid::Uuid;
 use super::{VmDisk, values_in_family};
 use crate::instance::templates;
 
-/// Images look for the CD with the agent by the name of its device.
+/// The name of the CD device that holds the guest agent. Images find the CD by this name.
 const AGENT_CD_DEVICE: &str = "agent";
 
 /// Values that were generated for a VM or derived from its limits.
 pub(super) struct DerivedSettings {
     pub(super) vcpu_count: u32,
     pub(super) vsock_id: u32,
+    /// The VM generation ID that QEMU shows to the guest (`vmgenid`).
     pub(super) generation_id: Uuid,
 }
 
@@ -44,7 +45,7 @@ pub(super) fn build(
     view: &ClusterState,
     instance: &Instance,
     config: &Config,
-    DerivedSettings { vcpu_count: processors, vsock_id, generation_id }: DerivedSettings,
+    DerivedSettings { vcpu_count, vsock_id, generation_id }: DerivedSettings,
     disk: VmDisk,
 ) -> Vm {
     let windows = microvm::is_windows(config);
@@ -73,9 +74,10 @@ pub(super) fn build(
         is_windows: windows,
         cpu_baseline: Box::new(view.cpu_baseline(instance)),
         needs_nested_virtualization: keys::HARDWARE_NESTED.of(config),
-        // A VM whose memory can be saved cannot mount host directories anyway, which are what needs shared memory.
+        // Shared memory is needed for mounting host directories. A VM whose memory can be saved cannot mount them, so
+        // its memory is always private.
         private_memory: !keys::LIMITS_MEMORY_SHARED.of(config) || keys::MIGRATION_STATEFUL.of(config),
-        vcpu_count: processors,
+        vcpu_count,
         huge_pages: keys::LIMITS_MEMORY_HUGEPAGES.of(config),
         merges_memory: keys::LIMITS_MEMORY_MERGE.of(config),
         watchdog: keys::HARDWARE_WATCHDOG.of(config),
@@ -109,8 +111,8 @@ fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBu
     collect_by_device(view, instance, |config| Some(NicBus::of(config)).filter(|bus| *bus != NicBus::default()))
 }
 
-/// Returns the name of the device that is the guest agent's CD. One is added if the image requires it, unless its name
-/// is taken.
+/// Returns the name of the device that is the guest agent's CD. If none is configured and the image requires the CD,
+/// it gets the name `AGENT_CD_DEVICE`, unless another device has that name.
 fn agent_cd_device_name(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
     let configured_device =

@@ -21,12 +21,13 @@ pub struct Setting {
 
 impl Setting {
     /// Whether the value is a weight. The kernel compares the weights of sibling groups, so a weight is set on the
-    /// instance's group, whose siblings are other instances, rather than on its child group `payload`.
+    /// instance's group, whose siblings are other instances, rather than on its child group `payload`, which contains
+    /// the guest's processes.
     pub fn is_weight(&self) -> bool {
         [CPU_SHARES.v1_file, CPU_SHARES.v2_file].contains(&self.file) || self.is_disk_weight()
     }
 
-    /// Whether the value is a weight for disks, which the kernel may not have.
+    /// Whether the value is a weight for disk I/O. The kernel may lack the control files for these weights.
     pub fn is_disk_weight(&self) -> bool {
         DISK_WEIGHTS.iter().any(|(_, _, file)| *file == self.file)
     }
@@ -48,7 +49,8 @@ impl Setting {
 
     /// Explains why the kernel rejects the value.
     pub(super) fn refusal_message(&self, error: &io::Error) -> String {
-        // Version 2 never refuses this: the kernel kills processes of the guest instead.
+        // Version 1 refuses a memory limit below the current use. Version 2 accepts it, and kills processes of the
+        // guest instead.
         if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1_file {
             format!("{}: the instance uses more than that at the moment", MEMORY.key)
         } else {
@@ -143,10 +145,11 @@ const fn hugepages(key: &'static str, v1: &'static str, v2: &'static str) -> Lim
 
 /// The kernel's default CPU period, in microseconds.
 const DEFAULT_PERIOD: u64 = 100_000;
-/// The kernel's default for all groups.
+/// The kernel's default value of `memory.swappiness`.
 const DEFAULT_SWAPPINESS: &str = "60";
 
-/// Settings for the start of a guest: only what is limited.
+/// Returns the settings for the start of a guest, which cover only the limits that are set. `layout` describes the
+/// host's cgroups: which controllers it has, and in which version.
 pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoController> {
     let disk_limit = Limit { key: throttle::config_key_for_errors(&limits.disks), ..DISKS };
     if !limits.disks.is_empty() && !layout.is_unified() {
@@ -203,6 +206,7 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
     if limits.disk_priority.is_none() {
         settings.extend(disk_weights(DEFAULT_DISK_PRIORITY, layout));
     }
+    // Unless a limit is set, adds a setting with the kernel's default, which is given for both cgroup versions.
     let mut reset_unless = |is_limited: bool, limit: &Limit, v1_value: &str, v2_value: &str| {
         if let Some(version) = layout.version(limit.controller)
             && !is_limited
@@ -236,7 +240,8 @@ fn swap_limit(limits: &Limits, layout: &Layout) -> Option<u64> {
     }
 }
 
-/// The setting of a limit for this cgroup version; `None` if this version sets the value in another limit's file.
+/// The setting of a limit for this cgroup version; `None` for `CPU_PERIOD` on version 2, where the setting of
+/// `CPU_QUOTA` includes the period.
 fn setting(limit: &Limit, version: Version, v1_value: String, v2_value: String) -> Option<Setting> {
     let (file, value) = match version {
         Version::V1 => (limit.v1_file, v1_value),

@@ -11,8 +11,9 @@ use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{Content, CopyOf, CustomVolume, Origin, Stage, size};
 use crate::{ClusterState, Rejected, VolumeId};
 
-/// Checks that `volume` can get its content from the source of the copy, and that `snapshots` are those of the copy.
-/// `copy.source_snapshot` is the snapshot whose content is copied, if it is not the current content.
+/// Checks that the new `volume` can be copied from `copy.source`, and that its `snapshots` are exactly the new
+/// snapshots in `copy.snapshot_id_pairs`, which pairs the id of each copied snapshot with the id of its copy. If
+/// `copy.source_snapshot` is set, the volume gets the content of that snapshot instead of the source's current content.
 pub(super) fn check(
     state: &ClusterState,
     volume: &CustomVolume,
@@ -44,14 +45,16 @@ pub(super) fn check(
         return Err(invalid("snapshots", "are not those that the copy has"));
     }
     if copy.replaces_source {
-        check_moves_all_snapshots(state, copy).and_then(|()| check_not_being_copied(state, source.id, None))
+        // The whole source will be deleted, so no other copy may still need any part of it.
+        let only_snapshot = None;
+        check_moves_all_snapshots(state, copy).and_then(|()| check_not_being_copied(state, source.id, only_snapshot))
     } else {
         Ok(())
     }
 }
 
-/// Refuses a move that would leave a snapshot behind, because the source is deleted afterwards. The proposer may have
-/// read the state before a snapshot was requested, or while it was being taken.
+/// Refuses a move that would leave a snapshot behind, because the source is deleted afterwards. The member that proposed
+/// the move may have read the state before a snapshot was requested, or while it was being taken.
 fn check_moves_all_snapshots(state: &ClusterState, copy: &CopyOf) -> Outcome {
     if copy.source_snapshot.is_some() {
         return Err(invalid("source", "a snapshot can be copied, but not moved"));
@@ -74,12 +77,15 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let volume = find_volume_mut(state, id)?;
     volume.stage = Stage::Ready;
     let volume = volume.clone();
-    snapshot_stage::end_job(state, id, true);
+    // The copied snapshots become ready too.
+    let has_succeeded = true;
+    snapshot_stage::end_job(state, id, has_succeeded);
     let Origin::Copy(copy) = &volume.origin else { return Ok(()) };
     let source = state.volumes.get(&copy.source).filter(|source| copy.replaces_source && source.is_ready()).cloned();
     let Some(source) = source else { return Ok(()) };
     mark_for_deletion(state, source.id);
     // Later scheduled backups continue those of the source.
     backup_target::transfer_series(state, source.id, id);
+    // The users of a volume are the instances and profiles that have it as a disk.
     user::redirect_users(state, &source, &volume)
 }

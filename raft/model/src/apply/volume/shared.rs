@@ -1,5 +1,5 @@
-//! Rules for volumes in shared pools: which member owns them, and how their size may change. The owner is also called
-//! the holder. The volumes of an instance are always held by the instance's member.
+//! Rules for volumes in shared pools: which member owns them, and how their size may change. The volumes of an
+//! instance always have the same owner as the instance.
 
 use super::{attached_move, name_key};
 use crate::apply::lookup::check_member_active;
@@ -10,23 +10,24 @@ use crate::volume::{CustomVolume, DEFAULT_DISK_SIZE};
 use crate::{ClusterState, Epoch, NodeId, Rejected, VolumeId};
 
 /// Assigns a shared volume that no instance uses to another member.
-pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, new_holder: NodeId) -> Outcome {
+pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, new_owner: NodeId) -> Outcome {
     let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?.clone();
     if volume.epoch != epoch || !state.is_shared_pool(&volume.pool) {
         return Err(Rejected::Stale(format!("storage volume {} is not shared under epoch {epoch}", volume.name)));
     }
-    // An instance that uses the volume on its current holder, or is moving there, prevents the handover.
+    // An instance that uses the volume and is on the volume's current owner, or is moving there, prevents the handover.
     if let Some(instance) = state.user_pinning_shared_volume(&volume) {
         return Err(Rejected::Busy(format!("storage volume {} is used by instance {}", volume.name, instance.name)));
     }
-    check_member_active(state, new_holder)?;
-    change_holder(state, &volume, new_holder);
+    check_member_active(state, new_owner)?;
+    change_holder(state, &volume, new_owner);
     Ok(())
 }
 
 pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
     let epoch = state.latest_epoch_of(volume).next();
-    // A volume that is being deleted has released its name, so it has no entry in the index of names.
+    // `attached_move::change_owner` also updates the index of volume names, whose keys include the owner. A volume that
+    // is being deleted has released its name and has no entry in that index, so its record is changed directly.
     if volume.is_not_being_deleted() {
         attached_move::change_owner(state, &[volume], owner, epoch);
     } else {
@@ -44,9 +45,10 @@ pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, old
             state.instances.get(&id).and_then(|instance| find_volume_held_elsewhere(state, instance))
         {
             if state.user_pinning_shared_volume(&volume).is_some() {
-                let holder = state.members.get(&volume.owner).map(|member| member.name.to_string()).unwrap_or_default();
+                let owner_name =
+                    state.members.get(&volume.owner).map(|member| member.name.to_string()).unwrap_or_default();
                 let why = format!(
-                    "storage volume {} is used on {holder}, and all its instances must be on one member",
+                    "storage volume {} is used on {owner_name}, and all its instances must be on one member",
                     volume.name
                 );
                 return Err(invalid(&format!("devices.{device}.{}", SOURCE.name()), why));
@@ -58,7 +60,7 @@ pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, old
     Ok(())
 }
 
-/// Finds a shared volume of the instance that another member holds. Returns the device name, the volume, and the
+/// Finds a shared volume of the instance that another member owns. Returns the device name, the volume, and the
 /// instance's member.
 fn find_volume_held_elsewhere(state: &ClusterState, instance: &Instance) -> Option<(String, CustomVolume, NodeId)> {
     let (node, _) = instance.placement.owner()?;
@@ -69,8 +71,8 @@ fn find_volume_held_elsewhere(state: &ClusterState, instance: &Instance) -> Opti
     })
 }
 
-/// Whether a file system would shrink. Shrinking could fail on the holder, and the project's quota would then count
-/// less than the volume can store.
+/// Whether a file system would shrink. A size that is unset or 0 stands for the default size. Shrinking could fail on
+/// the volume's owner, and the project's quota would then count less than the volume can store.
 pub(super) fn would_shrink(old_size: Option<u64>, new_size: Option<u64>) -> bool {
     new_size.is_some_and(|new_size| {
         new_size > 0 && new_size < old_size.filter(|old_size| *old_size > 0).unwrap_or(DEFAULT_DISK_SIZE)

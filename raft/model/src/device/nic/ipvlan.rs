@@ -29,7 +29,7 @@ pub enum Gateway {
 }
 
 impl Ipvlan {
-    /// Parses an interface that is attached to the host interface `parent`.
+    /// Parses an interface that is attached to the host interface `parent`, or to its VLAN interface if `vlan` is set.
     pub(super) fn parse(parent: String, device_config: &Properties) -> Result<Self, InvalidKey> {
         let is_routed = nic::MODE.checked_value(device_config)? == "l3s";
         let link = super::vlans::host_link_name(parent, device_config)?;
@@ -77,8 +77,9 @@ mod tests {
 
     const BASE: [(&str, &str); 3] = [("type", "nic"), ("nictype", "ipvlan"), ("parent", "eth0")];
 
-    fn read(more: &[(&str, &str)]) -> Result<Ipvlan, String> {
-        let device = parse(&map(&[&BASE[..], more].concat())).map_err(|wrong| wrong.key)?;
+    /// Parses the keys of `BASE` together with `extra_keys`. The error is the name of the invalid key.
+    fn read(extra_keys: &[(&str, &str)]) -> Result<Ipvlan, String> {
+        let device = parse(&map(&[&BASE[..], extra_keys].concat())).map_err(|error| error.key)?;
         match device {
             Device::Nic(nic) => match nic.parent {
                 Parent::Ipvlan(ipvlan) => Ok(ipvlan),
@@ -97,17 +98,17 @@ mod tests {
             ipv6_gateway: Gateway::Member,
         };
         assert_eq!(read(&[]), Ok(routed.clone()));
-        let second = Ipvlan { ipv4_gateway: Gateway::None, ..routed.clone() };
-        assert_eq!(read(&[("ipv4.gateway", "none"), ("ipv4.address", "192.0.2.5")]), Ok(second));
+        let without_gateway = Ipvlan { ipv4_gateway: Gateway::None, ..routed.clone() };
+        assert_eq!(read(&[("ipv4.gateway", "none"), ("ipv4.address", "192.0.2.5")]), Ok(without_gateway));
         let tagged = Ipvlan { host_interface: "eth0.5".into(), ..routed.clone() };
         assert_eq!(read(&[("vlan", "5")]), Ok(tagged));
         let none = Gateway::None;
-        let own = Ipvlan { is_routed: false, ipv4_gateway: none, ipv6_gateway: none, ..routed };
-        assert_eq!(read(&[("mode", "l2")]), Ok(own.clone()));
+        let unrouted = Ipvlan { is_routed: false, ipv4_gateway: none, ipv6_gateway: none, ..routed };
+        assert_eq!(read(&[("mode", "l2")]), Ok(unrouted.clone()));
         let gateway = Gateway::Address("192.0.2.1".parse().unwrap());
-        let out = Ipvlan { ipv4_gateway: gateway, ..own };
-        let own = [("mode", "l2"), ("ipv4.address", "192.0.2.5"), ("ipv4.gateway", "192.0.2.1")];
-        assert_eq!(read(&own), Ok(out));
+        let with_gateway = Ipvlan { ipv4_gateway: gateway, ..unrouted };
+        let gateway_keys = [("mode", "l2"), ("ipv4.address", "192.0.2.5"), ("ipv4.gateway", "192.0.2.1")];
+        assert_eq!(read(&gateway_keys), Ok(with_gateway));
     }
 
     #[test]
