@@ -28,16 +28,17 @@ pub trait Agent: Send + Sync {
     /// Returns the services and the state that this crate works with.
     fn migration_context(&self) -> &Context;
 
-    /// Wakes the task of an instance.
+    /// Makes the agent run a pass for the instance.
     fn wake(self: Arc<Self>, id: InstanceId);
 
-    /// Waits until another root volume may be created. `None` at shutdown.
+    /// Waits until the limit on concurrent creations of root volumes allows another one. Returns `None` at shutdown.
     async fn creation_permit(&self) -> Option<SemaphorePermit<'_>>;
 
     /// Waits for a short time until a new pool is open on this host.
     async fn wait_for_pool(&self, pool: &Pool);
 
-    /// Returns the directory with the firmware variables and the hardware record of a VM on this host.
+    /// Returns the directory on this host that holds a VM's firmware variables, and the record of the virtual hardware
+    /// that the VM keeps across restarts.
     async fn vm_state_directory(&self, view: &StateView, instance: &Instance) -> Result<PathBuf, StepError>;
 
     /// Prepares the networks, network ports and hypervisor of this host for an incoming VM, without starting it.
@@ -65,7 +66,7 @@ pub struct Context {
     pub metrics: Metrics,
     /// Serialises the operations that pause a guest.
     pub pause_locks: Arc<PauseLocks>,
-    /// The timelines of the guests that are being moved here.
+    /// Measures how long each guest that is being moved to this member is stopped or paused.
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
     /// The guests that the lease guard watches.
@@ -74,7 +75,8 @@ pub struct Context {
     pub arrived_instances: ArrivedInstances,
 }
 
-/// Waits until the move with this target epoch is no longer in the cluster state.
+/// Waits until a move has been committed or aborted. The move is identified by `target_epoch`, the epoch that the
+/// instance gets on the migration target.
 pub(super) async fn until_move_ends(ctx: &Context, id: InstanceId, target_epoch: Epoch) {
     let is_in_progress = |view: &ClusterState| {
         let current_move = view.instances.get(&id).and_then(|instance| instance.placement.current_move());

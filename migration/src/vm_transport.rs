@@ -1,12 +1,12 @@
 //! The requests that the target of a VM's live migration makes to the source. The VM's data travels on several
-//! connections, called lines.
+//! connections, and a [`Line`] says what each of them carries.
 //!
 //! ```text
 //!   target: target::vm                      source: source::vm
 //!     hardware ---------------------------------->  returns the virtual hardware that the VM needs at each start
-//!     describe ---------------------------------->  returns the description of the running VM
+//!     describe ---------------------------------->  returns what the target needs to start a matching QEMU
 //!     copies the disks, starts a waiting QEMU
-//!     opens one connection for each Line -------->  sends the VM, and reports each stage to the cluster
+//!     opens the connections --------------------->  sends the VM, and reports each stage to the cluster
 //!     rounds ------------------------------------>  returns how often it has copied the disk changes so far
 //! ```
 
@@ -43,14 +43,14 @@ pub enum Line {
     Memory(Channels),
     /// One of the multifd channels.
     Channel(u8),
-    /// The root disk, unless that is shared.
+    /// The root disk. This connection is omitted if the disk stays in a shared pool.
     RootDisk,
     /// One of the storage volumes that the VM writes to, counted in the order of their devices.
     Volume(usize),
 }
 
 impl Line {
-    /// Returns the name of the line in the path of a request.
+    /// Returns the name that stands for this purpose in the URL path of the request that opens the connection.
     pub fn name(self) -> String {
         match self {
             Line::Memory(Channels { count: 0, .. }) => "memory".to_owned(),
@@ -62,7 +62,7 @@ impl Line {
         }
     }
 
-    /// Returns the line with this name.
+    /// Parses a result of [`Self::name`].
     pub fn from_name(name: &str) -> Option<Self> {
         let number: usize = name.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap_or(0);
         let count = u8::try_from(number).unwrap_or(0);
@@ -70,12 +70,12 @@ impl Line {
         memory
             .into_iter()
             .chain([Line::Channel(count), Line::RootDisk, Line::Volume(number)])
-            .find(|line| line.name() == name)
+            .find(|purpose| purpose.name() == name)
     }
 }
 
 /// Returns the device names of the storage volumes that a VM writes to and that are copied. Each needs a
-/// [`Line::Volume`]. They do not change during the move.
+/// [`Line::Volume`]. The list does not change during the move.
 pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, current_move: &Move) -> Vec<String> {
     let attached_volumes = layout::attached_volumes(view, current_move.from, instance).into_iter();
     let copied_disks = attached_volumes.filter(|(_, disk, volume)| {
@@ -88,10 +88,11 @@ pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, current_
 /// Sends the requests of a live migration to the source member.
 #[async_trait]
 pub trait VmTransport: Send + Sync + std::fmt::Debug {
-    /// Asks the source which hardware the VM keeps across starts. `None` if it keeps none.
+    /// Asks the source for the record of the virtual hardware that the VM keeps across restarts. Returns `None` if the
+    /// VM has no such record.
     async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
 
-    /// Asks the source for the VM's description.
+    /// Asks the source for its engine's description of the running VM, from which the target starts a matching QEMU.
     ///
     /// # Errors
     /// [`StepError::Refused`] if the VM cannot be live-migrated.
@@ -101,7 +102,7 @@ pub trait VmTransport: Send + Sync + std::fmt::Debug {
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds>;
 
     /// Opens a connection to the source's QEMU.
-    async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
+    async fn open(&self, owner: NodeId, migration_id: OutgoingId, purpose: Line) -> io::Result<Box<dyn ByteStream>>;
 }
 
 #[cfg(test)]
@@ -109,9 +110,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_keep_their_names() {
+    fn connection_purposes_keep_their_names() {
         let memory = |count, compress| Line::Memory(Channels { count, compress });
-        for (name, line) in [
+        for (name, purpose) in [
             ("memory", memory(0, false)),
             ("memory2", memory(2, false)),
             ("memory16-zstd", memory(16, true)),
@@ -119,7 +120,7 @@ mod tests {
             ("disk", Line::RootDisk),
             ("volume300", Line::Volume(300)),
         ] {
-            assert_eq!((line.name().as_str(), Line::from_name(name)), (name, Some(line)));
+            assert_eq!((purpose.name().as_str(), Line::from_name(name)), (name, Some(purpose)));
         }
         assert_eq!(["hardware", "memory0", "memory300", "memory2-lz4", "volume"].map(Line::from_name), [None; 5]);
     }

@@ -33,8 +33,8 @@ const RISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts to announce this member's level.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Whether this member has to wait. A host that is not in the state has no cluster yet, or is replaying the log after a
-/// join, which passes through the earlier levels of the cluster.
+/// Whether this member has to wait for the level to rise. A host that is not a member in its copy of the state never
+/// waits: it has no cluster yet, or it has just joined and is replaying the log, which begins at the earlier levels.
 fn is_held_back(cluster: &dyn Cluster, view: &StateView) -> bool {
     view.feature_level < LEVEL_10 && view.members.contains_key(&cluster.raft_status().local_id)
 }
@@ -126,7 +126,8 @@ async fn admit(State(guard): State<RequestGuard>, request: Request, next: Next) 
         return next.run(request).await;
     }
     let local_member = cluster.raft_status().local_id;
-    // Just after the start, members that seem to be outdated may have been upgraded together with this member.
+    // If no member is outdated, the level is about to rise, and every request waits for that. Otherwise requests wait
+    // only just after the start, when the members that seem outdated may have been upgraded together with this one.
     let waiting_since =
         if outdated_member_names(&cluster.view(), local_member).is_empty() { Instant::now() } else { guard.started_at };
     if timeout_at(waiting_since + RISE_TIMEOUT, wait_for_rise(cluster)).await.is_ok() {
@@ -143,15 +144,17 @@ async fn admit(State(guard): State<RequestGuard>, request: Request, next: Next) 
         .into_response()
 }
 
-/// Whether the request stops basaltd or removes a member. A lost member would keep the level low for ever, for example
-/// after an old state backup was restored.
+/// Whether the request is served even while this member is held back: it stops basaltd or removes a member. Removal
+/// must be possible because a lost member would keep the level low for ever, for example after an old state backup was
+/// restored.
 fn is_exempt(request: &Request) -> bool {
     let path = request.uri().path();
     path == "/internal/shutdown" || request.method() == Method::DELETE && path.starts_with("/1.0/cluster/members/")
 }
 
 /// Wraps the failover controller. While this member is held back, the controller grants leases and decides no
-/// failovers. It grants leases only after it has begun a failover round.
+/// failovers. A leader grants leases only after it has committed the beginning of a round (a numbered series of
+/// failover decisions), so rounds are begun even then.
 #[derive(Debug)]
 pub(crate) struct LeasesFirst(pub(crate) Failover);
 
@@ -226,6 +229,7 @@ mod tests {
         let mut old = testing::member(NodeId(2), "node2");
         old.announced.feature_level = 2;
         state.members.insert(old.id, old);
+        // Makes `cluster.view()` return the modified state.
         cluster.lag(Some(StateView::new(view.version, Arc::new(state))));
         let guard = RequestGuard::new(cluster);
 

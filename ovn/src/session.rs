@@ -1,11 +1,15 @@
 //! A session with one OVSDB database. Requests and monitors survive the loss of the underlying link, which is the
-//! connection to one remote (server address). A feed holds the replicated tables of one monitor.
+//! connection to one remote (server address). A monitor is an OVSDB subscription to tables, and a feed holds the local
+//! copy of the tables of one monitor.
 //!
 //! ```text
 //! transact --> queue --> link: handshake -> serving --.      handshake: check the schema, monitor _Server
 //!    (deadline)          ^  (schema, leader)          |
 //!                        '--- next remote, backoff ---'      lost | no response | no longer the leader | older data
 //! ```
+//! A link is given up when it is lost, when the server stops responding or loses a required leadership, or when the
+//! server's data is older than data that this session has already seen.
+//!
 //! A request is taken from the queue once. If the link is lost, a request that was only written in part counts as not
 //! sent, and a request that was written completely but has no reply has an unknown outcome. Nothing is sent again
 //! automatically: the caller has to check the database first.
@@ -127,9 +131,9 @@ pub struct Counts {
     pub sent_bytes: u64,
     /// Links that completed the handshake.
     pub established_links: u64,
-    /// Monitors that were loaded completely.
+    /// How often a monitor had to load all rows of its tables.
     pub full_loads: u64,
-    /// Monitors that were resumed with only the changes.
+    /// How often a monitor was resumed on a new link, and had to load only the changes.
     pub resumed_loads: u64,
 }
 
@@ -200,8 +204,8 @@ impl Session {
 
     /// Executes a transaction, but only over the link with this number. Use it for changes that were planned from
     /// tables of that link ([`crate::tables::Tables::link_number`]). Over any other link it is not sent.
-    pub async fn transact_on_link(&self, epoch: u64, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
-        self.call(Some(epoch), &operations).await
+    pub async fn transact_on_link(&self, link_number: u64, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
+        self.call(Some(link_number), &operations).await
     }
 
     /// Starts to replicate tables, for as long as the feed is in use.

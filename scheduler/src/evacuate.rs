@@ -10,11 +10,15 @@
 
 // Decides what an evacuation does to an instance.
 mod action;
+// Starts to move or stop the instances of an order, a limited number at a time.
 mod batch;
+// Finds members with capacity for the instances of an evacuated member.
 mod capacity;
+// Predicts what an order would do.
 pub(crate) mod forecast;
+// Moves the instances of an instance group together.
 mod group;
-// Decides which instances an order affects, and whether their turn can begin.
+// Decides which instances an order affects, and whether each of them can be handled now or must wait.
 mod next;
 
 use basalt_model::command::{EvacuationStep, InstanceCommand};
@@ -86,7 +90,8 @@ impl Planner<'_> {
                 Some(self.step_command(instance, None))
             }
             Stage::Idle => None,
-            // The guest is starting again on the source, so that the next attempt can be a live migration, too.
+            // After an interrupted live migration, the guest is starting again on the source. Wait until it runs, so
+            // that the next attempt can be a live migration too.
             Stage::Leaving { .. } | Stage::Returning
                 if was_interrupted(instance) && !instance.is_settled() && self.view.is_online(node) =>
             {
@@ -113,15 +118,15 @@ impl Planner<'_> {
             Stage::Leaving { moves_away: true, .. } if let Some(reason) = paused_blocker(self.view, instance) => {
                 Some(abandon_move(instance, evacuation, &reason, self.now))
             }
-            Stage::Leaving { from, moves_away: moves } => match self.stop_progress(instance) {
-                StopProgress::Stopped if moves => self.depart_stopped(instance, evacuation, from),
+            Stage::Leaving { from, moves_away } => match self.stop_progress(instance) {
+                StopProgress::Stopped if moves_away => self.depart_stopped(instance, evacuation, from),
                 StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
                 progress => self.stop_command(instance, evacuation, progress),
             },
             Stage::Returning if node == evacuation.origin_member && origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, None))
             }
-            // The member is being evacuated again.
+            // The instance is back on its original member, but that member is being evacuated again.
             Stage::Returning if node == evacuation.origin_member => Some(self.set_idle(instance, evacuation, None)),
             Stage::Returning if !origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, Some("its member was evacuated again, or removed")))
@@ -151,7 +156,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a member accepts instances.
+    /// Whether a member exists and is not evacuated.
     fn accepts_instances(&self, node: NodeId) -> bool {
         self.view.members.get(&node).is_some_and(|member| member.duty == Duty::Active)
     }
@@ -220,7 +225,8 @@ impl Planner<'_> {
             evacuation.failure.clone()
         };
         let is_on_origin = instance.placement.owner().is_some_and(|(node, _)| node == evacuation.origin_member);
-        // The instance came back, and its user has moved it since: it now belongs where it is.
+        // If the record belongs to the current restore order and has no failure, the instance has returned. If it is on
+        // another member nevertheless, its user has moved it since, and it stays there.
         let order = self.view.members.get(&evacuation.origin_member).and_then(|member| member.evacuation_order);
         let was_moved_by_user =
             order.is_some_and(|order| order.task == Task::Restore && order.ordered_at == evacuation.ordered_at);
@@ -247,7 +253,8 @@ impl Planner<'_> {
 
     fn stop_progress(&self, instance: &Instance) -> StopProgress {
         if instance.desired_run.intent != Intent::Stopped {
-            return StopProgress::NeedsStop(self.stop_mode(instance, false));
+            let force = false;
+            return StopProgress::NeedsStop(self.stop_mode(instance, force));
         }
         match instance.phase() {
             Some(_) | None if !instance.is_settled() => StopProgress::Stopping,
@@ -256,7 +263,11 @@ impl Planner<'_> {
                 let reason = instance.current_report().and_then(Report::reason_text);
                 StopProgress::CannotStop(reason.unwrap_or_else(|| "it cannot be stopped".into()))
             }
-            Some(Phase::Running | Phase::Frozen) => StopProgress::NeedsStop(self.stop_mode(instance, true)),
+            Some(Phase::Running | Phase::Frozen) => {
+                // The clean shutdown has failed.
+                let force = true;
+                StopProgress::NeedsStop(self.stop_mode(instance, force))
+            }
             None => StopProgress::Stopping,
         }
     }
@@ -324,8 +335,8 @@ fn offline_reason(view: &ClusterState, node: NodeId) -> String {
     format!("it is on {name}, which is offline")
 }
 
-/// Whether a guest that should run has shut down by itself. After a failed move this is `false`: the guest may only
-/// have failed to start again.
+/// Whether a guest that should run has shut down by itself, and its owner will not start it again without a request.
+/// After a failed move this is `false`: the guest may only have failed to start again.
 fn has_shut_down_by_itself(instance: &Instance) -> bool {
     let should_run = instance.desired_run.intent == Intent::Running && instance.is_settled();
     if !should_run || instance.pending.move_failure.is_some() {
@@ -366,7 +377,8 @@ fn evacuate_command(
 }
 
 fn arrival_command(instance: &Instance, evacuation: &Evacuation, failure: Option<&str>, now: Timestamp) -> Command {
-    // A guest that could not be moved may be down because its host has rebooted since.
+    // The guest is down if it was stopped for the move. One that could not be moved may also be down without a stop
+    // request, because its host has rebooted in the meantime.
     let is_down =
         instance.desired_run.intent == Intent::Stopped || instance.is_settled() && !instance.is_running_or_frozen();
     let must_start = evacuation.starts_afterwards && is_down;

@@ -1,4 +1,6 @@
-//! Chooses a member for one request, or for all instances awaiting placement.
+//! Chooses a member for one placement request, or for all instances awaiting placement. A [`Request`] describes what an
+//! instance needs from its member. Its placement target (`Target`) limits the choice to one member or to one cluster
+//! group, or allows any member.
 
 use basalt_model::instance::{Instance, Origin, Placement};
 use basalt_model::port::Liveness;
@@ -158,10 +160,10 @@ impl Ranking {
     }
 }
 
-/// Returns decisions for the instances awaiting placement, oldest first and at most `max` of them. Each decision takes
-/// the earlier ones into account. Previously rejected instances are skipped: the user has already been notified.
-pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max: usize) -> Vec<Decision> {
-    next_placements_with(&mut Ledger::default(), view, liveness, max)
+/// Returns decisions for the instances awaiting placement, oldest first and at most `max_count` of them. Each decision
+/// takes the earlier ones into account. Previously rejected instances are skipped: the user has already been notified.
+pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max_count: usize) -> Vec<Decision> {
+    next_placements_with(&mut Ledger::default(), view, liveness, max_count)
 }
 
 /// Like [`next_placements`], but `ledger` keeps the sums of each member's committed resources between calls, so that
@@ -176,7 +178,7 @@ pub fn next_placements_with(
         .instances
         .needing_controller()
         .filter(|i| match &i.placement {
-            Placement::Unplaced { refusal: refused } => refused.is_none(),
+            Placement::Unplaced { refusal } => refusal.is_none(),
             Placement::On { .. } | Placement::Moving(_) => false,
         })
         .collect();
@@ -185,6 +187,7 @@ pub fn next_placements_with(
     }
     unplaced_instances.sort_by_key(|i| (i.created_at, i.id));
     unplaced_instances.truncate(max_count);
+    // The layers of an instance's configuration are its own spec and its profiles.
     let profiles = Profiles::of(view);
     let make_request = |i: &&Instance| Request {
         preferred_member: preferred_member(view, i),
@@ -224,7 +227,8 @@ pub fn only_eligible_member(view: &ClusterState, liveness: &dyn Liveness, instan
     if eligible_members.next().is_some() {
         return None;
     }
-    // If the member's load is unknown, it may have missed heartbeats, or its pool may be full.
+    // A member reports its load with its heartbeats. Without a known load, the checks above cannot tell whether the
+    // member still responds or whether its pool is full, so it is not chosen.
     candidate.load.as_ref().map(|_| candidate.member.id)
 }
 

@@ -1,5 +1,5 @@
-//! Chooses the successors of a lost member: the members that take over its instances. A successor needs a copy of the
-//! instance and capacity for it. Newer copies are preferred.
+//! Chooses the successors of a lost member: the members that take over its instances. A successor needs a standby copy
+//! of the instance, or access to its shared pool, and capacity for it. Newer copies are preferred.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -93,10 +93,11 @@ fn choose_group_successor(
 pub(crate) fn takeover_requests(view: &ClusterState, lost_instances: &[&Instance]) -> (Vec<InstanceId>, Vec<Request>) {
     let profiles = Profiles::of(view);
     let prioritised_request = |instance: &&Instance| {
+        // The layers of the configuration are the instance's own spec and its profiles.
         let layers = profiles.layers(instance);
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
-            // A target that names one member is widened to any member.
+            // If the user has bound the instance to one member, any member is allowed instead.
             placement_target: target_elsewhere(&instance.placement_target),
             excluded_member: instance.placement.owner().map(|(owner, _)| owner),
             // The standby copy already occupies its disk space.
@@ -156,15 +157,16 @@ mod tests {
 
     use super::*;
 
-    struct Unheard;
+    struct UnknownLoads;
 
-    impl Liveness for Unheard {
+    impl Liveness for UnknownLoads {
         fn load(&self, _: NodeId) -> Option<Load> {
             None
         }
     }
 
-    /// Three members of 8 GiB, of which the first one is lost, and its instances, each with its memory and priority.
+    /// Returns a cluster of three members with 8 GiB of memory each, and the instances of the first member, which is
+    /// offline. `lost` gives the name, memory limit and start priority of each instance.
     fn cluster(lost: &[(&str, &str, &str)]) -> (ClusterState, Vec<Instance>) {
         let mut state = ClusterState::default();
         let mut status = BTreeMap::new();
@@ -205,7 +207,7 @@ mod tests {
             (c, vec![(three, 600), (two, 5)]),
         ]);
         let lost: Vec<&Instance> = lost.iter().collect();
-        let chosen: BTreeMap<_, _> = choose_successors(&state, &Unheard, &lost, &copies).into_iter().collect();
+        let chosen: BTreeMap<_, _> = choose_successors(&state, &UnknownLoads, &lost, &copies).into_iter().collect();
         assert_eq!(chosen[&b], Ok(two), "it has the higher priority");
         assert_eq!(chosen[&a], Ok(three), "there is no room on the other member any more");
         assert_eq!(chosen[&c], Ok(two));

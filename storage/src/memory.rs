@@ -22,7 +22,8 @@ pub(crate) struct LocationRecord {
     name: String,
     /// The directory, file, device or dataset that holds the pool.
     location: PathBuf,
-    /// The location as recorded: relative to the state directory if it is inside, because that directory can be moved.
+    /// The location as recorded: relative to the state directory if it lies below it, because the state directory can
+    /// be moved.
     recorded_location: PathBuf,
     /// `pool NAME`, for errors.
     error_context: String,
@@ -84,7 +85,8 @@ impl LocationRecord {
     }
 }
 
-/// Whether the pool's directory is only a mount point, for data that is recorded to be elsewhere.
+/// Whether the pool's directory, `storage-pools/POOL` in the state directory, is only a mount point. That is the case
+/// if the pool's record names another location.
 pub(crate) fn is_mount_point_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
     match fs::read(state_dir.join(DIRECTORY).join(record_file_name(pool))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -1,4 +1,4 @@
-//! Progress of long steps.
+//! Progress of long storage operations (steps), such as copying a volume or unpacking an image.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +9,7 @@ pub struct Progress {
     /// Bytes done, and total bytes.
     counters: Arc<(AtomicU64, AtomicU64)>,
     is_move: Arc<AtomicBool>,
-    /// See `flattened_subvolumes`.
+    /// Number of Btrfs subvolumes that were copied as plain directories.
     flattened_subvolume_count: Arc<AtomicU64>,
 }
 
@@ -19,7 +19,8 @@ impl Progress {
         Self::default()
     }
 
-    /// Marks the step as part of a move. Its source will be deleted, so it must fail rather than lose an attribute.
+    /// Marks the step as part of a move. The original volume will be deleted, so the step must fail if the new pool
+    /// cannot store a file attribute, such as an ACL.
     pub fn mark_as_move(&self) {
         self.is_move.store(true, Ordering::Relaxed);
     }

@@ -77,16 +77,17 @@ mod tests {
         delete, exec, export, file, history, image, import, import-vm, launch, migration, monitor, move, network, \
         pause, profile, publish, query, rebuild, rename, restart, resume, shell, snapshot, start, stop, \
         storage volume, top, trust add-certificate, trust token, watch";
-    /// Those of commands that concern only the client, or that name their project or their object's id.
+    /// The first words of commands that concern only the client, or that take a project name or an object's id as an
+    /// argument.
     const NEED_NO_PROJECT: &str =
         "backup key, completion, doctor, login, logout, manpage, operation, project, remote, version, warning";
 
     fn command_lines(command: &clap::Command) -> Vec<String> {
         let mut lines = Vec::new();
-        for below in command.get_subcommands() {
-            let name = below.get_name();
-            if below.has_subcommands() {
-                lines.extend(command_lines(below).iter().map(|rest| format!("{name} {rest}")));
+        for subcommand in command.get_subcommands() {
+            let name = subcommand.get_name();
+            if subcommand.has_subcommands() {
+                lines.extend(command_lines(subcommand).iter().map(|rest| format!("{name} {rest}")));
             } else {
                 lines.push(name.to_owned());
             }

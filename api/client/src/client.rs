@@ -1,5 +1,5 @@
-//! The API client. It is bound to one member, one project and an optional target member, and offers typed calls and raw
-//! queries.
+//! The API client, with typed calls and raw queries. It connects to one member, and works in one project. It may also
+//! have a target: the member or cluster group that requests apply to, as with the `--target` option.
 
 use std::path::Path as FilePath;
 use std::sync::Arc;
@@ -67,11 +67,11 @@ impl Client {
         Ok(Self::from_endpoint(Endpoint::https(address, fingerprint, identity)?, HeaderMap::new()))
     }
 
-    pub(crate) fn from_endpoint(endpoint: Endpoint, credential: HeaderMap) -> Self {
-        Self { transport: Arc::new(Transport::new(endpoint, credential)), project: None, target: None }
+    pub(crate) fn from_endpoint(endpoint: Endpoint, credential_headers: HeaderMap) -> Self {
+        Self { transport: Arc::new(Transport::new(endpoint, credential_headers)), project: None, target: None }
     }
 
-    /// Returns the same client with separate connections, which reports requests and warnings to `observer`.
+    /// Returns a copy of this client that reports requests and warnings to `observer`. It opens its own connections.
     pub fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
         Self { transport: Arc::new(self.transport.with_observer(observer)), ..self.clone() }
     }
@@ -123,7 +123,7 @@ impl Client {
         Ok(Tagged { value: reply.metadata()?, etag: reply.etag.clone() })
     }
 
-    /// Reads a response without an envelope: logs, metrics.
+    /// Reads a response that is not wrapped in the API's JSON envelope, such as a log or metrics.
     pub async fn get_bytes(&self, path: Path) -> Result<bytes::Bytes> {
         let call = self.new_call(Method::GET, path);
         let action = call.description();

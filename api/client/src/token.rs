@@ -1,7 +1,7 @@
 //! Tokens that users copy from one host to another: base64 of a small JSON object.
 //!
 //! A join token lets one named host join a cluster; a trust token adds one client. Both contain the addresses and the
-//! certificate fingerprint of the cluster, so that no server is trusted on first use.
+//! certificate fingerprint of the cluster, so that the recipient can verify the server at its first connection.
 
 use basalt_types::certificate::AddToken;
 use basalt_types::cluster::JoinToken;
@@ -122,7 +122,8 @@ mod tests {
     fn a_token_of_another_kind_is_refused() {
         assert!(AddToken::decode(&token().encode()).is_err());
         assert!(JoinToken::decode("not base64!").is_err());
-        assert!(JoinToken::decode("e30=").is_err());
+        let empty_object_in_base64 = "e30=";
+        assert!(JoinToken::decode(empty_object_in_base64).is_err());
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! The address at which the other members reach this member's cluster port.
+//! The address at which the other members reach this member's cluster port, the TCP port for traffic between members.
 
 use std::net::SocketAddr;
 
 /// Returns the cluster address of a member whose API is reached at `host`. `listen` and `cluster_listen` are the
 /// addresses on which the API and the cluster port listen. `host` may be a name, or an address that NAT translates to
-/// the one in `listen`. It is used for the cluster port too, unless that port listens on a different address.
+/// the one in `listen`. `host` is used for the cluster port too, unless that port listens on a different address.
 pub fn cluster_address(host: &str, listen: SocketAddr, cluster_listen: SocketAddr) -> String {
     if cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
         format!("{host}:{}", cluster_listen.port())

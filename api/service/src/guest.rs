@@ -1,4 +1,5 @@
-//! Changes that a guest may make to its own instance.
+//! Changes that a guest may make to its own instance. Through the guest API (`/dev/lxd` in LXD), a guest declares that
+//! it is ready, usually when it has finished booting, or withdraws that declaration.
 
 use std::time::Duration;
 

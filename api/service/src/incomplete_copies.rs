@@ -2,8 +2,12 @@
 //!
 //! `lxc move` and `incus move` make the requests of a copy, and then delete the source. So the first deletion that
 //! follows an incomplete copy is refused, and a second deletion is carried out. What the copy lacks is recorded as a
-//! warning with the ID of the volume, so that every member knows it, also after a restart. The warning is open while
-//! the transfer runs, because the other server may report completion first, and is resolved when the transfer ends.
+//! warning with the ID of the volume, so that every member knows it, also after a restart. The warning is raised while
+//! the transfer still runs, because the other server may report completion to the client before the transfer has ended
+//! here. It is resolved when the transfer ends.
+//!
+//! A copy is incomplete if the migration protocol of LXD and Incus cannot carry some of its content, such as hard links
+//! or ACLs.
 
 use std::sync::Arc;
 
@@ -16,7 +20,8 @@ use crate::call::Call;
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// Time after a transfer in which a deletion counts as the end of a move. The other server may still be busy with the copy.
+/// How long after a transfer a deletion is taken for the last step of a move. The client sends the deletion only when
+/// the other server has finished processing the copy, which can take a while.
 const MOVE_WINDOW_SECS: u64 = 600;
 
 /// Records that the copy of a volume lacks `omission`.
@@ -39,6 +44,7 @@ async fn raise_warning(tasks: &TaskContext, volume: VolumeId, omission: &str) ->
     let view = tasks.view();
     let id = WarningId(volume.0);
     let volume = view.volume(volume).ok_or_else(|| Error::NotFound("Storage volume".into()))?;
+    // The `Cause` of a warning identifies what it is about.
     let cause = Cause {
         kind: Kind::IncompleteCopy,
         project: Some(volume.project().clone()),
@@ -60,7 +66,8 @@ async fn raise_warning(tasks: &TaskContext, volume: VolumeId, omission: &str) ->
 /// Records the end of an incomplete transfer.
 pub(crate) async fn record_transfer_end(tasks: &TaskContext, volume: VolumeId) {
     let resolve = WarningCommand::Resolve { id: WarningId(volume.0), at: clock::now() };
-    // A refused deletion may have removed the warning already. Otherwise it stays open, which only extends the protection.
+    // An error is ignored. Either a refused deletion has removed the warning already, or the warning stays unresolved,
+    // which only protects the original for longer.
     let _ = tasks.propose(Command::Warning(resolve)).await;
 }
 
@@ -79,8 +86,8 @@ pub(crate) async fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Erro
          ACLs. If the copy is good enough, delete the original again",
         warning.message
     );
-    // An error here is ignored, and only means that the next deletion is refused too. Returning it instead of the
-    // refusal would invite a blind retry.
+    // An error here is ignored, and only means that the next deletion is refused too. If the error were returned
+    // instead of the refusal, the user might repeat the deletion without having learned that the copy is incomplete.
     let _ = call.tasks.propose(Command::Warning(WarningCommand::Remove(warning.id))).await;
     Err(Error::Refused(refusal))
 }

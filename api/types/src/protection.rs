@@ -1,5 +1,5 @@
-//! The current state of failover, standby copies and backups. The server evaluates it, so that all clients show the
-//! same result. LXD and Incus do not have these fields.
+//! The current state of an instance's three kinds of protection: failover, standby copies and backups. The server
+//! evaluates this state, so that all clients show the same result. LXD and Incus do not have these fields.
 
 use serde::{Deserialize, Serialize};
 

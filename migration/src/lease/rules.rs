@@ -28,8 +28,13 @@ pub const MAX_LEASE_LENGTH: Duration = Duration::from_secs(20);
 /// does not terminate instantly.
 const SAFETY_MARGIN: Duration = Duration::from_millis(500);
 
-/// An agent that has not run for this long was stalled, and could not have granted the leases that members requested.
+/// If the leader's agent has not been scheduled for this long, it counts as stalled. Members could not renew their
+/// leases during the stall, even if they were healthy.
 const STALL_THRESHOLD: Duration = Duration::from_secs(3);
+
+/// A member shuts its guests down in the last third of its lease, and kills them in the last tenth.
+const STOP_MARGIN_DIVISOR: u32 = 3;
+const KILL_MARGIN_DIVISOR: u32 = 10;
 
 /// Returns how long leases last in a cluster that declares a member offline after `threshold`.
 pub fn lease_length(threshold: Duration) -> Duration {
@@ -125,23 +130,23 @@ impl Grants {
         let is_due = self.length > current_term.recorded_length
             || self.length < current_term.recorded_length && now > longer_leases_end_at;
         if is_due {
-            // The shorter length may be committed even if the leader never learns of it.
+            // Grant no lease above the shorter length from now on: the proposal that records it may be committed even
+            // if this leader never learns of that.
             current_term.recorded_length = current_term.recorded_length.min(self.length);
         }
         is_due.then_some(self.length)
     }
 
     /// Starts or continues granting leases of at most `recorded_length`, the length in the cluster state. The caller
-    /// ensures that each earlier failover decision is either included in `version` or refused.
+    /// ensures that each earlier failover decision is either part of the state at `version`, or will be refused.
     pub fn begin_granting(&mut self, term: u64, recorded_length: Duration, version: Version, now: Instant) {
         match self.term.as_mut().filter(|current_term| current_term.number == term) {
             Some(current_term) => {
                 current_term.recorded_length = recorded_length;
                 current_term.required_version = current_term.required_version.max(version);
-                current_term.granted_leases.values_mut().for_each(|member| member.is_renewal_blocked = false);
+                current_term.granted_leases.values_mut().for_each(|lease| lease.is_renewal_blocked = false);
             }
             None => {
-                let members = BTreeMap::new();
                 self.term = Some(Term {
                     number: term,
                     started_at: now,
@@ -149,7 +154,7 @@ impl Grants {
                     former_leader_length: recorded_length,
                     recorded_length,
                     required_version: version,
-                    granted_leases: members,
+                    granted_leases: BTreeMap::new(),
                 });
             }
         }
@@ -166,16 +171,16 @@ impl Grants {
         let current_term = self.term.as_mut().filter(|current_term| current_term.number == term)?;
         let length = self.length.min(current_term.recorded_length);
         let remaining = length.checked_sub(quorum_age)?;
-        let member = current_term
+        let lease = current_term
             .granted_leases
             .entry(node)
             .or_insert(GrantedLease { expires_at: now, is_renewal_blocked: false });
-        if member.is_renewal_blocked {
+        if lease.is_renewal_blocked {
             return None;
         }
-        member.expires_at = member.expires_at.max(now + remaining);
-        let [lease_ms, length_ms] = [remaining, length].map(millis);
-        Some(Grant { remaining_ms: lease_ms, length_ms, required_version: current_term.required_version })
+        lease.expires_at = lease.expires_at.max(now + remaining);
+        let [remaining_ms, length_ms] = [remaining, length].map(millis);
+        Some(Grant { remaining_ms, length_ms, required_version: current_term.required_version })
     }
 
     /// Whether the member's last lease has ended. The member may get another lease at any time, so a failover decision
@@ -190,7 +195,7 @@ impl Grants {
             now > current_term
                 .granted_leases
                 .get(&node)
-                .map_or(earliest_end, |member| member.expires_at.max(earliest_end))
+                .map_or(earliest_end, |lease| lease.expires_at.max(earliest_end))
                 + SAFETY_MARGIN
         })
     }
@@ -208,12 +213,13 @@ impl Grants {
         has_ended
     }
 
-    /// Allows leases for the member again. `version` includes the decisions about its instances.
+    /// Allows leases for the member again. `version` is a state version that includes the failover decisions about its
+    /// instances.
     pub fn allow_renewal(&mut self, node: NodeId, version: Version) {
         let Some(current_term) = &mut self.term else { return };
         current_term.required_version = current_term.required_version.max(version);
-        if let Some(member) = current_term.granted_leases.get_mut(&node) {
-            member.is_renewal_blocked = false;
+        if let Some(lease) = current_term.granted_leases.get_mut(&node) {
+            lease.is_renewal_blocked = false;
         }
     }
 }
@@ -258,7 +264,7 @@ impl Lease {
 
     /// Returns the uptime at which guests must be dead, if it is known.
     pub fn kill_deadline(&self) -> Option<Duration> {
-        self.expires_at.map(|expires_at| expires_at.saturating_sub(self.length / 10))
+        self.expires_at.map(|expires_at| expires_at.saturating_sub(self.length / KILL_MARGIN_DIVISOR))
     }
 
     pub fn permission(&self, now: Duration) -> Permission {
@@ -267,7 +273,7 @@ impl Lease {
         };
         match now {
             now if now >= kill_deadline => Permission::Kill,
-            now if now + self.length / 3 >= expires_at => Permission::Stop,
+            now if now + self.length / STOP_MARGIN_DIVISOR >= expires_at => Permission::Stop,
             _ => Permission::Run(self.required_version),
         }
     }
@@ -281,7 +287,8 @@ mod tests {
     const LENGTH: Duration = Duration::from_secs(10);
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A leader that begins now, after one that has granted leases of the same length.
+    /// Returns a leader that has just begun to grant leases in term 1, and the current time. The former leader granted
+    /// leases of the same length.
     fn leader() -> (Grants, Instant) {
         let now = Instant::now();
         let mut grants = Grants::new(now);

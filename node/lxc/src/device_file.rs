@@ -1,11 +1,11 @@
 //! Device files that the host creates for a container to bind-mount. An unprivileged container cannot create any, and
-//! the owners of the host's own device files are not in its ID map.
+//! it cannot use the host's own device files, because their owning users and groups are not in its ID map.
 //!
 //! ```text
 //!   STATE/lxc/<id>/devices/c-4-64-1000000-1000020-660   kind, major and minor number, owner and group on the host, mode
 //! ```
-//! The name encodes all attributes of a file. So a config that mounts it is a complete record of the device, and a
-//! changed device is a different file.
+//! The name encodes all attributes of a file. So an LXC configuration that mounts the file records the device
+//! completely, and a changed device is a different file.
 
 use std::fs::{DirBuilder, Permissions};
 use std::io;
@@ -90,9 +90,10 @@ fn create_device_node(
     block_in_place(|| {
         let directory = path.parent().unwrap_or(path);
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // The container's root mounts the files at its start. No other host user may reach them, because their modes
-        // are meant for the container's users.
-        lchown(directory, root_ids[0], root_ids[1])?;
+        // The container's root user mounts the files when the container starts, and so owns the directory. No other
+        // user of the host may reach the files, because their modes are meant for the container's users.
+        let [root_uid, root_gid] = root_ids;
+        lchown(directory, root_uid, root_gid)?;
         let kind = match file.kind {
             FileKind::Character => FileType::CharacterDevice,
             FileKind::Block => FileType::BlockDevice,

@@ -8,6 +8,7 @@
 //! again.
 
 mod host;
+// A fake runner for tests.
 pub(crate) mod scripted;
 
 use std::{fmt, io, os::fd::OwnedFd, path::PathBuf, process::ExitStatus, time::Duration};
@@ -82,10 +83,10 @@ impl Invocation {
         self
     }
 
-    /// Replaces the deadline.
+    /// Replaces the default time limit.
     #[must_use]
-    pub fn time_limit(mut self, deadline: Duration) -> Self {
-        self.time_limit = deadline;
+    pub fn time_limit(mut self, time_limit: Duration) -> Self {
+        self.time_limit = time_limit;
         self
     }
 
@@ -148,7 +149,7 @@ pub enum ExecError {
     Deadline {
         program: String,
         args: Vec<String>,
-        /// The deadline.
+        /// The time limit that was exceeded.
         after: Duration,
     },
     /// Communication with the program failed.
@@ -194,8 +195,8 @@ pub trait CommandRunner: Send + Sync + fmt::Debug {
     /// Runs to completion. Dropping the future kills the child's process group.
     async fn run(&self, invocation: Invocation) -> Result<CommandOutput, ExecError>;
 
-    /// Starts a command with stdout as a pipe, and stdin too unless the invocation has the input. The deadline applies
-    /// to the whole run, so it must allow for the entire stream.
+    /// Starts a command whose stdout is a pipe. Its stdin is a pipe too, unless [`Invocation::stdin`] is set. The time
+    /// limit applies to the whole run, so it must allow for the entire stream.
     async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError>;
 
     /// Starts a command on the given stdin, stdout and stderr, for terminals and interactive programs. No deadline

@@ -60,7 +60,8 @@ pub(super) fn to_port_error(error: Error) -> PortError {
     }
 }
 
-/// Explains a missing log: a member deletes the log when the instance leaves.
+/// Converts the error from reading a log. A log may be missing because a member deletes it when the instance moves to
+/// another member.
 fn log_error(error: Error) -> PortError {
     match error {
         Error::NotFound { .. } => PortError::Invalid(

@@ -67,23 +67,31 @@ impl Volumes for NodeVolumes {
     }
 
     async fn in_use_reason(&self, id: VolumeId) -> Option<String> {
-        // A damaged volume, or one in a missing pool, cannot be opened and must remain deletable.
+        // An error counts as "not in use". A damaged volume, or one in a missing pool, cannot be opened, but it must
+        // remain possible to delete it.
         self.estimates.sender.in_use_reason(id).await.ok().flatten()
     }
 
     fn can_limit_files(&self, pool: &PoolName) -> bool {
-        // The answer is unknown while the pool is not open. Return true then, so that the user gets no warning.
+        // Whether the pool can enforce a size limit on a file system volume is unknown while the pool is not open.
+        // Return true then, so that the user is not warned that the limit has no effect.
         self.store(pool).ok().is_none_or(|store| store.volumes.can_limit_files())
     }
 
     async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError> {
         let store = self.store(&volume.pool)?;
-        let new_volume = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
+        // The size is not known yet: the disk grows as it is written.
+        let size = None;
+        let new_volume = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
+        // A `Build` is a volume under construction. It is filled one state at a time: each snapshot, and then the
+        // current content. An upload has only the current content, which starts empty.
         let BuildStart::New(mut build) = store.streams.build(&new_volume, None).await.map_err(from_storage_error)?
         else {
             return Err(PortError::Conflict("the storage volume exists already".into()));
         };
-        let Attached::Device { disk, .. } = build.begin_state(false, None).await.map_err(from_storage_error)? else {
+        let keeps_content = false;
+        let Attached::Device { disk, .. } = build.begin_state(keeps_content, size).await.map_err(from_storage_error)?
+        else {
             return Err(PortError::Invalid("only disks can be uploaded raw".into()));
         };
         let pool = volume.pool.clone();
@@ -169,6 +177,7 @@ impl IncomingVolume for UploadedVolume {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
+        // When the agent creates the volume, it takes this offer and calls `fill`.
         incoming_volumes.offer(id, self).await.map_err(from_step_error)
     }
 }

@@ -1,7 +1,10 @@
 //! Disks and interfaces that a microVM holds until it stops.
 //!
-//! The member refuses to detach these devices from a running microVM. If the state accepted their removal, a volume
-//! would count as unused, and could be deleted or restored under the guest. Apply checks this from feature level 10.
+//! The owner of a running microVM refuses to detach these devices. If the replicated state accepted their removal, a
+//! volume would count as unused, and could be deleted or restored while the guest still has it open. From feature level
+//! 10, apply therefore refuses such removals.
+//!
+//! A `Device::Drive` is a disk that is backed by a block device or an image file of the host.
 
 use crate::device::{self, Device};
 use crate::instance::{Config, Devices, Instance, Kind, Spec};
@@ -9,7 +12,7 @@ use crate::rejected::invalid;
 use crate::{ClusterState, Rejected, microvm};
 
 /// Refuses a profile change that would remove a disk or an interface from `instance`, if that is a running microVM.
-/// This cannot be left to the member, which cannot revert a profile.
+/// This check cannot be left to the instance's owner, because the owner cannot undo a change of a profile.
 pub fn check_profile_user(
     old_state: &ClusterState,
     new_state: &ClusterState,
@@ -20,15 +23,15 @@ pub fn check_profile_user(
     })
 }
 
-/// Checks that an instance keeps its storage volumes with `spec`. Other devices are checked by its member, which knows
-/// whether they are attached yet.
+/// Refuses a new `spec` that would remove a storage volume from `instance`, if that is a running microVM. The other
+/// devices are checked by the instance's owner, which knows whether they are attached yet.
 pub(crate) fn check_volumes(state: &ClusterState, instance: &Instance, spec: &Spec) -> Result<(), Rejected> {
     let mut volumes = held_devices(state, instance);
     volumes.retain(|_, device_config| matches!(device::parse(device_config), Ok(Device::Volume(_))));
     check_none_detached(volumes, || state.expanded_devices(&instance.project, spec))
 }
 
-/// Returns the devices of a microVM that may run; none for any other instance.
+/// Returns the devices of a microVM that is running or starting; none for any other instance.
 fn held_devices(state: &ClusterState, instance: &Instance) -> Devices {
     let Instance { project, spec, .. } = instance;
     let is_running_microvm = spec.kind == Kind::VirtualMachine
@@ -76,7 +79,8 @@ mod tests {
     const DRIVE: Pairs<'_> = &[("type", "disk"), ("source", "/dev/sdb")];
     const NIC: Pairs<'_> = &[("type", "nic"), ("network", "net")];
 
-    /// Why a VM's profile cannot change from one device to another. No keys means no device.
+    /// Returns the error for changing the only device in a VM's profile from `from` to `to`, or an empty string if the
+    /// change is accepted. An empty list of keys stands for no device.
     fn refusal(engine: &str, intent: Intent, [from, to]: [Pairs<'_>; 2]) -> String {
         let [present, changed] = [from, to].map(|keys| Profile {
             config: map(&[("vm.engine", engine)]),
@@ -84,13 +88,13 @@ mod tests {
             ..testing::profile("default")
         });
         let mut state = ClusterState::default();
-        let mut user = testing::instance("v1");
-        (user.spec.kind, user.desired_run.intent) = (Kind::VirtualMachine, intent);
+        let mut vm = testing::instance("v1");
+        (vm.spec.kind, vm.desired_run.intent) = (Kind::VirtualMachine, intent);
         let mut after = state.clone();
         let key = (present.project.clone(), present.name.clone());
         state.profiles.insert(key.clone(), present);
         after.profiles.insert(key, changed);
-        check_profile_user(&state, &after, &user).err().map(|error| error.to_string()).unwrap_or_default()
+        check_profile_user(&state, &after, &vm).err().map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Code branches on the [`Cause`], never on the text, which is only for users.
 
+// Recovers the causes of a reason that was stored only as text.
 mod stored_text;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::MemberName;
 use crate::level::LEVEL_11;
 
+// The fixed texts of the causes with the same names.
 pub use stored_text::{NEVER_ARRIVED, TARGET_RESTARTED, UNRESPONSIVE};
 
 /// The kinds of problems that code tells apart.
@@ -73,7 +75,7 @@ impl Reason {
         if level < self.required_feature_level() { Reason::Text(self.to_string()) } else { self }
     }
 
-    /// Returns the lowest feature level at which all members know this form.
+    /// Returns the lowest feature level at which all members can store this variant.
     pub(crate) fn required_feature_level(&self) -> u32 {
         match self {
             Reason::Text(_) => 1,
@@ -116,7 +118,7 @@ impl fmt::Display for Reason {
             Reason::Text(text) => f.write_str(text),
             Reason::Problems { problems, logged_on: None } => f.write_str(&Problem::join(problems)),
             Reason::Problems { problems, logged_on: Some(member) } => {
-                // The hint around the member's name says that its log has the details.
+                // Appends " (the log of member NAME has the details)".
                 write!(f, "{}{}{member}{}", Problem::join(problems), stored_text::HINT_START, stored_text::HINT_END)
             }
         }

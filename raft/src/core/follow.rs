@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   leader --> voters
-//!          '-> learners --> spare members     committed entries and heartbeats, under the leader's vote
+//!          '-> learners --> spare members     committed entries and heartbeats, with the leader's term and id
 //! ```
 //! A relay sends only messages that the leader could have sent itself. So the consensus engine treats them like the
 //! leader's, and they may arrive late, twice, or while the leader sends its own.
@@ -28,10 +28,11 @@ use crate::transport::Purpose;
 use crate::transport::proto::FollowRequest;
 use crate::types::Metrics;
 
-/// Maximum number of entries that a spare member fetches directly from the leader. More would cost the leader as much
-/// as a learner does.
+/// Maximum number of entries that a spare member fetches directly from the leader. Sending more would cost the leader
+/// as much as replicating to a learner does.
 pub(crate) const MAX_FETCHED_ENTRIES: u64 = 32;
-/// Delay between attempts in a cluster that is too small for spare members, as far as this member knows.
+/// Delay between attempts to follow a relay if, in this member's copy of the state, the cluster is too small to have
+/// spare members.
 const SMALL_CLUSTER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether it could use the relay that it prefers.
 const RELAY_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,7 +45,7 @@ pub(crate) fn relays(member_id: u64, raft_metrics: &Metrics, state: &ClusterStat
     // The consensus engine's "non-write voters" are the learners.
     let mut relays: Vec<u64> =
         membership.non_write_voter_ids().filter(is_healthy).chain(membership.voter_ids()).collect();
-    // A member that is far behind may have heard of a leader that is not in its group.
+    // A member that is far behind may have heard of a leader that is missing from its outdated Raft membership.
     relays.extend(raft_metrics.current_leader.filter(|leader| !relays.contains(leader)));
     relays.retain(|id| *id != member_id);
     relays.sort_by_cached_key(|id| {
@@ -92,7 +93,7 @@ impl Core {
         while let Some(relay) = relays.next()
             && self.needs_relay()
         {
-            // Both arms may be dropped: the next stream begins after what was applied.
+            // Both futures are safe to cancel, because the next request resumes after the last applied entry.
             let result = tokio::select! {
                 result = self.follow(relay, Purpose::Follow, None) => result,
                 () = self.wait_for_better_relay(relay) => Ok(()),
@@ -100,7 +101,8 @@ impl Core {
             self.dialer.close(relay, Purpose::Follow);
             match result {
                 Ok(()) => return,
-                // The entries were purged. The other relays purge at about the same time, so skip to the last one.
+                // The relay has purged the missing entries from its log. The others purge at about the same time, so
+                // skip to the last relay in the list, which is the leader if one is known.
                 Err(status) if status.code() == Code::OutOfRange => {
                     relays = Vec::from_iter(relays.next_back()).into_iter()
                 }
@@ -152,7 +154,10 @@ impl Core {
         let mut replies = client.follow(follow_request).await?.into_inner();
         while let Some(reply) = replies.message().await? {
             match self.raft.append_entries(self.decode_append_request(&reply.body)?).await {
-                Ok(Ok(_)) => self.record_contact(true),
+                Ok(Ok(_)) => {
+                    let is_relayed = true;
+                    self.record_contact(is_relayed);
+                }
                 refusal => return Err(Status::aborted(format!("the relayed entries were refused: {refusal:?}"))),
             }
         }

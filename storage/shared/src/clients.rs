@@ -1,9 +1,13 @@
 //! Records the Ceph clients on this host that may write to a volume, so that the next member to claim the volume can
 //! fence them. They are recorded as keys in the volume's register, a key-value store in the shared storage.
 //!
+//! To claim a volume is to record in its register that this member may write to it. To fence a client is to put its
+//! address on Ceph's blocklist. The image of a volume is the RBD image or the file that holds its data, and an export
+//! makes that image available on this host as a block device or a mounted file system.
+//!
 //! A client chooses its own address. The address is found by comparing the image's watchers (the clients that have it
-//! open) before and after the client has opened it. In a shared directory, nothing is recorded, because opening the
-//! image takes its lock.
+//! open) before and after the client has opened it. A pool in a shared directory records no clients, because a process
+//! that opens an image there takes a lock on its file.
 
 use basalt_model::VolumeId;
 use basalt_storage::Error;
@@ -19,7 +23,7 @@ impl SharedPool {
     /// watchers.
     pub async fn prepare_qemu_open(&self, id: VolumeId) -> Result<Vec<String>, Error> {
         let volume = self.lock_and_claim(id, Access::Open).await?;
-        // An interrupted resize may have left an export.
+        // An interrupted resize may have left the image exported.
         volume.export().force_close().await?;
         volume.retire_clients().await
     }

@@ -1,5 +1,6 @@
 //! The manifest, which lists the images and snapshots of a volume. It is stored in the volume's register, a key-value
-//! store in the shared storage.
+//! store in the shared storage. An image here is an RBD image or a file that holds the volume's data, not an image that
+//! instances are created from.
 
 use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::{Content, Error, Guid, Point};
@@ -15,9 +16,10 @@ pub(crate) struct Manifest {
     /// Whether this is a storage volume, as opposed to the root volume of an instance.
     #[serde(rename = "custom")]
     pub(crate) is_custom_volume: bool,
-    /// A disk is the image itself. Files and ISO images are stored in an ext4 file system on the image.
+    /// For a block volume, the image is the guest's disk. For a volume of files or an ISO file, the image holds an ext4
+    /// file system with that content.
     pub(crate) content: Content,
-    /// Whether QEMU opens the image with its own client.
+    /// Whether QEMU opens the image directly in the shared storage, and not through a device of the host.
     #[serde(rename = "remote")]
     pub(crate) is_opened_by_qemu: bool,
     #[serde(rename = "current")]
@@ -55,11 +57,11 @@ impl TryFrom<u32> for Version {
     }
 }
 
-/// The content of a volume at one point.
+/// The content of a volume at one point in time: now, or in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) image: String,
-    /// Number of ancestors of the image.
+    /// Number of images in the chain of copy-on-write parents from which this image was cloned.
     #[serde(rename = "depth")]
     pub(crate) ancestor_count: u32,
     /// Size of the image in bytes.
@@ -80,6 +82,7 @@ pub(crate) struct Snapshot {
     /// The snapshot's name in the storage. It includes the epoch, so that a member that held the volume earlier cannot
     /// overwrite it.
     pub(crate) name: String,
+    /// Identifies the snapshot's content across pools.
     pub(crate) guid: Guid,
     /// When the snapshot was started, in seconds since the Unix epoch.
     #[serde(rename = "begun")]
@@ -98,7 +101,8 @@ impl Manifest {
         self.content == Content::Block
     }
 
-    /// An ISO image is attached read-only, because two members mount its file system during a live migration.
+    /// Whether the image is attached for writing. The image of an ISO volume is read-only, because two members mount
+    /// its file system at once during a live migration.
     pub(crate) fn is_writable(&self) -> bool {
         self.content != Content::Iso
     }
@@ -120,7 +124,7 @@ impl Manifest {
     }
 }
 
-/// Returns a new name for an image of the volume with this register.
+/// Returns a new name for an image of a volume. `register` is the name of the volume's register.
 pub(crate) fn image_name(register: &str, epoch: Epoch) -> String {
     format!("{register}.e{}.{}", epoch.0, crate::random_suffix())
 }
@@ -130,7 +134,7 @@ pub(crate) fn snapshot_name(id: impl std::fmt::Display, epoch: Epoch) -> String 
     format!("{id}.e{}", epoch.0)
 }
 
-/// Returns the epoch under which an image was made, if it belongs to this register.
+/// Parses a result of [`image_name`], and returns the epoch. Returns `None` if the image belongs to another register.
 pub(crate) fn image_epoch(register: &str, image: &str) -> Option<Epoch> {
     Some(Epoch(image.strip_prefix(register)?.strip_prefix(".e")?.split_once('.')?.0.parse().ok()?))
 }

@@ -1,9 +1,10 @@
 //! The register of a volume: a key-value map in the shared storage, whose operations all members see in the same order.
 //! It records which member holds the volume (has claimed it for writing), and the volume's manifest (the list of its
-//! images and snapshots).
+//! snapshots, and of the RBD images or files that hold its data).
 //!
 //! There is no compare-and-set, so every member first adds its key, and then lists the keys. If two members race, at
-//! least one sees the other's key. Every key has an epoch, and the keys of a superseded member are ignored.
+//! least one sees the other's key. Every key has an epoch, and a member's keys are ignored once another member has
+//! claimed the volume under a higher epoch.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,11 +27,12 @@ pub(crate) enum Entry {
     /// The value is a manifest with this sequence number. The manifest with the highest epoch and sequence number is
     /// the current one.
     Manifest(u64),
-    /// This member holds the volume, and may have changes that are not in the storage yet.
+    /// This member holds the volume, and may have changes that have not reached the shared storage yet.
     Holder(NodeId),
     /// A Ceph client with this address, on this member, may write.
     Client(NodeId, String),
-    /// The value is an archive of the small files of a disk, such as its firmware state.
+    /// The value is an archive of the small files that belong to a VM's disk, such as its firmware state. The string is
+    /// the random part of the archive's name.
     FilesArchive(String),
 }
 

@@ -11,13 +11,13 @@ use basalt_runtime::{block_in_place, fs};
 
 use crate::{Error, StorageHost, filesystem, loop_file};
 
-/// btrfs needs about 110 MiB.
+/// Minimum size of a pool in bytes. A Btrfs file system needs about 110 MiB.
 const MIN_SIZE: u64 = 128 << 20;
 
 /// Storage of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A sparse file. `is_default_path` says that it is at the default path, so that Basalt may remove it.
+    /// A sparse file. `is_default_path` says that the user has configured no path, so Basalt may remove the file.
     File { path: PathBuf, size: Option<u64>, is_default_path: bool },
     /// A whole disk or partition, which may be missing.
     Device(PathBuf),
@@ -66,13 +66,14 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
         Ok(_) => Err(invalid_error(format!("source {source} is neither a directory nor a device nor a file"))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(source, "look for source", error)),
         Err(_) if path.starts_with("/dev") => Ok(Source::Device(path)),
-        // Use a directory: a loop file on Btrfs would only be slower.
+        // The path does not exist yet. If it lies on Btrfs, it becomes a directory: a loop file would only be slower.
         Err(_) if size.is_none() && is_btrfs(parent) => Ok(Source::Directory(path)),
         Err(_) => Ok(Source::File { path, size, is_default_path: false }),
     }
 }
 
-/// The pools whose file systems are in the default files of a state directory.
+/// Returns the pools that have a Btrfs file system in a loop file at the default path, `disks/POOL.btrfs` in the state
+/// directory.
 pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut files = loop_file::list_files(state_dir, "btrfs")?;
     files.retain(|(_, path)| Content::detect(path).is_ok_and(|content| content == Content::Btrfs));

@@ -4,6 +4,10 @@
 //! preserved. Other attributes (`trusted.*`, labels of the host's own security modules) are left out: they would affect
 //! the host, not the guest. Everything is created through [`crate::confined`]. After an error the directory holds part
 //! of the image, and the caller must remove it.
+//!
+//! A unified image is one tarball; a split image has its root file system in a second file. The packed disk is the
+//! qcow2 file of a VM image, before it is converted. A `Tree` is a directory outside of which no path can lead, and a
+//! node is a handle to one entry in it. An entry's protection is its immutable or append-only flag.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -29,10 +33,12 @@ use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
 pub async fn unpack(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<(), Error> {
-    // Put the pool's name into an out-of-space error, because the content checks do not know it.
+    // Add the pool's name to an out-of-space error. The code that enforces the size limits does not know the name.
     unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.error_context))?;
-    // Check the reserve once more: a program may have finished between two checks, and other writers share the pool.
-    reserve::check(job.target, 0).await
+    // Check once more that the reserve is still free. An external unpacking program may have written its last data
+    // after the last periodic check, and other processes write to the pool too.
+    let bytes_to_write = 0;
+    reserve::check(job.target, bytes_to_write).await
 }
 
 async fn unpack_parts(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<(), Error> {
@@ -203,7 +209,7 @@ impl<'a> Unpacker<'a> {
         self.is_move = true;
     }
 
-    /// Creates one member, with the action that the content rules have chosen for it.
+    /// Creates one member, with the action that was chosen for it when its path and type were checked.
     pub fn create_member(&mut self, action: &Action, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
         match action {
             Action::Skip => Ok(()),
@@ -284,7 +290,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Accepts that the pool cannot store an attribute of a member, unless this is a move.
+    /// Handles an attribute of a member that the pool cannot store: a move fails, and otherwise a warning is logged.
     fn handle_loss(&mut self, path: &Path, loss: Loss<'_>) -> Result<(), Error> {
         if self.is_move {
             return Err(loss.move_error(self.pool_name, path));
@@ -438,6 +444,7 @@ impl<'a> Unpacker<'a> {
 pub fn is_harmless_device(kind: NodeKind, number: u64) -> bool {
     let major = fs::major(number);
     let minor = fs::minor(number);
+    // 0:0 is a whiteout. Major 1 has null, zero, full, random and urandom, and major 5 has tty, console and ptmx.
     kind == NodeKind::CharDevice && matches!((major, minor), (0, 0) | (1, 3 | 5 | 7 | 8 | 9) | (5, 0..=2))
 }
 

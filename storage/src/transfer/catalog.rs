@@ -1,6 +1,10 @@
 //! A catalog is the directory tree that a chain of change streams (a full stream and its increments) produces, held in
 //! memory and without file content. For each file, it records where the data is in the streams. Single files can then
 //! be read without creating a volume.
+//!
+//! A stream is divided into blocks. Its payload, the content of the blocks without their framing, is a sequence of
+//! records that walk the tree. Among them, `Keep` names a file that is unchanged since the previous stream, and `Patch`
+//! changes parts of a file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -81,10 +85,10 @@ impl Layout {
     /// Returns the segment that starts at `offset`; `None` at the end of the file.
     pub fn segment(&self, offset: u64) -> Option<Segment> {
         (offset < self.size).then(|| match self.extents_in(offset..self.size).next() {
-            Some(Extent { start, end, stream_index: stream, payload_position: position }) if start == offset => {
+            Some(Extent { start, end, stream_index, payload_position }) if start == offset => {
                 // The payload is stored in blocks, so a segment ends with its block at the latest.
-                let (offset, length) = block::locate_in_stream(position);
-                Segment::Data { stream_index: stream, offset, length: length.min(end - start) }
+                let (offset, length) = block::locate_in_stream(payload_position);
+                Segment::Data { stream_index, offset, length: length.min(end - start) }
             }
             next_extent => {
                 Segment::Hole { length: next_extent.map_or(self.size, |next_extent| next_extent.start) - offset }
@@ -118,7 +122,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Reads the next change stream of the chain to its end.
+    /// Reads the next change stream of the chain to its end, and returns the catalog with its changes applied.
     pub async fn apply(self, error_context: &str, input: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Self, Error> {
         let (blocks, block_receiver) = block::channel();
         let scan = Scan { input: Reader::new(block_receiver), stream_index: self.stream_count, memory_bytes: 0 };
@@ -130,7 +134,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the directory that is the guest's `/`. A disk has none.
+    /// Returns the directory that is the guest's `/`. Returns `None` for the volume of a VM's disk.
     pub fn root(&self) -> Option<Arc<Entry>> {
         self.top_entries.get(crate::ROOTFS.as_bytes()).cloned()
     }
@@ -228,6 +232,7 @@ impl Scan {
         loop {
             let (run, run_kind) = match Run::read(&mut self.input)?.split_kind() {
                 (Run::END, RunKind::Data) => break,
+                // Such a run only counts unchanged bytes, for progress reports.
                 (_, RunKind::Same) => continue,
                 other => other,
             };
@@ -260,8 +265,8 @@ impl Scan {
     }
 }
 
-/// Finds the target of a hard link. Its path passes through directories that are still open, then through complete
-/// ones.
+/// Finds the target of a hard link. Its path passes first through directories whose records are still being read
+/// (`open_directories`, from the top down), and then through directories that have been read completely.
 fn find_link_target<'a>(
     mut open_directories: impl Iterator<Item = &'a OpenDirectory<'a>>,
     path: &[u8],

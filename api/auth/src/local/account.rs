@@ -1,5 +1,5 @@
-//! Lets a local user change their own password and second factor. Each change requires the password, so a stolen login
-//! is not enough.
+//! Lets a local user change their own password and second factor. A local user is one whose credentials (`Local`) the
+//! cluster stores itself. Each change requires the password, so a stolen login (browser session) is not enough.
 
 use basalt_model::access::IdentityId;
 use basalt_model::access::identity::Local;
@@ -39,7 +39,8 @@ impl<'a> CredentialEdit<'a> {
     async fn begin(call: &Call, auth: &'a Authenticator, password: &str) -> Result<Self, Error> {
         let not_local_error = || Error::Refused("only a local user has a password: log in as one first".into());
         let (user, stored_credentials) = caller_credentials(call).ok_or_else(not_local_error)?;
-        let attempt = begin_password_attempt(call, auth, &user, &user.to_string())?;
+        let failure_counter_name = user.to_string();
+        let attempt = begin_password_attempt(call, auth, &user, &failure_counter_name)?;
         let old_credentials =
             verify_password(auth, Some(stored_credentials), password).await.map_err(|error| match error {
                 Error::Forbidden(_) => Error::invalid("password", "is not your current password"),
@@ -91,7 +92,7 @@ pub async fn enable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> 
     Ok(TotpResult { totp: None, recovery_codes })
 }
 
-/// Removes the second factor. If one is required, the next login enrols it.
+/// Removes the second factor. If the user is required to have one, they must enrol a new one at their next login.
 pub async fn disable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> Result<(), Error> {
     if caller_credentials(call).is_some_and(|(_, user_credentials)| user_credentials.totp_secret.is_none()) {
         return Err(Error::Conflict("TOTP is not enabled".into()));

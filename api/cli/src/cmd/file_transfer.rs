@@ -83,6 +83,7 @@ impl FileTransfer<'_> {
         let (bar, on_progress) = progress::transfer_bar("Moving");
         let download = Box::pin(source_client.stream_backup(source.clone(), &backup_name, writer, on_progress));
         let file = Source::Reader(Box::new(reader));
+        // The bar follows the download, so the progress of the upload is ignored.
         let upload =
             Box::pin(target_client.upload_backup(target_collection, file, Some(name), pool, Box::new(|_, _| ())));
         let (download_result, upload_result) = tokio::join!(download, upload);

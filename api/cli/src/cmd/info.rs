@@ -70,7 +70,7 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
     Ok(())
 }
 
-/// Reports that the owner of an instance is offline, and since when.
+/// Returns a warning if the owner of an instance is offline. The member's `message` says since when.
 fn offline_warning(owner: &Member) -> Option<String> {
     let Member { server_name, status, message, .. } = owner;
     (status == "Offline").then(|| format!("Member {server_name} is offline, and its instances may be down: {message}"))
@@ -82,8 +82,8 @@ async fn read_relevant_warnings(client: &Client, full_instance: &Full) -> Vec<Wa
     warnings.into_iter().filter(|warning| is_relevant(warning, &full_instance.instance)).collect()
 }
 
-/// Whether to show a warning for the instance: it is unresolved, or a move resolved it but it may explain why the
-/// instance is stopped.
+/// Whether to show a warning for the instance. Unresolved warnings are shown. A failure that was marked as resolved
+/// when the instance moved to another member is shown too, if the instance is stopped and has not been started since.
 fn is_relevant(warning: &Warning, instance: &Instance) -> bool {
     let path = format!("/1.0/instances/{}", instance.name);
     let concerns_instance = warning.entity_url.split('?').next() == Some(&path) && warning.project == instance.project;
@@ -145,7 +145,8 @@ fn describe(full_instance: &Full) -> Result<String> {
         if state.processes >= 0 {
             writeln!(text, "  Processes: {}", state.processes)?;
         }
-        writeln!(text, "  CPU time: {:.2} s", state.cpu.usage as f64 / 1e9)?;
+        let cpu_nanoseconds = state.cpu.usage as f64;
+        writeln!(text, "  CPU time: {:.2} s", cpu_nanoseconds / 1e9)?;
         writeln!(
             text,
             "  Memory: {} (peak {})",

@@ -1,5 +1,5 @@
-//! Logins that exist only in this member's memory. Because they are not in the replicated state, a channel signals
-//! their end.
+//! Logins (browser sessions) that exist only in this member's memory, because they were requested while the cluster had
+//! no quorum. The end of such a login does not show in the replicated state, so a channel signals it.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 #[derive(Debug, Clone)]
 pub struct LocalLogin {
-    /// Its sender is dropped when the login is ended.
+    /// The sender of this channel is dropped when the login is ended.
     pub end_signal: watch::Receiver<()>,
     pub expires_at: Timestamp,
 }

@@ -1,4 +1,5 @@
-// The building blocks of a page's layout.
+// The building blocks of a page's layout. Text may come from users or guests, so `escapeInvisible` (for a string) and
+// `escapeNode` (for a React node) replace its control and bidirectional characters with visible escapes.
 import { Fragment, type ReactNode, Suspense, useEffect, useRef } from "react";
 import { Tabs as AriaTabs, Tab, TabList, TabPanel } from "react-aria-components";
 import { Skeleton } from "./Feedback";
@@ -82,6 +83,7 @@ export function Tabs({ tabs, keep }: { tabs: Maybe<TabSpec>[]; keep?: Record<str
       tabList.current?.querySelector("[aria-selected=true]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
   }, [tabParam]);
   if (!openTab) return null;
+  // `href([], ...)` returns "/?...", from which the slash is removed.
   const queryFor = (tab: string) => href([], { ...keep, tab }).slice(1);
   const chooseTab = (id: string | number) => id !== openTab.id && navigate(currentPath() + queryFor(String(id)));
   return (
@@ -101,7 +103,7 @@ export function Tabs({ tabs, keep }: { tabs: Maybe<TabSpec>[]; keep?: Record<str
   );
 }
 
-/** A titled box. `flush` removes the padding, for a table. Its buttons are `compact`. */
+/** A titled box. `flush` removes the padding, for a table. Buttons in `actions` should be `compact`. */
 export function Panel({
   title,
   actions,
@@ -124,7 +126,7 @@ export function Panel({
   );
 }
 
-/** A list of names and values. An empty value is shown as a dash. */
+/** A list of names and values. An empty value is shown as a dash. `mono` selects a fixed-width font. */
 export function Facts({ items, mono }: { items: Maybe<readonly [string, ReactNode]>[]; mono?: boolean }) {
   return (
     <dl className={classes("facts", mono && "mono")}>

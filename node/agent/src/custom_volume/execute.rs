@@ -33,6 +33,7 @@ pub(super) async fn perform(
         }
         HostStep::Resize(size) => {
             let result = resize(&store, volume, size).await;
+            // A shared pool reports a fault while its storage is unreachable. The resize is then tried again later.
             let is_pool_down =
                 result.is_err() && view.is_shared_pool(&volume.pool) && store.volumes.fault().await?.is_some();
             if is_pool_down || result.as_ref().is_err_and(StepError::is_transient) {
@@ -71,7 +72,8 @@ pub(super) fn failure_report(step: HostStep, error: &StepError, reason: String) 
     match step {
         HostStep::Volume(VolumeStep::Create) => Some(Report::Failed { reason }),
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => Some(Report::SnapshotFailed { snapshot, reason }),
-        // The job may have completed in an earlier pass whose report failed.
+        // Without a quorum the job is not reported as failed: an earlier pass may have completed it, and only have been
+        // unable to report that.
         HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => None,
         HostStep::Volume(VolumeStep::RunJob(job)) => Some(Report::JobEnded { job_number: job, failure: Some(reason) }),
         HostStep::Resize(_) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) | HostStep::Destroy => None,
@@ -85,11 +87,12 @@ async fn ensure_volume_exists(
     store: &Store,
 ) -> Result<(), StepError> {
     let _guard = ctx.pools.volume_lock(volume.id).write().await;
-    let target = new_custom_volume(store, volume);
+    let new_volume = new_custom_volume(store, volume);
     match &volume.origin {
-        Origin::Empty => Ok(store.volumes.ensure(&target, basalt_storage::Origin::Empty).await.map(drop)?),
-        Origin::Copy(source) => copy_volume(ctx, Volume::custom(view, volume), source, &target).await,
-        Origin::External => ctx.incoming_volumes.accept(store, &target).await,
+        Origin::Empty => Ok(store.volumes.ensure(&new_volume, basalt_storage::Origin::Empty).await.map(drop)?),
+        Origin::Copy(source) => copy_volume(ctx, Volume::custom(view, volume), source, &new_volume).await,
+        Origin::External => ctx.incoming_volumes.accept(store, &new_volume).await,
+        // These volumes were recorded from data that already existed in the pool, so they cannot be created again.
         Origin::Recovered | Origin::Abandoned => Err("it is missing from the storage pool".into()),
     }
 }
@@ -121,8 +124,8 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     let _guard = ctx.pools.volume_lock(id).write().await;
     let Some(local_copy) = store.volumes.find(id).await? else { return Ok(()) };
     let latest_state = read_state_with_quorum(ctx).await?;
-    // Keep a copy with the current epoch: no move leaves one behind, so someone may have installed the owner's disk
-    // here.
+    // A move leaves only copies with an older epoch behind. A copy with the current epoch may therefore be the only
+    // one, for example if the owner's physical disk was installed in this host, and it is kept.
     let has_current_epoch = latest_state.volumes.get(&id).is_some_and(|volume| volume.epoch == local_copy.epoch);
     if has_current_epoch
         || belongs_on_member(&latest_state, ctx.local_member, id, pool)
@@ -130,7 +133,8 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     {
         return Ok(());
     }
-    // If the volume was lost with this member in a failover, preserve its data before the removal.
+    // If another member took the volume over in a failover, this copy may have changes that the standby copy lacked.
+    // It is then kept as a new storage volume.
     preserve::preserve_volume(&agent.migration_context, &latest_state, &store, pool, &local_copy).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
     // If the volume is a standby copy, stop reporting the copy before it is destroyed.

@@ -1,4 +1,5 @@
-//! The sockets at which a proxy listens, on the host or in the guest.
+//! The sockets at which a `proxy` device listens, on the host or in the guest. A guest is identified by its init
+//! process.
 
 use std::fs::File;
 use std::io;
@@ -24,12 +25,13 @@ use crate::process::Process;
 /// would lead elsewhere.
 const OWN_FD_DIRECTORY: &str = "/proc/self/fd";
 
-/// Opens the sockets of a proxy on the host, in the order of their ports. If one cannot be opened, the error names it.
+/// Opens the sockets of a proxy on the host, in the order of their port numbers in the configuration. If a socket
+/// cannot be opened, the error names it.
 pub(super) fn on_host(proxy: &Proxy) -> io::Result<Vec<OwnedFd>> {
     block_in_place(|| open_sockets(proxy, None, &File::open(OWN_FD_DIRECTORY)?))
 }
 
-/// Like [`on_host`], in the guest with this init.
+/// Like [`on_host`], but opens the sockets in the guest whose init process is `init`.
 pub(super) async fn in_guest(init: Process, proxy: Proxy) -> io::Result<Vec<OwnedFd>> {
     run_on_own_thread(move || {
         let fd_directory = File::open(OWN_FD_DIRECTORY)?;
@@ -92,6 +94,7 @@ fn bind_socket_file(
     {
         return Err(io::Error::other("another process replaced the socket"));
     }
+    // Change the owner and mode through `/proc/self/fd`, so that they apply to the file that was just verified.
     let name = file.as_raw_fd().to_string();
     chownat(fd_directory, &name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::empty())?;
     chmodat(fd_directory, &name, Mode::from_raw_mode(proxy.mode), AtFlags::empty())?;
@@ -110,7 +113,8 @@ fn run_as_directory_owner<T>(
     }
 }
 
-/// Removes a stale socket file, whose process was killed. With a `guest`, this thread must have entered it.
+/// Removes a socket file at which no process listens any more. If `guest` is given, this thread must already be in the
+/// guest's namespaces.
 fn remove_stale_socket(path: &str, guest: Option<&GuestNamespaces>) -> io::Result<()> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_socket && refuses_connections(path)? {
@@ -125,7 +129,7 @@ pub(super) fn remove_on_host(path: &str) -> io::Result<()> {
     remove_stale_socket(path, None)
 }
 
-/// Removes a stale socket file in the guest with this init.
+/// Removes a stale socket file in the guest whose init process is `init`.
 pub(super) async fn remove_in_guest(init: Process, path: String) -> io::Result<()> {
     run_on_own_thread(move || remove_stale_socket(&path, Some(&enter_guest(init)?))).await
 }
@@ -137,7 +141,7 @@ fn refuses_connections(path: &str) -> io::Result<bool> {
     Ok(connect(client.as_raw_fd(), &UnixAddr::new(path)?) == Err(Errno::ECONNREFUSED))
 }
 
-/// Returns the device and inode of `path` in the guest with this init; `None` if it does not exist.
+/// Returns the device and inode of `path` in the guest whose init process is `init`; `None` if it does not exist.
 pub(super) fn device_and_inode(init: Process, path: &str) -> Option<(u64, u64)> {
     block_in_place(|| {
         let flags = OFlags::PATH | OFlags::CLOEXEC;

@@ -1,4 +1,5 @@
-//! The memory balloon (VIRTIO 1.2, section 5.5): the guest returns the requested amount, and reports its free pages.
+//! The memory balloon (VIRTIO 1.2, section 5.5): the guest gives the requested amount of memory back to the host, and
+//! also reports its free pages, which the host then discards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -13,6 +14,11 @@ use crate::sys;
 
 /// The feature bit `VIRTIO_BALLOON_F_PAGE_REPORTING`.
 const FREE_PAGE_REPORTING: u64 = 1 << 5;
+const VIRTIO_ID_BALLOON: u16 = 5;
+/// The PCI class and subclass of a device that fits no defined class.
+const PCI_CLASS_OTHER: u16 = 0xff00;
+/// An inflate request is a list of 32-bit page frame numbers.
+const PAGE_NUMBER_BYTES: usize = 4;
 const INFLATE_QUEUE: usize = 0;
 const DEFLATE_QUEUE: usize = 1;
 const REPORT_QUEUE: usize = 2;
@@ -50,10 +56,11 @@ impl Device for Balloon {
     fn kind(&self) -> DeviceKind {
         DeviceKind {
             name: "balloon",
-            id: 5,
-            class: 0xff00,
+            id: VIRTIO_ID_BALLOON,
+            class: PCI_CLASS_OTHER,
             queue_count: 3,
             queue_size: 64,
+            // Selects the seccomp filter for a device that uses no files or sockets of the host.
             thread_role: Role::SelfContained,
         }
     }
@@ -87,15 +94,13 @@ impl Device for Balloon {
                 .with_context(|| format!("{address:#x} is not a page of the memory"))
         };
         while let Some(mut chain) = queues.pop(INFLATE_QUEUE)? {
-            for _ in 0..MAX_PAGES.min(chain.readable.len() / 4) {
-                discard(
-                    u64::from(u32::from_le_bytes(chain.readable.read_header()?)) * PAGE_BYTES,
-                    PAGE_BYTES as usize,
-                )?;
+            for _ in 0..MAX_PAGES.min(chain.readable.len() / PAGE_NUMBER_BYTES) {
+                let page_number = u32::from_le_bytes(chain.readable.read_header()?);
+                discard(u64::from(page_number) * PAGE_BYTES, PAGE_BYTES as usize)?;
             }
             queues.finish(INFLATE_QUEUE, &chain)?;
         }
-        // The host provides these pages again as they are used.
+        // A deflate request needs no work: the host's kernel allocates a page again when the guest touches it.
         while let Some(chain) = queues.pop(DEFLATE_QUEUE)? {
             queues.finish(DEFLATE_QUEUE, &chain)?;
         }
@@ -103,6 +108,7 @@ impl Device for Balloon {
             chain.writable.parts().try_for_each(|(address, length)| discard(address, length))?;
             queues.finish(REPORT_QUEUE, &chain)?;
         }
+        // The device waits for nothing but the guest's next notification.
         Ok(Wait::default())
     }
 

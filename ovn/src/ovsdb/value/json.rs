@@ -1,5 +1,6 @@
 //! Reads and writes OVSDB values as JSON (RFC 7047, section 5.1). An atom is a scalar, a datum is the value of a
-//! column, and a `Name` is that of a table or a column.
+//! column, and a `Name` is the name of a table or a column. `Atom::Named` refers to a row that the same transaction
+//! inserts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -81,7 +82,7 @@ impl<'de> Deserialize<'de> for Datum {
 impl<'de> Deserialize<'de> for Atom {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Datum::deserialize(deserializer)? {
-            // The protocol writes a set of one like an atom. Accepting `["set", ["x"]]` as well does no harm.
+            // A bare atom is parsed as a set with one element. So `["set", ["x"]]` is accepted too, which does no harm.
             Datum::Set(set) if set.len() == 1 => {
                 set.into_iter().next().ok_or_else(|| de::Error::custom("expected one value, not an empty set"))
             }

@@ -7,8 +7,8 @@
 //! ```
 //! The new epoch makes a rebuild safe to retry: a complete volume under the new epoch is the requested one, and a
 //! volume of an earlier epoch is the one to replace. If the owner cannot determine which of them it has, the instance
-//! stays stopped and reports the reason; the next start or rebuild retries. Below feature level 9 that happens whenever
-//! a rebuild fails.
+//! stays stopped and reports the reason; the next start or rebuild retries. Below feature level 9, every failed rebuild
+//! leaves the instance in this condition.
 
 use super::create::snapshots_to_copy;
 use super::lookup::{find_active_instance, find_at_epoch, find_instance_mut};
@@ -20,7 +20,8 @@ use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
 use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, Timestamp, keys};
 
-/// Key that records the base image. It is dropped along with that image.
+/// The key that records the image from which the root file system was created. A rebuild removes the key unless the new
+/// spec sets it.
 const BASE_IMAGE_KEY: &str = keys::instance::VOLATILE_BASE_IMAGE.name();
 
 /// Starts the rebuild that the user requested.
@@ -30,10 +31,10 @@ pub(super) fn begin(
     spec: &Spec,
     delete_snapshots: bool,
     requested_at: Timestamp,
-    expect: Option<Generation>,
+    expected_generation: Option<Generation>,
 ) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
-    check_generation("instance", expect, old_instance.generation)?;
+    check_generation("instance", expected_generation, old_instance.generation)?;
     let Placement::On { node, epoch } = old_instance.placement else {
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
@@ -57,7 +58,7 @@ pub(super) fn begin(
         Stage::Pending | Stage::Failed { .. } | Stage::Receiving => None,
     });
     super::backup::delete_all(state, id.into());
-    // A failed copy may have left an entry.
+    // If the instance was to be a copy and the copying failed, its source may still be recorded.
     state.instance_copy_sources.remove(&id);
     super::copy::begin(state, &planned_instance, incoming_snapshots);
     if let Origin::Image(fingerprint) = &planned_instance.spec.origin {
@@ -106,21 +107,22 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     let generation = instance.generation.next();
     instance.generation = generation;
     // An earlier attempt may have been reported, and the request number and the time must not decrease.
-    let (request, reported_at) =
+    let (request_number, reported_at) =
         instance.current_report().map_or((0, report.at), |existing| (existing.request_number, existing.at));
-    let request = request.max(report.request_number);
+    let request_number = request_number.max(report.request_number);
     let reported_at = reported_at.max(report.at);
     instance.report = Some(Report {
         generation,
         phase: Phase::Stopped,
         is_root_created: true,
-        request_number: request,
+        request_number,
         at: reported_at,
         ..report.clone()
     });
     drop(instance);
-    super::copy::end(state, id, false);
-    snapshot_stage::end_job(state, id.into(), false);
+    let has_succeeded = false;
+    super::copy::end(state, id, has_succeeded);
+    snapshot_stage::end_job(state, id.into(), has_succeeded);
     Ok(())
 }
 
@@ -129,8 +131,8 @@ pub(super) fn remove_former_snapshots(state: &mut ClusterState, id: InstanceId) 
     snapshot_stage::update_stages(state, id.into(), |_, stage| (stage != Stage::Obsolete).then_some(stage));
 }
 
-/// Checks that the instance is stopped and has no other work pending. If its root file system could not be created,
-/// another origin may be tried.
+/// Checks that the instance is stopped and has no other work pending. An instance in phase `Failed` is accepted too,
+/// so that one whose root file system could not be created can be rebuilt from another image or instance.
 pub(super) fn check_idle(state: &ClusterState, instance: &Instance) -> Outcome {
     let busy_error = |why: &str| Err(Rejected::Busy(format!("instance {} {why}", instance.name)));
     if !instance.is_settled() || !matches!(instance.phase(), Some(Phase::Stopped | Phase::Failed)) {
@@ -171,6 +173,7 @@ fn instance_after_rebuild(state: &ClusterState, old_instance: &Instance, spec: &
         new_spec.config.remove(BASE_IMAGE_KEY);
     }
     let planned_instance = Instance { spec: new_spec, ..old_instance.clone() };
-    super::volume::check_usable(state, &planned_instance, false)?;
+    let is_running = false;
+    super::volume::check_usable(state, &planned_instance, is_running)?;
     Ok(planned_instance)
 }

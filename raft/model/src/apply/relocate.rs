@@ -6,6 +6,9 @@
 //! removes its data. An aborted move leaves the source unchanged; anything that the target created is stamped with an
 //! epoch that is never reused. The same applies to storage volumes that move along with the instance, and to the other
 //! instances of a group: see `group_move`.
+//!
+//! A live migration has a [`LiveStage`]. It begins with `Copying`, the precopy. `Sent` means that a paused VM's memory
+//! has arrived on the target. A failover is recorded as a move in stage `Lost`.
 
 use super::evacuation_mark::update_evacuation_mark;
 use super::lookup::{check_member_active, find_active_instance, find_instance_mut};
@@ -29,15 +32,16 @@ pub(super) fn begin(
     target_node: Option<NodeId>,
     plan: &MovePlan,
     live: Option<Live>,
-    expect: Option<Generation>,
+    expected_generation: Option<Generation>,
 ) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
-    check_generation("instance", expect, old_instance.generation)?;
+    check_generation("instance", expected_generation, old_instance.generation)?;
     let Placement::On { node: source_node, epoch } = old_instance.placement else {
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
     check_can_move(state, &old_instance, live.is_some())?;
-    // A restart would discard the memory of a paused VM, which may have been paused since the move was planned.
+    // `may_restart` allows a restart of a VM whose memory cannot be migrated. It is cleared for a paused VM, which
+    // would lose its memory. This is checked here because the VM may have been paused after the move was planned.
     let live = live.map(|live| Live { may_restart: live.may_restart && !state.can_move_paused(&old_instance), ..live });
     if live.is_some() && target_node == Some(source_node) {
         return Err(Rejected::Busy(format!(
@@ -58,6 +62,7 @@ pub(super) fn begin(
     let is_same_pool =
         state.root_pool(&old_instance.project, &old_instance.spec) == state.root_pool(&plan.project, &plan.spec);
     if is_same_pool {
+        // A move changes no profile, so the state after it has the same profiles as `state`.
         state.check_root_not_shrunk(&old_instance, state, &plan.project, &plan.spec)?;
     }
     let moving_volumes = if target_node == Some(source_node) {
@@ -77,7 +82,8 @@ pub(super) fn begin(
         .fold(old_instance.latest_epoch(), Ord::max)
         .next();
     let moving_volumes: Vec<VolumeId> = moving_volumes.iter().map(|volume| volume.id).collect();
-    // Below level 9, even a move that fails ends the evacuation, so the instance will not be moved back.
+    // A user's move of an evacuated instance removes its evacuation record, so that it will not be moved back. Below
+    // feature level 9, the record is removed when the move begins, and so even if the move fails.
     if is_evacuated(&old_instance) && state.feature_level < LEVEL_9 {
         find_instance_mut(state, id)?.pending.evacuation = None;
         update_evacuation_mark(state, id)?;
@@ -116,18 +122,21 @@ fn is_group_evacuation(state: &ClusterState, instance: &Instance, plan: &MovePla
 fn begin_group(state: &mut ClusterState, first_instance: &Instance, target_node: NodeId) -> Outcome {
     let old_state = state.clone();
     let group = old_state.instance_group_of(first_instance);
+    let is_live = false;
     for instance in &group.instances {
-        check_can_move(state, &find_active_instance(state, instance.id)?, false)?;
+        check_can_move(state, &find_active_instance(state, instance.id)?, is_live)?;
     }
     attached_move::check_idle(state, &group.volumes)?;
     super::group_move::begin(state, &group, target_node, None, |instance| {
-        let Instance { placement_target: target, project, name, spec, pending, .. } = instance.clone();
-        let target = match (pending.evacuation, target) {
+        let Instance { placement_target, project, name, spec, pending, .. } = instance.clone();
+        // The placement target says on which members the user allows the instance. An instance that returns gets its
+        // original one back, and an instance that leaves cannot stay bound to one member.
+        let placement_target = match (pending.evacuation, placement_target) {
             (Some(evacuation), _) if evacuation.origin_member == target_node => evacuation.original_placement_target,
             (_, Target::Member(_)) => Target::Any,
-            (_, target) => target,
+            (_, unchanged) => unchanged,
         };
-        MovePlan { placement_target: target, project, name, spec }
+        MovePlan { placement_target, project, name, spec }
     })
 }
 
@@ -160,7 +169,7 @@ fn check_plan(state: &ClusterState, instance: &Instance, plan: &MovePlan) -> Out
         return Err(not_found("project", &plan.project));
     }
     let key = (plan.project.clone(), plan.name.clone());
-    if state.instance_names.get(&key).is_some_and(|holder| *holder != instance.id) {
+    if state.instance_names.get(&key).is_some_and(|named_id| *named_id != instance.id) {
         return Err(already_exists("instance", &plan.name));
     }
     check_spec(state, &plan.project, &plan.spec)
@@ -183,10 +192,12 @@ pub(super) fn check_volumes_on_target(
     let placement = Placement::On { node, epoch: Epoch::default() };
     let planned_instance = Instance { project, spec, placement, ..instance.clone() };
     super::volume::check_none_left_behind(&new_state, instance, &planned_instance)?;
-    super::volume::check_usable(&new_state, &planned_instance, false)
+    let is_running = false;
+    super::volume::check_usable(&new_state, &planned_instance, is_running)
 }
 
-/// Whether the instance is evacuated, and no evacuation or restore order is moving it now.
+/// Whether the instance has been evacuated, and is not being stopped, moved or started at present because a member is
+/// being evacuated or restored.
 fn is_evacuated(instance: &Instance) -> bool {
     instance.pending.evacuation.as_ref().is_some_and(|evacuation| !evacuation.is_in_progress())
 }
@@ -337,7 +348,8 @@ pub(super) fn transfer_ownership(
     let group = old_state.moving_group(&moving_instance);
     let instance_moves =
         || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.current_move()?)));
-    // A group that moves as a whole keeps its devices, and the names of its volumes are reserved on the target.
+    // The volumes of a group that moves as a whole need no second check: its instances keep their devices, and the
+    // names of its volumes are reserved on the target.
     let moves_whole_group =
         group.has_several_instances() || current_move.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
     let volume_check = if moves_whole_group {
@@ -388,7 +400,6 @@ fn change_owner(
         epoch: target_epoch,
         generation,
         phase,
-        // The root file system exists.
         is_root_created: true,
         request_number: instance.desired_run.request_number,
         reason: None,

@@ -11,12 +11,13 @@ use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 /// Commands of failover. All of them need at least feature level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailoverCommand {
-    /// The leader begins a round of failover decisions. Decisions of earlier rounds are refused from now on.
+    /// The leader begins a round, a numbered series of failover decisions. Decisions of earlier rounds that are still
+    /// in transit are refused from now on.
     #[serde(rename = "Begin")]
     BeginRound {
         round: Round,
         /// Longest lease that the leader will grant, in milliseconds. The first round of a term cannot lower the stored
-        /// value, because leases of the former leader may still be running; a later round can.
+        /// value, because leases of the former leader may still be running. A later round can lower it.
         #[serde(rename = "lease_ms")]
         max_lease_ms: u64,
     },
@@ -33,13 +34,14 @@ pub enum FailoverCommand {
     Fence {
         node: NodeId,
         at: Timestamp,
-        /// From feature level 11: the members to which a confirmed plan moves the instances.
+        /// From feature level 11: the member that is to take over each instance, if the operator has confirmed a
+        /// failover plan.
         #[serde(default, skip_serializing_if = "PlannedMembers::is_empty")]
         #[serde(rename = "planned")]
         planned_members: PlannedMembers,
     },
-    /// A member with a standby copy takes over the instance, whose owner is lost. From level 10 on, it takes the
-    /// instance's whole group.
+    /// A member with a standby copy takes over the instance, whose owner is lost. From feature level 10, it takes over
+    /// the whole instance group.
     TakeOver {
         id: InstanceId,
         /// Epoch of the lost owner.
@@ -48,9 +50,10 @@ pub enum FailoverCommand {
         to: NodeId,
         round: Round,
     },
-    /// The new owner has created all volumes of the group from its copies.
+    /// The new owner has created all volumes of the instance group from its standby copies.
     Complete {
         id: InstanceId,
+        /// Epoch of the new owner.
         target_epoch: Epoch,
         /// The snapshots that the copies have. All others are lost.
         #[serde(rename = "snapshots")]

@@ -9,7 +9,8 @@ use crate::{Fingerprint, Timestamp, TokenId};
 pub enum IdentityCommand {
     AddToken(Token),
     RevokeToken(TokenId),
-    /// Redeems a trust token for `certificate`: consumes the token and trusts the certificate in one step.
+    /// Redeems a trust token, the one-time token with which a new client registers: consumes the token and trusts the
+    /// client's `certificate` in one step.
     RedeemTrust {
         token: TokenId,
         secret_hash: Fingerprint,

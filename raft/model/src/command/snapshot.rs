@@ -22,6 +22,7 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         name: SnapshotName,
     },
+    /// Changes the time at which the snapshot expires.
     Update {
         instance: InstanceId,
         id: SnapshotId,
@@ -46,7 +47,7 @@ pub enum SnapshotCommand {
         epoch: Epoch,
         reason: String,
     },
-    /// The owner has removed a snapshot in stage `Deleting`.
+    /// The owner has removed the data of a snapshot in stage `Deleting`, so its record is dropped.
     Forget {
         instance: InstanceId,
         id: SnapshotId,
@@ -66,8 +67,8 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         epoch: Epoch,
     },
-    /// From feature level 10: like `Create`, but also takes a simultaneous snapshot of the same name of each attached
-    /// storage volume.
+    /// From feature level 10: like `Create`, but also takes a snapshot of each attached storage volume, at the same
+    /// moment and with the same name.
     CreateWithVolumes {
         instance: InstanceId,
         id: SnapshotId,

@@ -1,4 +1,5 @@
-//! The bus and the cache mode of a virtual machine's disk, for all kinds of sources.
+//! The bus and the cache mode of a virtual machine's disk. They apply to root disks, storage volumes and disks of the
+//! host alike.
 
 use std::path::Path;
 
@@ -48,6 +49,7 @@ pub struct DiskIo {
 impl DiskIo {
     /// Reads the settings of a device. Only disks have any.
     pub fn of(device_config: &Properties) -> Self {
+        // `TYPE` is the `type` key of disks, which has no value for a device of any other type.
         if TYPE.of(device_config).is_none() {
             return DiskIo::default();
         }
@@ -67,8 +69,8 @@ impl DiskIo {
     }
 }
 
-/// Returns why a file cannot be a disk, if it is an image in a format other than raw. Only its name identifies the
-/// format: a guest can make the content of a raw image look like anything.
+/// Returns why a file cannot be a disk, if it is an image in a format other than raw. The format is judged by the file
+/// name alone, because a guest can make the content of a raw image look like any format.
 pub fn non_raw_image_error(source: &Path) -> Option<String> {
     let extension = source.extension()?;
     let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| extension.eq_ignore_ascii_case(format))?;
@@ -76,6 +78,7 @@ pub fn non_raw_image_error(source: &Path) -> Option<String> {
 }
 
 /// Refuses `io.bus` and `io.cache` for a mounted directory or file, which the guest does not see as a block device.
+/// `path` is the device's mount point in the guest, which is `/` for the root disk.
 pub(super) fn check(device_config: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
     let io_keys = [(IO_BUS.name(), IO_BUS.text(device_config)), (IO_CACHE.name(), IO_CACHE.text(device_config))];
     match io_keys.into_iter().find(|(_, value)| value.is_some()) {

@@ -7,10 +7,10 @@ use super::{Config, CopyOf, Instance, Origin};
 /// A refresh in progress. The instance keeps its old content if it fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refresh {
-    /// What to copy. The snapshots are those that the instance does not have. `None` if the content comes from an
-    /// external source.
+    /// The instance to copy from, with those of its snapshots that the refreshed instance lacks. `None` if the content
+    /// comes from outside the cluster.
     pub source: Option<CopyOf>,
-    /// Config keys that describe the image of the new content.
+    /// The configuration keys that describe the image from which the new content was originally created.
     #[serde(rename = "image")]
     pub image_config: Config,
     /// Number of the request for this refresh. The refresh ends when the instance's owner has reported the result of
@@ -29,7 +29,8 @@ impl Instance {
         }
     }
 
-    /// Describes the job that is replacing the instance's content, if any, for use in a refusal.
+    /// Describes the job that is replacing the instance's content, if any. The text is used in the error that refuses
+    /// another request because the instance is busy.
     pub(crate) fn content_job_description(&self) -> Option<&'static str> {
         self.job().map(|job| job.work.busy_description())
     }

@@ -43,7 +43,8 @@ pub(super) struct PartSource<'a> {
 }
 
 impl Streams {
-    /// Measures the streams of an instance. Returns `None` if its pool has no streams that other servers can read.
+    /// Measures the streams of an instance. Returns `None` if it cannot be exported as Btrfs streams: its pool is not
+    /// Btrfs, a part is not read from a snapshot, or the guest has created subvolumes.
     pub async fn measure(store: &Store, volume: VolumeId, parts: &[Part]) -> Result<Option<Self>, Error> {
         let Some(native) = btrfs_streams(store) else { return Ok(None) };
         let mut lengths = Vec::new();
@@ -57,8 +58,8 @@ impl Streams {
         Ok(Some(Streams { lengths }))
     }
 
-    /// Adds the stream of one part to the archive. The copy of the configuration is inserted into the stream, as a file
-    /// in the volume.
+    /// Adds the stream of one part to the archive. If the part includes the instance's configuration, commands that
+    /// write it to `CONFIG_FILE` in the volume are inserted into the stream.
     pub(super) async fn write(
         &self,
         source: PartSource<'_>,
@@ -66,28 +67,28 @@ impl Streams {
         mut archive: ArchiveWriter,
         progress: &Progress,
     ) -> Result<ArchiveWriter, Error> {
-        let PartSource { store, volume, parts, part_index: number } = source;
-        let snapshot_of = |number: usize| match parts.get(number).map(|part| part.point) {
-            Some(Point::Snapshot(point)) => Some(point),
+        let PartSource { store, volume, parts, part_index } = source;
+        let snapshot_of = |index: usize| match parts.get(index).map(|part| part.point) {
+            Some(Point::Snapshot(snapshot)) => Some(snapshot),
             Some(Point::Now) | None => None,
         };
         let (Some(native), Some(snapshot), Some(length)) =
-            (btrfs_streams(store), snapshot_of(number), self.lengths.get(number))
+            (btrfs_streams(store), snapshot_of(part_index), self.lengths.get(part_index))
         else {
             return Err(Error::unsupported("backup", "its streams are no longer available"));
         };
-        let base = number.checked_sub(1).and_then(snapshot_of);
-        let config = parts[number].config.as_deref().map(config_commands).unwrap_or_default();
+        let base = part_index.checked_sub(1).and_then(snapshot_of);
+        let config = parts[part_index].config.as_deref().map(config_commands).unwrap_or_default();
         let length = *length;
         progress.add(length);
-        read(native, (volume, base, snapshot), move |mut feed| {
+        read(native, (volume, base, snapshot), move |mut reader| {
             archive.append_file(&entry, &dense_layout(length + config.len() as u64), &mut |out| {
                 // The commands for the configuration go before the stream's last command, `End`, which is only a
                 // header.
                 let head_bytes =
-                    io::copy(&mut (&mut feed).take(length.saturating_sub(COMMAND_HEADER_BYTES as u64)), out)?;
+                    io::copy(&mut (&mut reader).take(length.saturating_sub(COMMAND_HEADER_BYTES as u64)), out)?;
                 out.write_all(&config)?;
-                let tail_bytes = io::copy(&mut feed, out)?;
+                let tail_bytes = io::copy(&mut reader, out)?;
                 if head_bytes + tail_bytes == length {
                     Ok(())
                 } else {
@@ -100,20 +101,21 @@ impl Streams {
     }
 }
 
+/// Returns the pool's interface for streams in the native format of its file system, if that format is Btrfs.
 fn btrfs_streams(store: &Store) -> Option<&dyn Native> {
     store.native_streams.as_deref().filter(|native| native.format() == BTRFS)
 }
 
 /// Returns the length of a stream; `None` if a second stream follows, for a subvolume that the guest has created.
-fn stream_length(mut feed: BlockingReader) -> io::Result<Option<u64>> {
-    let mut stream = Stream::new(&mut feed);
+fn stream_length(mut reader: BlockingReader) -> io::Result<Option<u64>> {
+    let mut stream = Stream::new(&mut reader);
     stream.read_header()?;
     while stream.next_command()?.kind != Kind::End {}
-    let is_only_stream = io::copy(&mut feed, &mut io::sink())? == 0;
-    Ok(is_only_stream.then(|| feed.received_bytes.load(Ordering::Relaxed)))
+    let is_only_stream = io::copy(&mut reader, &mut io::sink())? == 0;
+    Ok(is_only_stream.then(|| reader.received_bytes.load(Ordering::Relaxed)))
 }
 
-/// The commands that add the copy of the configuration to a volume.
+/// Returns the stream commands that create `CONFIG_FILE` with this content.
 fn config_commands(content: &[u8]) -> Vec<u8> {
     let path = (Attribute::Path, CONFIG_FILE.as_bytes());
     // `btrfs receive` insists on an inode number, and ignores it.
@@ -134,11 +136,11 @@ async fn read<T: Send + 'static>(
     source: StreamSource,
     work: impl FnOnce(BlockingReader) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    let (volume, base, point) = source;
+    let (volume, base, snapshot) = source;
     let (mut pipe_writer, mut pipe_reader) = tokio::io::duplex(BUFFER_SIZE);
-    let (chunks, feed) = feed::blocking_channel();
+    let (chunk_sender, blocking_reader) = feed::blocking_channel();
     let send_failure = async move {
-        let send_result = native.send(volume, base, point, &mut pipe_writer, &Progress::new()).await;
+        let send_result = native.send(volume, base, snapshot, &mut pipe_writer, &Progress::new()).await;
         // Closing the pipe signals the end of the stream to the reader.
         drop(pipe_writer);
         match send_result {
@@ -150,9 +152,10 @@ async fn read<T: Send + 'static>(
         // The reader also fails when a stream breaks off, but only the sender's error has the cause.
         biased;
         error = send_failure => Err(error),
-        result = spawn_blocking("read stream", move || work(feed)) => {
+        result = spawn_blocking("read stream", move || work(blocking_reader)) => {
             result?.map_err(|error| Error::io(format!("volume {volume}"), "export as streams", error))
         }
-        never = feed::pump(&mut pipe_reader, &chunks, |_| {}) => match never {},
+        // Copies the stream from the pipe to `blocking_reader`.
+        never = feed::pump(&mut pipe_reader, &chunk_sender, |_| {}) => match never {},
     }
 }

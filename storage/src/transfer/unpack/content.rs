@@ -39,8 +39,8 @@ impl Unpacker<'_> {
         let time = Timespec { tv_sec: meta.modified.0, tv_nsec: meta.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
         self.entry_context(&meta.name, fs::futimens(file, &times))?;
-        // The flags that `chattr` sets. `check_protection` handles an immutable or append-only flag that cannot be
-        // stored.
+        // The stream carries the flags that `chattr` sets among the extended attributes. `check_protection` handles an
+        // immutable or append-only flag that the pool cannot store: a move fails, and a copy continues without it.
         let flags = Properties::decode(&meta.xattrs).flags();
         if is_new && flags.is_empty() {
             return Ok(());
@@ -81,7 +81,8 @@ impl Unpacker<'_> {
     }
 
     fn write_run(&self, name: &[u8], target: Target<'_>, run: Run, input: &mut Reader) -> Result<(), Error> {
-        // On a block device, punching a hole is slow and blocks are larger, so use a coarser granularity.
+        // The granularity is the smallest range of zeros that becomes a hole. It is coarser on a block device, where
+        // punching a hole is slow and blocks are larger.
         let granularity = if self.disk.is_some_and(|(path, _)| !path.is_file()) { 16 * PAGE_BYTES } else { PAGE_BYTES };
         let mut offset = run.offset;
         let mut write_error = None;

@@ -3,6 +3,9 @@
 //!
 //! Hard links stay shared only if the sender's tree links them too. So a hard-linked file is copied before a `Patch`
 //! record changes it, and also when a second `Keep` record names the same inode.
+//!
+//! The protection of an entry is its immutable or append-only flag. `entry_context` converts an error from changing an
+//! entry, and `stream_context` an error in the stream.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -51,13 +54,14 @@ impl Unpacker<'_> {
         let open_result = if node.attributes().link_count > 1 {
             self.replace_by_copy(name, &node)
         } else {
-            // Open the file for writing only.
-            node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)))
+            let (read, write, append) = (false, true, false);
+            node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(read, write, append)))
         };
         self.entry_context(name, open_result)
     }
 
     fn open_old_entry(&mut self, name: &[u8]) -> Result<Node, Error> {
+        // The files that hold the volume's stamp belong to this host, so a stream must not name them.
         self.check_not_stamp(name)?;
         if !self.take_unvisited(name) {
             return self.stream_context(Err(malformed_error("keeps an entry that is not there")));
@@ -76,8 +80,8 @@ impl Unpacker<'_> {
         let directory = self.current_directory();
         let name = OsStr::from_bytes(name);
         let size = node.attributes().size;
-        // Open the file for reading only.
-        let from = node.reopen(true, false, false)?;
+        let (read, write, append) = (true, false, false);
+        let from = node.reopen(read, write, append)?;
         // The removal clears the inode's protection flags, which the other hard links must keep.
         let flags = node.flags()?;
         directory.remove(name)?;

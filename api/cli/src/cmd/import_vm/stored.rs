@@ -11,12 +11,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use basalt_client::text;
 use tar::{Header, PaxExtensions};
 
-/// Maximum size of a VM description file, in bytes.
+/// Maximum size of a file that describes the VM to import, such as an OVF file, in bytes.
 const MAX_DESCRIPTION_BYTES: u64 = 8 << 20;
 /// Block size of a tar archive.
 const TAR_BLOCK_BYTES: u64 = 512;
-/// Maximum size of an extension header, and maximum number of archive members.
+/// Maximum size of a tar extension header: a GNU long name or a set of pax records.
 const MAX_EXTENSION_BYTES: u64 = 64 << 10;
+/// Maximum number of files in an archive.
 const MAX_MEMBERS: usize = 10_000;
 
 /// A file, or a member of an archive.
@@ -59,7 +60,7 @@ impl SourceFile {
         Ok(file.take(length))
     }
 
-    /// Length in bytes, also of a block device.
+    /// Returns the length in bytes. It is found by seeking, which also works for a block device.
     pub(super) fn length(&self) -> io::Result<u64> {
         match self.archive_range {
             Some((_, length)) => Ok(length),
@@ -142,7 +143,7 @@ pub(super) fn list_archive(archive: &Path) -> Result<Vec<(String, SourceFile)>> 
 mod tests {
     use super::*;
 
-    /// An archive in one of the two forms for long names.
+    /// Writes a tar archive of `files`, each a name and its content. Long names are stored in GNU extension headers.
     fn archive(directory: &Path, files: &[(&str, &[u8])]) -> PathBuf {
         let path = directory.join("a.ova");
         let mut builder = tar::Builder::new(File::create(&path).unwrap());
@@ -159,15 +160,11 @@ mod tests {
     #[test]
     fn members_are_read_in_place() {
         let directory = tempfile::tempdir().unwrap();
-        let extended_size = "x".repeat(150);
-        let path =
-            archive(directory.path(), &[("web.ovf", b"<a/>"), (extended_size.as_str(), &[7; 1000]), ("empty", b"")]);
+        let long_name = "x".repeat(150);
+        let path = archive(directory.path(), &[("web.ovf", b"<a/>"), (long_name.as_str(), &[7; 1000]), ("empty", b"")]);
         let members = list_archive(&path).unwrap();
         let found: Vec<_> = members.iter().map(|(name, file)| (name.as_str(), file.read_head(2000).unwrap())).collect();
-        assert_eq!(
-            found,
-            [("web.ovf", b"<a/>".to_vec()), (extended_size.as_str(), vec![7; 1000]), ("empty", Vec::new())]
-        );
+        assert_eq!(found, [("web.ovf", b"<a/>".to_vec()), (long_name.as_str(), vec![7; 1000]), ("empty", Vec::new())]);
         assert_eq!((members[0].1.read_text().unwrap().as_str(), members[1].1.length().unwrap()), ("<a/>", 1000));
     }
 
@@ -177,8 +174,9 @@ mod tests {
         let path = archive(directory.path(), &[("web.ovf", b"<a/>"), ("disk", &[7; 1000])]);
         let whole = std::fs::read(&path).unwrap();
         let mut changed = whole.clone();
+        // The header of the second member begins at byte 1024.
         changed[1024] ^= 1;
-        // Within a header, within a file, and between two members.
+        // The archive ends in the padding of the first member, in the data of the second, and between the two.
         let cut = [&whole[..600], &whole[..1600], &whole[..1024]].map(<[u8]>::to_vec);
         for (bytes, why) in cut.into_iter().map(|bytes| (bytes, "cut off")).chain([(changed, "damaged")]) {
             std::fs::write(&path, bytes).unwrap();

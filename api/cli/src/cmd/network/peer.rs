@@ -31,6 +31,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most kinds of objects share, such as `show`, `edit` and `delete`.
     #[command(flatten)]
     Object(object::Command<PeerName>),
 }

@@ -35,8 +35,8 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     source_instance.config.retain(|key, _| !key.starts_with(VOLATILE_PREFIX) || key == BASE_IMAGE_KEY);
     source_instance.ephemeral |= args.ephemeral;
     let options = Source {
-        // A copy of a snapshot brings no snapshots. `instance_only` keeps a refresh from deleting those of the existing
-        // copy.
+        // When a snapshot is copied, no other snapshots are sent. `instance_only` is set then, so that a refresh does
+        // not delete the snapshots of the existing copy.
         instance_only: args.instance_only || snapshot.is_some(),
         refresh: args.refresh,
         refresh_exclude_older: args.refresh_exclude_older,
@@ -96,7 +96,8 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
         }
     }
-    let delete_original = async { from.wait(&from.delete_instance(source, false).await?).await };
+    let force = false;
+    let delete_original = async { from.wait(&from.delete_instance(source, force).await?).await };
     let copy_name = remote_copy::with_remote_prefix(args.new_name.as_deref(), name);
     delete_original.await.with_context(|| format!("{copy_name} is complete, but {} still exists", args.name))?;
     context.report_success(format!("Moved {} to {copy_name}", args.name))
@@ -110,7 +111,8 @@ fn target_client(to: &Client, destination: &DestinationArgs) -> Client {
     }
 }
 
-/// Returns the API path to which the backup file of a moved container is uploaded. Its query has the user's changes.
+/// Returns the API path to which the backup file of a moved container is uploaded. For a Basalt server, the query
+/// string carries the changes of configuration, devices and profiles that the user has requested.
 async fn import_path(
     to: &Client,
     direction: MoveDirection,
@@ -223,10 +225,12 @@ async fn copy_to_cluster(
         },
         ..Post::default()
     };
+    // In push mode, `target` holds the details with which the source connects to the target.
     let start_source = async |target| {
         let request = Rename { target, ..request.clone() };
         from.start_operation(Method::POST, path.clone(), Some(&request)).await
     };
+    // In pull mode, `source_details` holds the details with which the target connects to the source.
     let start_target = async |mode: &'static str, source_details: basalt_types::volume::Target| {
         let mut post = post.clone();
         post.source.mode = mode.to_owned();

@@ -8,6 +8,7 @@ import { Button, Command, capitalize, count, Loaded, Notice } from "../../ui";
  * each member's switch.
  */
 export function Doctor({ name, project }: { name: string; project: string }) {
+  // `every: false` turns off the periodic refetch, so the check is repeated only on request.
   const query = useGet("/1.0/networks/{name}/doctor", { name, project }, { every: false });
   const recheckButton = (
     <Button compact icon={RefreshCw} onPress={() => query.refetch()}>

@@ -8,6 +8,11 @@ import { UsedBy } from "./UsedBy";
 type EditorOptions = Partial<ComponentProps<typeof ObjectEditor>>;
 
 interface ObjectPageProps<T> {
+  /**
+   * The kind of object, such as a profile. `need` is the permission to change such an object, `noun` is the kind's
+   * `basalt` subcommand, `words` returns the command-line arguments that identify an object, and `entity` is the name
+   * under which the API lists the kind's configuration keys. `list` returns the console path of the kind's list page.
+   */
   kind: Kind;
   object: ObjectRef;
   /** The breadcrumbs before the one for the list of this kind. */
@@ -24,6 +29,8 @@ export function ObjectPage<T extends { description: string; used_by?: string[] }
   const source = { method: "get", url: kind.url(object) } as const;
   const query = useRequest<T>(source);
   const { name, project } = object;
+  // A nested object, such as a network forward, has the name of its parent in the search parameter `in`.
+  const searchParamsToKeep = { in: object.parent };
   const editorProps = {
     source,
     name,
@@ -44,7 +51,7 @@ export function ObjectPage<T extends { description: string; used_by?: string[] }
       <Loaded query={query}>
         {(data) => (
           <Tabs
-            keep={{ in: object.parent }}
+            keep={searchParamsToKeep}
             tabs={[
               ...(tabs?.(data) ?? []),
               {

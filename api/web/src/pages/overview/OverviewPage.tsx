@@ -14,12 +14,17 @@ const sum = (values: number[]) => values.reduce((total, value) => total + value,
 function Figures({ members, instances }: { members: MemberRow[]; instances: InstanceRow[] }) {
   const hasQuorum = useConnection().state !== "no-quorum";
   const states = members.flatMap(({ state }) => state ?? []);
+  // Pools that share a disk, and members that share a pool, are counted once.
   const spaces = distinctSpaces(states.flatMap((state) => Object.values(state.storage_pools)));
   const unknownSuffix = (rows: { status: string }[]) => {
     const unknownCount = rows.filter(({ status }) => status === "Unknown").length;
     return unknownCount > 0 ? `, ${count(unknownCount)} unknown` : "";
   };
   const countInstances = (test: (row: InstanceRow) => unknown) => count(instances.filter(test).length);
+  // Without a quorum, statuses are not updated. A member then counts as online if it has responded with its `state`.
+  const onlineMembers = members.filter(({ status, state }) =>
+    hasQuorum ? ["Online", "Evacuated"].includes(status) : state,
+  );
   const renderNote = (text: string) => <span className="muted small">{text}</span>;
   return (
     <Columns min={160}>
@@ -29,10 +34,7 @@ function Figures({ members, instances }: { members: MemberRow[]; instances: Inst
       >
         {renderNote(`of ${count(instances.length)} in all projects${unknownSuffix(instances)}`)}
       </Stat>
-      <Stat
-        label={<Link to="/members">Members</Link>}
-        value={`${members.filter(({ status, state }) => (hasQuorum ? ["Online", "Evacuated"].includes(status) : state)).length} online`}
-      >
+      <Stat label={<Link to="/members">Members</Link>} value={`${onlineMembers.length} online`}>
         {renderNote(`of ${members.length}${unknownSuffix(members)}`)}
       </Stat>
       <Stat label="Memory used" value={bytes(sum(states.map(usedMemory)))}>
@@ -71,8 +73,8 @@ function FindingsPanel({ findings }: { findings: Finding[] }) {
 }
 
 function FirstUserHint() {
-  const enabled = useAccess().can("cluster");
-  const { data } = useList("/1.0/auth/identities", {}, { enabled });
+  const canManageCluster = useAccess().can("cluster");
+  const { data } = useList("/1.0/auth/identities", {}, { enabled: canManageCluster });
   if (!data || data.some(({ authentication_method }) => ["local", "oidc"].includes(authentication_method))) return null;
   return (
     <Notice
@@ -93,7 +95,7 @@ export default function OverviewPage() {
   const instances = useInstances();
   const connection = useConnection().state;
   const warnings = useList("/1.0/warnings", {});
-  const targets = useList("/1.0/backup-targets", {});
+  const backupTargets = useList("/1.0/backup-targets", {});
   return (
     <Page title="Overview">
       <Loaded query={members}>
@@ -107,7 +109,7 @@ export default function OverviewPage() {
                     members: rows,
                     instances: instances ?? [],
                     warnings: warningList,
-                    targets: targets.data ?? [],
+                    targets: backupTargets.data ?? [],
                     connection,
                   })}
                 />

@@ -8,9 +8,7 @@ import { projectActions, projectHref, Quota, RestrictionBadge, useTenantResource
 
 type Project = Schema<"Project">;
 
-function quotaColumn(title: string, resource: string, width: number, optional: number): Column<Project> {
-  return { title, width, optional, align: "end", cell: (project) => <Quota project={project} resource={resource} /> };
-}
+const quotaCell = (resource: string) => (project: Project) => <Quota project={project} resource={resource} />;
 
 const instanceCountOf = ({ used_by }: Project) =>
   used_by.filter((url) => /^\/1\.0\/instances\/[^/]+$/.test(url)).length;
@@ -32,15 +30,16 @@ const COLUMNS: Column<Project>[] = [
     cell: (project) =>
       project.config["limits.instances"] ? <Quota project={project} resource="instances" /> : instanceCountOf(project),
   },
-  quotaColumn("CPUs", "cpu", 130, 3),
-  quotaColumn("Memory", "memory", 200, 2),
-  quotaColumn("Disk", "disk", 200, 4),
+  { title: "CPUs", cell: quotaCell("cpu"), width: 130, align: "end", optional: 3 },
+  { title: "Memory", cell: quotaCell("memory"), width: 200, align: "end", optional: 2 },
+  { title: "Disk", cell: quotaCell("disk"), width: 200, align: "end", optional: 4 },
   { title: "Description", value: ({ description }) => description, width: 160, grow: 2, optional: 5 },
 ];
 
 export default function ProjectsPage() {
   const canViewAnyProject = useAccess().canAnywhere("view");
   const projects = useList("/1.0/projects", {}, { enabled: canViewAnyProject });
+  // The pools and networks that a new tenant can be given. The `target` of an action is the data that it acts on.
   const tenantResources = useTenantResources();
   const createTenantButton = tenantResources && (
     <ActionButton action={createTenant} target={tenantResources} variant="primary" />

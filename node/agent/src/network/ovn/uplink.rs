@@ -2,9 +2,11 @@
 //! which OVN finds that bridge.
 //!
 //! ```text
-//!   physical, parent an Open vSwitch bridge     that bridge
-//!   physical, parent a network interface        a bridge of ours with the interface as its port
-//!   physical, parent a Linux bridge, or bridge  a bridge of ours, with a veth pair between the two
+//!   type of the uplink network   its `parent` key         the Open vSwitch bridge that OVN uses
+//!   physical                     an Open vSwitch bridge   the parent
+//!   physical                     a network interface      a new bridge, with the parent as its port
+//!   physical                     a Linux bridge           a new bridge, with a veth pair to the parent
+//!   bridge                       none                     a new bridge, with a veth pair to the network's Linux bridge
 //! ```
 //!
 //! A bridge that the agent creates is named `bsu` plus a digest of the network's name. The ends of the veth pair have
@@ -169,8 +171,9 @@ fn uplink_networks(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
     view.networks.values().filter(is_uplink).map(|n| (n.name.clone(), n.clone())).collect()
 }
 
-/// Makes the kernel resolve the routers behind a bridge, so that they learn the bridge's MAC address from the request.
-/// OVN never expires a learned MAC address, so a router could otherwise keep an outdated one, such as another member's.
+/// Sends an empty datagram to each OVN router whose uplink is `bridge`. The kernel then sends an ARP or neighbour
+/// discovery request, from which the router learns the MAC address of the bridge, its next hop. OVN never expires a
+/// learned MAC address, so a router could otherwise keep an outdated one, such as that of another member's bridge.
 fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
     let logical_networks =
         view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
@@ -206,7 +209,7 @@ fn classify_uplink(network: &Network, links: &[Link], bridges: &BTreeSet<String>
     }
 }
 
-/// Returns a name of at most 13 characters, derived from the network's name.
+/// Returns an interface name: `prefix`, followed by 10 hexadecimal digits of a hash of the network's name.
 fn derived_name(prefix: &str, network: &NetworkName) -> String {
     let digest = Sha256::digest(network.as_str());
     let hex: String = digest.iter().take(5).map(|byte| format!("{byte:02x}")).collect();

@@ -21,6 +21,7 @@ pub(super) async fn info(client: &Client, args: &VolumeArgs) -> Result<()> {
 
 fn describe(volume: &Volume, usage: Option<Usage>, snapshots: &[Snapshot]) -> Result<String> {
     let space = match usage {
+        // A total of 0 means that the volume has no size limit.
         Some(Usage { used, total: 0 }) => output::format_bytes(used),
         Some(Usage { used, total }) => format!("{} of {}", output::format_bytes(used), output::format_bytes(total)),
         None => "unknown".to_owned(),
@@ -43,8 +44,8 @@ fn describe(volume: &Volume, usage: Option<Usage>, snapshots: &[Snapshot]) -> Re
     }
     if !volume.used_by.is_empty() {
         writeln!(text, "\nUsed by:")?;
-        for user in &volume.used_by {
-            writeln!(text, "  {}", user.trim_prefix("/1.0/"))?;
+        for url in &volume.used_by {
+            writeln!(text, "  {}", url.trim_prefix("/1.0/"))?;
         }
     }
     if !snapshots.is_empty() {
