@@ -54,7 +54,8 @@ pub struct Plan {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
     pub guest: Guest,
-    /// Whether the guest is paused. Only set in the results of evacuating a member, or of restoring an evacuated member.
+    /// Whether the guest is paused. Only set in the results of evacuating a member, or of restoring an evacuated
+    /// member.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// What prevents the instance from moving, or its guest from running during the move.

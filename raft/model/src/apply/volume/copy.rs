@@ -53,8 +53,8 @@ pub(super) fn check(
     }
 }
 
-/// Refuses a move that would leave a snapshot behind, because the source is deleted afterwards. The member that proposed
-/// the move may have read the state before a snapshot was requested, or while it was being taken.
+/// Refuses a move that would leave a snapshot behind, because the source is deleted afterwards. The member that
+/// proposed the move may have read the state before a snapshot was requested, or while it was being taken.
 fn check_moves_all_snapshots(state: &ClusterState, copy: &CopyOf) -> Outcome {
     if copy.source_snapshot.is_some() {
         return Err(invalid("source", "a snapshot can be copied, but not moved"));
