@@ -1,5 +1,5 @@
-//! Build script of `basaltd`. It sets the version, and linker options that make the binary smaller. That also reduces
-//! the agent's memory, most of which is mapped code.
+//! Build script of `basaltd`. It sets the version, and linker options that make the binary smaller. A smaller binary
+//! also reduces the agent's memory use, most of which is mapped code.
 
 #[path = "../api/cli/build.rs"]
 mod version;
@@ -19,7 +19,8 @@ fn main() {
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all,-z,pack-relative-relocs");
     }
     if env_equals("OPT_LEVEL", "0") {
-        // The test `file_calls` reads the call graph from the relocations that this option keeps in the binary.
+        // The test `file_calls`, which looks for blocking file calls on async worker threads, reads the call graph from
+        // the relocations that this option keeps in the binary.
         println!("cargo::rustc-link-arg-bins=-Wl,--emit-relocs");
     }
 }

@@ -67,7 +67,8 @@ pub(crate) async fn discard(body: &mut BodyDataStream) {
     let _ = tokio::time::timeout(BODY_DEADLINE, read_to_end).await;
 }
 
-/// Parses JSON as it was sent. Clients pass on files unchanged, so it may have a byte order mark, or be UTF-16.
+/// Parses the bytes of a body as any JSON value; an empty body is `null`. Clients may send the content of a file
+/// unchanged, so the text may start with a byte order mark, and may be UTF-16 if that mark says so.
 pub(crate) fn parse_value(bytes: &[u8]) -> Result<Value, Error> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed {
@@ -90,6 +91,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> 
     };
     // At the top level, `null` is the same as absent.
     fields.retain(|_, v| !v.is_null());
+    // As in Go's decoder, field names match in any case, unknown fields are ignored, and `null` is an empty value.
     lenient_json::read(Value::Object(fields)).map_err(|(path, error)| {
         let field = if path.is_empty() { "body".to_owned() } else { path };
         Error::invalid(field, reword_serde_error(&error.to_string()))
@@ -116,7 +118,7 @@ fn reword_serde_error(error: &str) -> String {
     format!("must be {expected_text}")
 }
 
-/// A request that stays available for forwarding until a handler takes it.
+/// A request that can still be forwarded to another member, until a handler takes it to read its body.
 #[derive(Debug, Clone)]
 pub(crate) struct ForwardableRequest(Arc<Mutex<Option<Request>>>);
 
@@ -134,7 +136,7 @@ impl ForwardableRequest {
         *self.0.lock() = Some(request);
     }
 
-    /// Returns a body of at most [`MAX_JSON_BYTES`] bytes, and leaves a copy in the request.
+    /// Reads and returns the body, which may have at most [`MAX_JSON_BYTES`] bytes, and leaves a copy in the request.
     pub(crate) async fn copy_body(&self) -> Result<Bytes, Error> {
         let (parts, body) = self.take()?.into_parts();
         let bytes = Bytes::from(read_bytes(body, MAX_JSON_BYTES).await?);
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_fields_may_have_any_case_but_not_keys() {
+    fn field_names_ignore_case_and_map_keys_keep_it() {
         let text = br#"{"Name": "a", "name": "b", "Config": {"User.A": "1"}, "SOURCE": {"Type": "none"}}"#;
         let post: Post = parse_json(text).unwrap();
         assert_eq!((post.name.as_str(), post.config["User.A"].as_str()), ("b", "1"));
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn forgives_what_old_clients_send() {
+    fn unknown_fields_nulls_and_empty_bodies_are_accepted() {
         let post: Post = parse_json(br#"{"Config": {"a": "b"}, "profiles": null, "unknown": 1}"#).unwrap();
         assert_eq!(post.config["a"], "b");
         assert_eq!(post.profiles, None);

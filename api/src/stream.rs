@@ -5,7 +5,7 @@ pub(crate) mod exec;
 // Reads and writes the file descriptor of a guest's stream.
 mod fd;
 pub(crate) mod files;
-// The output of a guest's program, which ends with the program.
+// Reads the output of a program in a guest until the program exits, even if a background job keeps the stream open.
 mod output;
 pub(crate) mod screen;
 // Copies data between a websocket and a guest's stream.

@@ -1,4 +1,5 @@
-//! Lets one handler serve a route of instances and the same route of storage volumes.
+//! Lets one handler serve both a route of instances, such as the one for snapshots, and the corresponding route of
+//! storage volumes.
 
 use basalt_model::VolumeId;
 use basalt_model::volume::Volume;

@@ -1,8 +1,9 @@
 //! Default snapshot names (`snapshots.pattern`) and expiry (`snapshots.expiry`), from the configuration of the instance
 //! or the storage volume. Used for requested and for scheduled snapshots.
 //!
-//! `%d` becomes the number after the highest one in use. `{{ creation_date }}` becomes the time in UTC, and
-//! `{{ creation_date|date:'2006-01-02_15-04-05' }}` the time in that layout (Go's reference time).
+//! In a pattern, `%d` becomes the number after the highest one in use. `{{ creation_date }}` becomes the time in UTC,
+//! and `{{ creation_date|date:'2006-01-02_15-04-05' }}` the time in the given layout. As in Go, a layout shows how the
+//! reference time, Monday 2 January 2006 at 15:04:05 MST, would be written.
 
 use basalt_model::keys::instance;
 use basalt_model::keys::parse::{fill_dates, parse_span};
@@ -51,6 +52,7 @@ fn next_free_name(pattern: &str, taken_at: Timestamp, used_names: &[String]) -> 
 }
 
 fn format_date(layout: &str, timestamp: Timestamp) -> String {
+    // A `Timestamp` counts microseconds.
     let time =
         OffsetDateTime::from_unix_timestamp_nanos(i128::from(timestamp.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let month = time.month().to_string();
@@ -73,6 +75,7 @@ fn format_date(layout: &str, timestamp: Timestamp) -> String {
         ("MST", "UTC".to_owned()),
         ("Z0700", "Z".to_owned()),
     ];
+    // The tokens for month, day, hour, minute and second, each with and without a leading zero.
     for (token, number) in ["01", "02", "03", "04", "05"].into_iter().zip(numbers) {
         replacements.extend([(token, format!("{number:02}")), (&token[1..], number.to_string())]);
     }
@@ -98,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_go_on_after_the_highest() {
+    fn numbering_continues_after_the_highest_number_in_use() {
         let next = |pattern: &str, taken: &[&str]| {
             next_free_name(pattern, Timestamp(0), &taken.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
         };

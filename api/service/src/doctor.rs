@@ -6,9 +6,13 @@
 //!                        '---> bundle: configuration without secrets
 //! ```
 //!
+//! A member's answer holds the results of its host checks. A finding is one problem that a check has found, and a
+//! checkup is the whole result: the findings, and the checks that have passed.
+//!
 //! **Invariants.** The checks are pure functions of the state, the members' answers and the time. They need no quorum.
 //!
-//! **Failure.** A member that has not answered is a finding. Its recorded warnings are reported instead of its checks.
+//! **Failure.** If a member has not answered, that is reported as a finding. The warnings that the state records about
+//! the member are reported in place of the results of its host checks.
 
 mod backups;
 pub mod bundle;
@@ -28,8 +32,8 @@ pub use members::{HostCheckResponse, HostCheckResponses};
 /// Maximum number of listed findings with the same check, severity and location.
 const MAX_LISTED_FINDINGS: usize = 20;
 
-/// Combines the state and the members' answers into findings. With a `target`, only that member has been asked, and
-/// only findings about it are reported.
+/// Combines the state and the members' answers into findings. If `target` names a member, only that member has been
+/// asked, and only findings about it are reported.
 pub fn build_checkup(
     state: &ClusterState,
     raft_status: &RaftStatus,
@@ -43,7 +47,8 @@ pub fn build_checkup(
         members::add_member_differences(state, answers, &mut checkup);
         checkup.add("quorum", members::check_quorum(state, raft_status, answers));
         let is_about_target = |finding: &Finding| target.is_none_or(|member| finding.location == member);
-        // Problems of pools are reported as warnings below. Registering the check lets it be listed as passed.
+        // Problems of pools are found among the warnings below. The check is registered here without findings, so that
+        // it is listed as passed if there are no such problems.
         checkup.add("pools", []);
         checkup.add(
             "warnings",
@@ -59,6 +64,7 @@ pub fn build_checkup(
         checkup.passed.clear();
     }
     truncate_findings(&mut checkup.findings);
+    // Sort the findings, and derive the overall health and the list of passed checks from them.
     checkup.conclude();
     checkup
 }

@@ -1,4 +1,7 @@
 //! `/` and `/1.0`, and endpoints for the server as a whole.
+//!
+//! The query parameter `target` names the member that is to handle a request, and `forward_to_target` forwards the
+//! request to that member.
 
 mod events;
 mod metrics;
@@ -40,8 +43,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .in_project()
             .with_target()
             .returns_editable::<Server>(),
-        // Keys missing from the request are unset one by one, so `PUT`, like `PATCH`, starts from the current
-        // configuration.
+        // `PUT` unsets each current key that the request omits. Like `PATCH`, it therefore depends on the current
+        // configuration, and `merges_changes` makes it run again if a concurrent change conflicts with it.
         Route::put("/1.0", Access::Admin, Need::Cluster, put, "Replaces the configuration of the cluster.")
             .merges_changes()
             .served_while_joining()
@@ -116,6 +119,7 @@ fn environment(call: &HttpCall) -> Environment {
     let mut pool_drivers: Vec<&str> = call.view.pools.values().map(|pool| pool.kind.as_str()).collect();
     pool_drivers.sort_unstable();
     pool_drivers.dedup();
+    // A driver whose version this host does not report gets the placeholder "1".
     let versions: Vec<&str> =
         pool_drivers.iter().map(|d| host.storage_driver_versions.get(*d).map_or("1", String::as_str)).collect();
     Environment {
@@ -157,7 +161,8 @@ fn flags_as_text(features: &BTreeMap<String, bool>) -> BTreeMap<String, String> 
     features.iter().map(|(name, is_enabled)| (name.clone(), is_enabled.to_string())).collect()
 }
 
-/// Returns the drivers that clients may choose as a default.
+/// Returns the storage drivers of this host from which clients may choose a default. ZFS is omitted if it is provided
+/// by zfs-fuse, which is unmaintained.
 fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
     let to_wire_driver = |(name, version): (&String, &String)| StorageDriver {
         name: name.clone(),
@@ -172,28 +177,33 @@ fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
 }
 
 async fn put(call: HttpCall) -> Reply {
-    update(call, true).await
+    let replace = true;
+    update(call, replace).await
 }
 
 async fn patch(call: HttpCall) -> Reply {
-    update(call, false).await
+    let replace = false;
+    update(call, replace).await
 }
 
-/// Changes this member's configuration keys through the regular update of a member. That command replaces all editable
-/// fields, so the leader runs such updates one at a time.
+/// Changes this member's configuration keys through an internal `PATCH /1.0/cluster/members/NAME` request. The command
+/// that this request proposes replaces all editable fields of the member, so concurrent requests would overwrite each
+/// other's changes. The leader therefore runs them one at a time, under `MEMBERS_LOCK`.
 async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
     let name = call.local_member_name();
     let change = MemberPut { config: Some(member_keys), ..MemberPut::default() };
     let body = serde_json::to_vec(&change).map_err(|e| Error::Internal(e.to_string()))?;
     let request = Request::patch(format!("/1.0/cluster/members/{name}")).header(HOST, "basalt").body(Body::from(body));
     let mut request = request.map_err(|e| Error::Internal(e.to_string()))?;
+    // The request does not pass through the router, so the route's requirements are attached here.
     request.extensions_mut().insert(Rules {
         access: Access::Admin,
         need: Need::Cluster,
         consistency: Consistency::Serialized(MEMBERS_LOCK),
         served_without_cluster: ServedWithoutCluster::Nobody,
     });
-    // This member makes the request, even if another member forwarded the original one.
+    // The internal request originates here, so it must not be marked as forwarded by another member, even if the
+    // original request was.
     request.extensions_mut().insert(Identity { is_from_member: false, ..call.caller.clone() });
     let patch_locally = |request| async {
         let call = HttpCall::from_request(&call.api, request).await?;
@@ -204,6 +214,7 @@ async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
 
 /// Handles `PUT` (if `replace` is set) or `PATCH` of the server configuration.
 async fn update(mut call: HttpCall, replace: bool) -> Reply {
+    // Before a cluster exists, the only request accepted is the one with which `incus admin init` or `lxd init` begins.
     if !call.view.is_initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
         return Err(Error::NotInitialised);
     }

@@ -91,7 +91,7 @@ pub struct StoredBackup {
     /// `container`, `virtual-machine` or `custom`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its storage pool.
+    /// Storage pool of the instance or volume.
     pub pool: String,
     /// The point in time that the backup captures.
     pub created_at: String,
@@ -105,7 +105,7 @@ pub struct StoredBackup {
     /// The storage volumes in the backup of an instance. `size` includes them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<AttachedVolume>,
-    /// When a backup of this series last passed a trial restore in this cluster.
+    /// When any backup of the same instance or volume last passed a trial restore in this cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub verified_at: String,
 }

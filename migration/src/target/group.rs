@@ -1,6 +1,11 @@
-//! Instances that move together. Each is fetched by its own task, and the last to arrive commits the move for all.
+//! Tracks, on the migration target, which instances of an instance group have arrived. An instance has arrived when its
+//! volumes are complete on this member. Each instance is fetched by its own task, and the task that finishes last
+//! commits the move for the whole group.
 //!
-//! **Failure.** After a restart, each task finds or fetches its volumes again.
+//! `ArrivedInstances` maps each arrived instance to its target epoch: the epoch that it will have after the move.
+//!
+//! **Failure.** The arrivals are kept only in memory. After a restart of the agent, each task finds its volumes on
+//! disk or fetches them again.
 
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, Epoch, InstanceId};
@@ -19,8 +24,9 @@ impl ArrivedInstances {
             return true;
         }
         let mut arrived_epochs = self.0.lock();
-        // Drop only the instances that the view shows as moved (their owner has the target epoch) or as deleted (they
-        // have a tombstone), because the view may be older than another group's move.
+        // Forget the instances that `view` shows as moved (they have reached the target epoch) or as deleted (they have
+        // a tombstone). An instance that `view` merely does not show as moving is kept: it may belong to another group,
+        // whose move began after `view` was taken.
         arrived_epochs.retain(|id, epoch| {
             let owner = view.instances.get(id).and_then(|arrived_instance| arrived_instance.placement.owner());
             owner.is_none_or(|(_, owner_epoch)| owner_epoch < *epoch) && !view.instance_tombstones.contains_key(id)

@@ -2,9 +2,10 @@
 //! its connection.
 //!
 //! ```text
-//!  connection --Hello--> known session: the connection replaces its previous one
-//!                        new one:       starts a task that sends the volume, and outlives the connection
-//!                        lost one:      answered with Unknown: the agent was restarted, or the receiver was away for too long
+//!  connection --Hello--> known session: the connection replaces the session's previous connection
+//!                        new session:   a task is started that sends the volume, and outlives the connection
+//!                        lost session:  the answer is `UnknownSession`. This agent was restarted, or the receiver was
+//!                                       disconnected for too long
 //! ```
 
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ use crate::window::Window;
 
 /// How long a session waits for a connection.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a new connection may take to greet.
+/// How long a new connection may take to send its greeting, the `Hello` frame.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection, and the greeting of the other end.
@@ -61,11 +62,15 @@ impl Debug for Sessions {
 }
 
 impl Sessions {
-    /// `scratch` records the temporary snapshots that the sessions take.
-    pub fn new(provider: Arc<dyn VolumeProvider>, scratch: TemporarySnapshots, supervisor: Supervisor) -> Arc<Self> {
+    /// `temporary_snapshots` records the snapshots that the sessions take for their transfers.
+    pub fn new(
+        provider: Arc<dyn VolumeProvider>,
+        temporary_snapshots: TemporarySnapshots,
+        supervisor: Supervisor,
+    ) -> Arc<Self> {
         Arc::new(Sessions {
             provider,
-            temporary_snapshots: scratch,
+            temporary_snapshots,
             supervisor,
             open_sessions: Mutex::default(),
             latest_by_volume: Mutex::default(),
@@ -82,15 +87,17 @@ impl Sessions {
     pub fn accept_once(self: Arc<Self>, connection: Box<dyn Connection>) {
         self.supervisor.clone().spawn("volume connection", OnPanic::Log, async move {
             self.clone().greet(connection).await;
+            // Closing a session's channel stops the session from waiting for another connection.
             self.open_sessions.lock().clear();
         });
     }
 
+    /// Reads the greeting from a new connection, and passes the connection to the session that the greeting names.
     async fn greet(self: Arc<Self>, mut connection: Box<dyn Connection>) {
         let Ok(Ok(Frame::Hello(hello))) = timeout(GREETING_TIMEOUT, frame::read(&mut *connection)).await else {
             return;
         };
-        // At shutdown, do not answer. The receiver retries until the next agent answers.
+        // At shutdown, do not answer. The receiver retries until the restarted agent answers.
         if self.supervisor.shutdown().is_cancelled() {
             return;
         }
@@ -129,6 +136,7 @@ impl Sessions {
     }
 
     async fn run(&self, id: Uuid, connections: mpsc::Receiver<GreetedConnection>) {
+        // `input` and `output` are the byte streams from and to the receiver. They persist across connections.
         let (session, input, output) = Session::new(id);
         let limit = session.rate_limit.clone();
         let compression = session.compression.clone();
@@ -157,8 +165,8 @@ impl Sessions {
         export::send(&*self.provider, &self.temporary_snapshots, limit, compression, &request, input, output).await
     }
 
-    /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a
-    /// lock that its own old session holds.
+    /// Ends the earlier session for the same destination volume, if there is one. A second session means that the
+    /// receiver was restarted. The new session would otherwise wait for a lock that the abandoned session still holds.
     fn end_earlier_session(&self, destination: VolumeId, window: &Arc<Window>) {
         let mut latest_by_volume = self.latest_by_volume.lock();
         latest_by_volume.retain(|_, window| window.strong_count() > 0);
@@ -189,6 +197,7 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<GreetedConnecti
         tokio::select! {
             result = exchange => match result {
                 Ok(()) => return,
+                // The error does not matter if the receiver has already acknowledged all data.
                 Err(_) if session.window.is_delivered() => return,
                 Err(error) => tracing::info!(session = %session.id, %error, "a transfer was interrupted; waiting for its receiver"),
             },
@@ -199,7 +208,7 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<GreetedConnecti
     }
 }
 
-/// A link to the sessions of this member, within the process.
+/// Opens in-memory connections to the sessions of this member, for a receiver in the same process.
 #[derive(Debug)]
 pub struct LocalLink(pub Arc<Sessions>);
 

@@ -16,12 +16,13 @@ use crate::health::Heartbeats;
 use crate::metrics::SchedulerMetrics;
 use crate::{Controller, Wake};
 
-/// Maximum number of instances placed in one pass; their proposals share a few disk writes.
+/// Maximum number of instances placed in one pass. Their commands are proposed concurrently, so that Raft can store
+/// them with few disk writes.
 const BATCH_SIZE: usize = 256;
 
-/// Time after an instance's creation during which it is not refused for a temporary reason, such as a pool that is
-/// being created or a member that has just missed heartbeats. During this time, placement also waits for the free space
-/// of the instance's pool to be known.
+/// Time after an instance's creation during which its placement is postponed rather than refused if the obstacle is
+/// temporary, such as a pool that is being created or a member that has just missed heartbeats. During this time,
+/// placement also waits for the free space of the instance's pool to be known.
 const GRACE_PERIOD_SECS: u64 = 8;
 /// How long a new leader waits for the first heartbeats before it places anything: it does not know yet who is offline.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(2500);
@@ -39,6 +40,7 @@ pub struct InstancePlacement {
 
 #[async_trait]
 impl Controller for InstancePlacement {
+    /// Returns when the next pass is to run: at the next change of the state, or after a timeout at the latest.
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         if !has_unplaced(view) {
             return Wake::on_change(Duration::from_secs(2));
@@ -56,11 +58,13 @@ impl Controller for InstancePlacement {
     }
 }
 
+/// Whether any instance has no owner and has not been refused a placement yet.
 fn has_unplaced(view: &StateView) -> bool {
     view.instances.needing_controller().any(|i| matches!(i.placement, Placement::Unplaced { refusal: None }))
 }
 
-/// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
+/// Whether the leader knows which members are up: all members that count as online have sent it a heartbeat, or it has
+/// been the leader for longer than [`HEARTBEAT_WAIT`].
 pub(super) fn knows_which_members_are_up(heartbeats: &Heartbeats, view: &StateView) -> bool {
     let have_all_sent_heartbeats =
         || view.members.keys().all(|node| !view.is_online(*node) || heartbeats.has_heartbeat(*node));
@@ -110,7 +114,7 @@ impl InstancePlacement {
         .await;
         for error in outcomes.into_iter().filter_map(Result::err) {
             match error {
-                // Lost a race: the next pass sees the current state.
+                // The state has changed since the decision was made. The next pass decides on the current state.
                 ProposeError::Rejected(why) => tracing::debug!(%why, "placement refused"),
                 ProposeError::NoLeader(_) | ProposeError::Unknown(_) | ProposeError::Storage(_) => {
                     tracing::warn!(%error, "cannot propose a placement; trying again");

@@ -1,11 +1,14 @@
 //! DHCP, DNS and router advertisements for bridges: one dnsmasq process each.
 //!
-//! dnsmasq daemonizes itself and outlives the agent. A running process is adopted if it is in the agent's namespaces,
-//! its argument list matches exactly, and its environment contains the interface index and addresses that it was
-//! started for (its "tag"). Any other process with the same pid file or bridge is stopped and replaced. Static leases
-//! and names are in files that dnsmasq rereads on SIGHUP. When a static lease is removed, its client is gone too, so
-//! the leased address is released. `hosts.loaded` is written after the SIGHUP and the release, so that both are
-//! repeated after a crash in between.
+//! dnsmasq daemonizes itself and outlives the agent. The agent keeps using (adopts) a running process if that process
+//! is in the agent's namespaces, and has exactly the desired arguments and environment tag. The environment tag is a
+//! variable that records the interface index, addresses and `raw.dnsmasq` lines that the process was started for. Any
+//! other process with the same pid file or bridge is stopped and replaced.
+//!
+//! In this file, a lease is always a DHCP lease. Static leases and names are in files that dnsmasq rereads on SIGHUP.
+//! When a static lease is removed, its client is gone too, so the leased address is released. `hosts.loaded` records
+//! what dnsmasq has loaded. It is written only after the SIGHUP and the release, so that both are repeated if the agent
+//! crashes before they are done.
 
 mod argv;
 mod hosts;
@@ -36,18 +39,23 @@ use hosts::Hosts;
 pub(crate) use lines::{check_user_lines, store_user_lines};
 use process::Daemon;
 
+/// The static leases.
 const HOSTS_FILE: &str = "hosts";
+/// Host names that a static lease cannot hold, such as names with dots.
 const NAMES_FILE: &str = "names";
+/// The DHCP options that set the DNS search domains of each client.
 const OPTIONS_FILE: &str = "options";
+/// The definitions of the dnsmasq tags by which those options select their clients. Unrelated to the environment tag.
 const TAGS_FILE: &str = "tags";
 /// The file with the names of the guests of all hosts, and a copy of the version that dnsmasq has loaded.
 const ALL_NAMES_FILE: &str = "names.all";
 const LOADED_NAMES_FILE: &str = "names.loaded";
+/// A copy of the static leases, names and options that dnsmasq has loaded.
 const LOADED_HOSTS_FILE: &str = "hosts.loaded";
 const LEASES_FILE: &str = "leases";
 const PID_FILE: &str = "dnsmasq.pid";
 
-/// dnsmasq answers signals within milliseconds.
+/// How long to wait for dnsmasq to exit after a signal. It normally exits within milliseconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -63,6 +71,7 @@ pub(crate) async fn ensure(
     if spec.ipv4.is_none() && spec.ipv6.is_none() {
         return stop(state, bridge).await;
     }
+    // Add the addresses that this host has reserved for the guests of restricted projects to the static leases.
     let spec = &reserved::with_reservations(state, spec).await?;
     let hosts = Hosts::new(spec, &read_leases(state)?);
     state.write(HOSTS_FILE, &hosts.leases)?;
@@ -75,6 +84,8 @@ pub(crate) async fn ensure(
         }
     }
     let user = choose_user(&state.path(HOSTS_FILE));
+    // Returns the arguments and the environment tag. The file `ACCEPTED_LINES` holds the user's `raw.dnsmasq` lines, if
+    // they have passed `dnsmasq --test`.
     let build_arguments = || -> Result<(Vec<String>, String), Error> {
         let lines = state.read(lines::ACCEPTED_LINES)?;
         let files = file_paths(state, lines.is_some().then_some(lines::ACCEPTED_LINES));
@@ -174,7 +185,8 @@ pub(crate) async fn ensure_names(
     names: &[(DnsName, IpAddr)],
 ) -> Result<(), Error> {
     let Some(domain) = &spec.dns_domain else { return Ok(()) };
-    // Otherwise, dnsmasq would answer a name without a domain from the leases, which differ between hosts.
+    // Each line also lists the name without the domain, as an alias. Otherwise dnsmasq would answer a query for that
+    // short name from the leases, which differ between hosts.
     let format_line = |(name, ip): &(DnsName, IpAddr)| {
         let alias = if name.as_str().contains('.') { "" } else { name.as_str() };
         format!("{ip} {name}.{domain} {alias}\n")
@@ -226,7 +238,7 @@ fn write_tags(state: &StateDirectory, spec: &BridgeSpec) -> Result<(), Error> {
     if spec.span.is_some() { state.write(TAGS_FILE, &search::tags_file()) } else { Ok(()) }
 }
 
-/// `user_lines_file` names the file with the user's `raw.dnsmasq` lines.
+/// Returns the paths of dnsmasq's files. `user_lines_file` names the file with the user's `raw.dnsmasq` lines.
 fn file_paths(state: &StateDirectory, user_lines_file: Option<&str>) -> Files {
     let pid_file = state.path(PID_FILE);
     let leases = state.path(LEASES_FILE);

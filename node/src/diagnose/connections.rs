@@ -18,7 +18,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// At most one open connection to each database.
 #[derive(Debug, Default)]
 pub struct OvnConnections {
-    /// Keyed by the database's remotes and the settings that hold the certificates.
+    /// Keyed by the database's remotes (its list of OVSDB addresses) and the settings that hold the certificates.
     southbound: Mutex<Option<Cached<(String, ConnectionSettings), Southbound>>>,
     northbound: Mutex<Option<Cached<ConnectionSettings, Arc<dyn Northbound>>>>,
 }
@@ -32,7 +32,8 @@ struct Cached<Key, Client> {
 }
 
 impl OvnConnections {
-    /// Returns a client of the southbound database at `remotes`, with the certificates of the northbound database.
+    /// Returns a client of the southbound database at `remotes`. It uses the TLS certificates that are configured for
+    /// the northbound database.
     pub(super) fn southbound(&self, state: &ClusterState, remotes: &str) -> Result<Southbound, Error> {
         let settings = ConnectionSettings::from_state(state).unwrap_or_default();
         let key = (remotes.to_owned(), settings);
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_made_once_for_each_key() {
+    fn a_client_is_reused_until_its_key_changes() {
         let cache = Mutex::new(None);
         let mut opened = 0;
         for key in ["a", "a", "b", "b"] {

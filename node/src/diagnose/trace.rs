@@ -39,6 +39,8 @@ impl Diagnostics {
         {
             Ok(packet) => packet,
             Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
+            // The guest would get no answer to its ARP request or neighbour solicitation, so there is no packet to
+            // trace, and no output of `ovn-trace`.
             Err(trace::PacketError::NoNeighbour(reason)) => {
                 return Ok(to_wire(
                     PacketPath { steps: Vec::new(), outcome: PacketOutcome::Dropped { by: reason } },
@@ -66,6 +68,8 @@ impl Diagnostics {
             }
             Err(error) => return Err(PortError::Unavailable(error_chain(&error))),
         };
+        // The gateway is the chassis through which the network reaches its uplink. Name the switch port that leads to
+        // the uplink (`ls-ext-lsp-provider`) after the uplink and the gateway's member.
         if let Some(gateway) = bindings.active_gateway(&prefix) {
             let uplink = logical_topology
                 .networks
@@ -152,8 +156,9 @@ fn correct_for_unbound_ports(
     }
 }
 
+/// Converts a traced path to the API's response type. `location`, the member that ran the trace, is left empty.
 fn to_wire(path: PacketPath, names: &Names, trace_output: String) -> wire::Trace {
-    let (outcome, end) = match path.outcome {
+    let (outcome, outcome_description) = match path.outcome {
         PacketOutcome::Delivered { port } => ("delivered", format!("delivered to {}", names.port(&port))),
         PacketOutcome::LeftThroughUplink { port } => ("left", format!("leaves by {}", names.port(&port))),
         PacketOutcome::AwaitsNeighbour { neighbour } => {
@@ -164,5 +169,5 @@ fn to_wire(path: PacketPath, names: &Names, trace_output: String) -> wire::Trace
         PacketOutcome::Rejected { by: reason } => ("rejected", format!("rejected: {reason}")),
     };
     let steps = path.steps.into_iter().map(|step| wire::Step { at: step.datapath, what: step.description }).collect();
-    wire::Trace { outcome: outcome.into(), end, steps, location: String::new(), raw: trace_output }
+    wire::Trace { outcome: outcome.into(), end: outcome_description, steps, location: String::new(), raw: trace_output }
 }

@@ -5,7 +5,7 @@ use basalt_types::doctor::{ERROR, NOTE, WARNING};
 
 use crate::host_checks::host::Host;
 
-/// Directories that are searched for programs. The last three are for virtiofsd.
+/// Directories, relative to `/`, that are searched for programs. The last three are for virtiofsd.
 const DIRECTORIES: &[&str] = &[
     "usr/local/bin",
     "usr/local/sbin",
@@ -35,7 +35,8 @@ const VM_PROGRAMS: &[Program] = &[
     ("virtiofsd", "virtiofsd", NOTE, "VMs cannot mount directories of the host"),
 ];
 
-/// Reports what the drivers have found: LXC, cgroup controllers, QEMU, KVM, firmware and vsock among others.
+/// Reports the facilities that the drivers found missing when the agent started, such as LXC, cgroup controllers, QEMU,
+/// KVM, firmware, vsock and ZFS.
 pub(crate) fn engines(host: &Host) -> Vec<Finding> {
     let remedy = "basaltd detects this at its start: after the change, run `systemctl restart basaltd`";
     let missing_facilities = host.facts.missing_facilities.iter();
@@ -55,6 +56,7 @@ pub(crate) fn engines(host: &Host) -> Vec<Finding> {
     findings
 }
 
+/// Reports the needed programs that are not installed.
 pub(crate) fn programs(host: &Host) -> Vec<Finding> {
     let is_installed = |name: &str| DIRECTORIES.iter().any(|directory| host.has_path(&format!("{directory}/{name}")));
     let vm_programs = if host.runs_vms() { VM_PROGRAMS } else { &[] };

@@ -17,10 +17,11 @@ use super::client::PeerClient;
 // `HISTORY` is the path template of the route, and `path_of` fills in its parameters.
 use super::{HISTORY, path_of};
 
-/// Time limit for a response. It is short, so that the caller does not miss its next sample.
+/// Time limit for a response. It is short because the task that fetches a history also samples resource usage at fixed
+/// intervals, and must not miss its next sample.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves this member's history.
+/// Returns the route from which other members fetch the usage history that this member has stored for an instance.
 pub fn routes(store: Arc<Store>) -> Router {
     async fn export(State(store): State<Arc<Store>>, Path(id): Path<String>) -> Result<Json<Vec<u8>>, StatusCode> {
         let id: InstanceId = id.parse().map_err(|_| StatusCode::NOT_FOUND)?;
@@ -32,6 +33,7 @@ pub fn routes(store: Arc<Store>) -> Router {
 
 #[async_trait]
 impl PreviousOwners for PeerClient {
+    /// Fetches the encoded usage history of instance `id` from its previous owner `node`.
     async fn history(&self, node: NodeId, id: InstanceId) -> Result<Vec<u8>, PortError> {
         let path = path_of(HISTORY, &[&id]);
         self.get_json(node, &path, RESPONSE_TIMEOUT).await

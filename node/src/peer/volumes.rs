@@ -1,5 +1,6 @@
 //! Requests to the owner of a volume: for its usage, and to take the snapshots for the next update (round) of its
-//! standby copies.
+//! standby copies. `VOLUME_USAGE` and `STANDBY_STATES` are the path templates of these requests, and `path_of` fills in
+//! a template's parameters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use super::{STANDBY_STATES, VOLUME_USAGE, path_of};
 
 /// Timeout for measuring a volume: its owner may have to scan every file.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for the snapshots of an instance group: its owner may have to wait for the volumes.
+/// Timeout for the snapshots of an instance group: its owner may have to wait while the volumes are busy.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum length of a refusal's text, in bytes.
 const MAX_REFUSAL_SIZE: usize = 64 << 10;
@@ -50,6 +51,7 @@ impl VolumeTransport for PeerVolumes {
         self.0.get_json(owner, &path, MEASURE_TIMEOUT).await.ok()
     }
 
+    /// Asks the owner of an instance group to take the snapshots for one update of the group's standby copies.
     async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {
         let exchange = self.0.post(owner, STANDBY_STATES, request, MAX_REFUSAL_SIZE);
         let why = match tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await {
@@ -61,6 +63,7 @@ impl VolumeTransport for PeerVolumes {
         Err(StepError::PeerGone(format!("its member took no snapshots: {why}")))
     }
 
+    /// Returns an object that opens connections to `owner` for volume transfers.
     fn link(&self, owner: NodeId) -> Box<dyn Link> {
         Box::new(PeerLink { peers: self.0.clone(), member: owner })
     }

@@ -38,19 +38,21 @@ pub(crate) struct Machine {
     memory: &'static Memory,
     vm: Vm,
     bus: Arc<Bus>,
+    /// Loads the guest's kernel, at the start and at each reboot.
     loader: Loader,
-    /// The VM generation ID. A guest whose memory was saved with a different one is notified.
+    /// The VM generation ID (vmgenid). When saved memory with a different ID is restored, the guest is notified.
     generation_id: [u8; 16],
     disks: Vec<Arc<Disk>>,
     taps: Vec<Arc<Tap>>,
     balloon: Arc<BalloonSize>,
+    /// Set when the guest agent has signalled, through the virtio console, that it runs.
     agent_started: Arc<AgentStartedFlag>,
     events: Sender<Event>,
-    /// Held during each change of the stage (`protocol::Stage`), however long that takes.
+    /// Held throughout each change of the VM's stage (empty, loaded, running or paused), however long the change takes.
     lifecycle: Mutex<Lifecycle>,
     /// The stage, and the reason if the VM has paused by itself. Held only briefly, so that `status` never waits.
     stage_and_pause_reason: Mutex<(Stage, Option<String>)>,
-    /// The clients that have sent `Request::Watch`.
+    /// The connections of the clients that have subscribed to notifications with `Request::Watch`.
     watchers: Mutex<Vec<UnixStream>>,
 }
 
@@ -79,24 +81,26 @@ impl Machine {
         let balloon = Arc::<BalloonSize>::default();
         let agent_started = Arc::<AgentStartedFlag>::default();
 
-        // Saved VMs depend on this order.
+        // The order determines the PCI slots. It must not change, or saved VMs could not be restored. The `jail` paths
+        // are those that the process sees once it is sandboxed.
         let mut devices: Vec<Box<dyn Device>> = vec![
             Box::new(Rng),
             Box::new(Balloon::new(Arc::clone(&balloon))),
             Box::new(Vsock::new(listen(&socket_directory.join(VSOCK_SOCKET))?, jail::SOCKET_DIRECTORY.into())),
             Box::new(Console::new(Arc::clone(&agent_started))),
+            // A read-only 9P share, from which the guest starts its guest agent.
             Box::new(Share::new(jail::SHARE_DIRECTORY.into())),
         ];
         devices.extend(disks.iter().map(|disk| Box::new(Block::new(Arc::clone(disk))) as Box<dyn Device>));
         let first_bus_devices = (1..).map(|device| Slot { bus: 0, device }).zip(devices);
-        let cards = taps.iter().map(|tap| Box::new(Net::new(Arc::clone(tap))) as Box<dyn Device>);
-        let cards_with_slots = (FIRST_INTERFACE_BUS..).map(|bus| Slot { bus, device: 0 }).zip(cards);
+        let nics = taps.iter().map(|tap| Box::new(Net::new(Arc::clone(tap))) as Box<dyn Device>);
+        let nics_with_slots = (FIRST_INTERFACE_BUS..).map(|bus| Slot { bus, device: 0 }).zip(nics);
         let create_function = |(slot, device)| {
             let function = PciFunction::new(slot, device, memory, vm.interrupts())?;
             vm.register_ioeventfd(function.notify_address(), function.wake_event())?;
             Ok(Arc::new(function))
         };
-        let functions = first_bus_devices.chain(cards_with_slots).map(create_function).collect::<Result<_>>()?;
+        let functions = first_bus_devices.chain(nics_with_slots).map(create_function).collect::<Result<_>>()?;
         let serial = Serial::new(
             &config.runtime_directory,
             listen(&config.runtime_directory.join("console.sock"))?,
@@ -128,12 +132,12 @@ impl Machine {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let (stage, problem) = lock(&self.stage_and_pause_reason).clone();
+        let (stage, pause_reason) = lock(&self.stage_and_pause_reason).clone();
         let disks = self.disks.iter().map(|disk| (disk.name().to_owned(), disk.counters())).collect();
         let memory = memory::size(self.memory).saturating_sub(self.balloon.actual_bytes());
         Status {
             stage,
-            pause_reason: problem,
+            pause_reason,
             has_panicked: self.bus.has_panicked.load(SeqCst),
             memory_after_balloon_bytes: memory,
             disk_counters: disks,
@@ -145,6 +149,7 @@ impl Machine {
         matching_disk.map(|disk| &**disk).with_context(|| format!("the VM has no disk {name}"))
     }
 
+    /// Sets the I/O limits of a disk. If the disk's file has grown, also tells the guest the new size.
     pub(crate) fn update_disk(&self, name: &str, limits: Limits) -> Result<()> {
         if self.disk(name)?.update_limits_and_size(limits)? {
             self.notify_config_change();
@@ -152,6 +157,7 @@ impl Machine {
         Ok(())
     }
 
+    /// Requests the balloon size that leaves `target_bytes` of memory to the guest.
     pub(crate) fn set_balloon(&self, target_bytes: u64) {
         if self.balloon.set_requested(memory::size(self.memory).saturating_sub(target_bytes)) {
             self.notify_config_change();
@@ -160,7 +166,7 @@ impl Machine {
 
     /// Has the guest's drivers read the configuration of their devices again.
     fn notify_config_change(&self) {
-        // The lock keeps this from changing the state while it is being saved.
+        // A notification changes the state of the devices. The lock prevents that while the VM is being saved.
         let _lifecycle = lock(&self.lifecycle);
         self.bus.notify_config_change();
     }
@@ -169,6 +175,7 @@ impl Machine {
         self.vm.interrupts().pulse_line(POWER_BUTTON_LINE);
     }
 
+    /// Broadcasts a reverse ARP request from each interface, so that switches learn the guest's location.
     pub(crate) fn announce_on_networks(&self) {
         self.taps.iter().for_each(|tap| tap.announce());
     }

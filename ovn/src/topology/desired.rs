@@ -22,6 +22,7 @@ pub struct DesiredRowsCache {
 
 #[derive(Debug)]
 struct Cached {
+    /// The latest version of the replicated state for which `rows` are known to be correct.
     version: Version,
     /// The part of the state from which the rows were computed: logical networks, their ACLs and address sets.
     facts: Facts,
@@ -29,9 +30,9 @@ struct Cached {
 }
 
 impl DesiredRowsCache {
-    /// Creates an empty cache for the rows of the cluster with the id `owner`.
-    pub fn new(owner: Uuid) -> Self {
-        DesiredRowsCache { cluster_id: owner, allows_several_chassis: true, cached: None }
+    /// Creates an empty cache for the rows of the cluster with this id.
+    pub fn new(cluster_id: Uuid) -> Self {
+        DesiredRowsCache { cluster_id, allows_several_chassis: true, cached: None }
     }
 
     /// Adapts the rows to the release of northd that reads them. An unknown release counts as recent.

@@ -1,5 +1,8 @@
 //! The input from which the northbound rows are generated: the configuration of all logical networks, with all
 //! references resolved.
+//!
+//! Basalt identifies each row that it generates by a key, a path such as `net7/ls-int`. A port is a logical switch port
+//! unless it is a TCP or UDP port of a forward, load balancer or service, and a chassis is a host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -36,7 +39,8 @@ pub enum Ipv6Mode {
 pub struct Network {
     /// The network's number, which is part of the names and keys of its rows.
     pub number: u32,
-    /// Shown in the rows for users. ACL rules refer to lists, sets and networks in this name's project.
+    /// The network's project and name. The name is stored in the rows for people who read them. The lists, address sets
+    /// and networks that ACL rules name are looked up in the project.
     pub name: NetworkKey,
     /// The hardware address of all ports of the router.
     pub mac: Mac,
@@ -68,9 +72,9 @@ pub struct Confinement {
     pub protected_subnets: Vec<IpNet>,
     /// The protected addresses on which routers have forwards or load balancers.
     pub router_listeners: Vec<IpNet>,
-    /// The ports that members publish on protected addresses.
+    /// The TCP and UDP ports on protected addresses that all guests may reach, such as that of the web console.
     pub services: Vec<Service>,
-    /// The keys of the ports whose names a tenant must not resolve.
+    /// The `Port::key` of each port that gets no DNS record, because some tenant must not resolve its host name.
     pub ports_without_dns: BTreeSet<String>,
 }
 
@@ -104,7 +108,7 @@ pub struct UplinkConnection {
 pub struct Port {
     /// The logical port's name.
     pub name: String,
-    /// The last part of the key of its row.
+    /// `INSTANCE_ID/DEVICE`, the last part of the key of the port's row.
     pub key: String,
     /// The instance's name in DNS, without the domain.
     pub hostname: String,
@@ -132,6 +136,7 @@ pub struct Port {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessList {
     pub name: AclKey,
+    /// The list's serial number, which identifies it in the keys of rows.
     pub number: u32,
     pub rules: Vec<AccessRule>,
 }
@@ -139,6 +144,7 @@ pub struct AccessList {
 /// An address set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressSet {
+    /// The set's serial number, which identifies it in the rows.
     pub number: u32,
     pub nets: BTreeSet<IpNet>,
 }
@@ -169,7 +175,7 @@ pub struct PortAcls {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {
     pub address: IpAddr,
-    /// The target of all traffic to ports that are not listed.
+    /// The address that receives all traffic to ports that are not in `ports`.
     pub default_target: Option<IpAddr>,
     pub ports: Vec<PortMapping>,
     pub health_check: Option<HealthCheck>,
@@ -226,6 +232,7 @@ pub fn gateway_priorities(group: &str, chassis: impl IntoIterator<Item = String>
     let mut names: Vec<String> = chassis.into_iter().collect();
     names.sort();
     names.dedup();
+    // OVN's priorities go up to 32767. The result is between 1 and that maximum.
     let mut used_numbers = BTreeSet::new();
     let mut assign_priority = |name: &str| {
         let mut number = (hash(&format!("{group}/{name}")) % 32_767) as u16;
@@ -253,15 +260,16 @@ mod tests {
 
     #[test]
     fn gateways_are_spread_and_stable() {
-        let of = |group: &str, names: &[&str]| gateway_priorities(group, names.iter().map(|n| (*n).to_owned()));
-        let first = |group: &str| of(group, &["a", "b", "c"]).into_iter().max_by_key(|(_, p)| *p).map(|(name, _)| name);
+        let priorities = |group: &str, names: &[&str]| gateway_priorities(group, names.iter().map(|n| (*n).to_owned()));
+        let preferred_chassis =
+            |group: &str| priorities(group, &["a", "b", "c"]).into_iter().max_by_key(|(_, p)| *p).map(|(name, _)| name);
         let mut counts = BTreeMap::new();
         for number in 0..300 {
-            *counts.entry(first(&format!("basalt-net{number}"))).or_insert(0) += 1;
+            *counts.entry(preferred_chassis(&format!("basalt-net{number}"))).or_insert(0) += 1;
         }
         assert!(counts.len() == 3 && counts.values().all(|n| (60..140).contains(n)), "{counts:?}");
-        let two = of("g", &["b", "a"]);
-        let three = of("g", &["c", "b", "a"]);
+        let two = priorities("g", &["b", "a"]);
+        let three = priorities("g", &["c", "b", "a"]);
         assert!(two.iter().all(|kept| three.contains(kept)), "{two:?} {three:?}");
     }
 }

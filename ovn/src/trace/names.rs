@@ -12,15 +12,18 @@ const ACL_PRIORITY_OFFSET: i64 = 1000;
 /// The names for one trace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
-    /// Names of logical ports, like `eth0 of c1`.
+    /// Maps the OVN name of each logical port to a display name, like `eth0 of c1`.
     pub ports: BTreeMap<String, String>,
+    /// Maps the OVN name of each logical switch and router to a display name.
     datapaths: BTreeMap<String, String>,
     rules: Vec<Rule>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
+    /// The priority of the logical flows that northd generates from the rule.
     priority: i64,
+    /// The `match` column of the rule's ACL row.
     condition: String,
     name: String,
 }
@@ -31,6 +34,8 @@ impl Names {
     pub fn new(facts: &Facts, rows: &Rows) -> Self {
         let mut datapaths = BTreeMap::new();
         for net in &facts.networks {
+            // A network has a logical router (`lr`), a switch for its guests (`ls-int`), and a switch that connects the
+            // router to the uplink (`ls-ext`).
             let prefix = net.row_name_prefix();
             let name = &net.name;
             datapaths.insert(format!("{prefix}-lr"), format!("router of {name}"));
@@ -48,7 +53,8 @@ impl Names {
             Some(Rule { priority, condition, name: rule_name(facts, &id.key)? })
         });
         let mut rules: Vec<Rule> = rules.collect();
-        // If several matches are part of a flow's text, the longest one is the right one.
+        // A flow's condition may contain the conditions of several rules. The flow comes from the rule with the longest
+        // condition, so `rule` must try that rule first.
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.condition.len()));
         Names { ports: BTreeMap::new(), datapaths, rules }
     }
@@ -63,14 +69,22 @@ impl Names {
         self.datapaths.get(datapath).cloned().unwrap_or_else(|| datapath.to_owned())
     }
 
-    /// The rule that a flow was generated from.
+    /// The display name of the rule from which the logical flow with this priority and condition was generated.
     pub(super) fn rule(&self, priority: i64, condition: &str) -> Option<&str> {
         let matches_flow = |rule: &&Rule| rule.priority == priority && condition.contains(&rule.condition);
         self.rules.iter().find(matches_flow).map(|rule| rule.name.as_str())
     }
 }
 
-/// Names a rule by the key of its row; see [`crate::topology`].
+/// Derives the display name of a rule from the key by which Basalt identifies its row. The keys have these forms, where
+/// `N` is the number of the network:
+///
+/// ```text
+///  netN/acl/LIST_NUMBER/DIRECTION/INDEX           a rule of a user's access control list
+///  netN/acl-default/INSTANCE_ID/DEVICE/DIRECTION  the default action of an interface
+///  netN/acl-baseline/LABEL/DIRECTION              traffic that is always allowed
+///  netN/isolated/rule                             port isolation
+/// ```
 fn rule_name(facts: &Facts, key: &str) -> Option<String> {
     let mut parts = key.split('/').skip(1);
     match (parts.next()?, parts.next()?, parts.next()) {

@@ -1,6 +1,7 @@
 //! Profiles: configuration and devices shared by instances. A project either has its own profiles, or uses those of the
-//! default project; the profile names of its instances are resolved only in that one project. Names in the devices of a
-//! shared profile are resolved in the project of each instance.
+//! default project. The profiles that an instance lists are looked up in only one of these two projects, with no
+//! fallback to the other. The objects that the devices of a shared profile name, such as networks and volumes, are
+//! looked up from the project of each instance that uses the profile.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub struct Profile {
 
 /// Whether a project with this configuration has its own profiles.
 pub(crate) fn has_own_profiles(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
-    // An empty value has always meant false here.
+    // A missing key means true, but an empty value means false. Existing projects may rely on this difference.
     project.is_default() || config.get(FEATURE.name()).is_none_or(|value| is_true(value))
 }
 

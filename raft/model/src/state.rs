@@ -33,7 +33,8 @@ use crate::{
     WarningId, ZoneName,
 };
 
-/// Replicated state of the cluster. Clones share structure: a snapshot for a reader costs a few pointer copies.
+/// Replicated state of the cluster. A `Table` is a persistent ordered map, whose clones share their nodes, so cloning
+/// the state for a reader costs only a few pointer copies.
 ///
 /// The fields are public for reading only; changes to the replicated state must go through [`ClusterState::apply`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -41,6 +42,7 @@ use crate::{
 pub struct ClusterState {
     /// Nil until [`crate::command::ClusterCommand::Init`].
     pub cluster_id: Uuid,
+    /// The cluster's certificates and private keys.
     pub secrets: Secrets,
     /// Commands above this level are refused.
     pub feature_level: u32,
@@ -61,9 +63,9 @@ pub struct ClusterState {
     pub instances: Instances,
     /// Index of `instances` by project and name.
     pub instance_names: Table<(ProjectName, InstanceName), InstanceId>,
-    /// Recently removed instances, each with its number in `removed_instance_count`; new entries displace the oldest. They
-    /// prevent a create command that was proposed twice, with the second copy applied late, from bringing an instance
-    /// back.
+    /// Recently removed instances, each with the value of `removed_instance_count` at its removal. New entries displace
+    /// the oldest. A create command may be proposed twice; these entries prevent the late duplicate from recreating an
+    /// instance that has been deleted in between.
     #[serde(rename = "graves")]
     pub instance_tombstones: Table<InstanceId, u64>,
     /// Total number of instances removed.
@@ -73,17 +75,17 @@ pub struct ClusterState {
     #[serde(rename = "aliases")]
     pub image_aliases: Table<AliasKey, Alias>,
     pub networks: Table<NetworkKey, Network>,
-    /// Number of the last network created. Numbers are never reused.
+    /// Serial number that was given to the most recently created network. Numbers are never reused.
     #[serde(rename = "networks_numbered")]
     pub last_network_number: u32,
     pub acls: Table<AclKey, Acl>,
-    /// Number of the last access control list created.
+    /// Serial number that was given to the most recently created access control list.
     #[serde(rename = "acls_numbered")]
     pub last_acl_number: u32,
     /// DNS zones.
     pub zones: Table<ZoneName, Zone>,
     pub address_sets: Table<SetKey, AddressSet>,
-    /// Number of the last address set created.
+    /// Serial number that was given to the most recently created address set.
     #[serde(rename = "address_sets_numbered")]
     pub last_address_set_number: u32,
     /// Addresses of interfaces on logical networks and on bridges that span the cluster, by instance and device.
@@ -93,8 +95,8 @@ pub struct ClusterState {
     #[serde(rename = "address_holders")]
     pub nics_by_address: Table<(NetworkKey, IpAddr), (InstanceId, String)>,
     pub pools: Table<PoolName, Pool>,
-    /// Copies of instances that are in progress: the id of each copy, and of its source, which must exist until the
-    /// copy is complete.
+    /// Instance copies that are in progress: maps the id of each new instance to the id of the instance that it is
+    /// copied from. The original must exist until the copy is complete.
     #[serde(rename = "copies")]
     pub instance_copy_sources: Table<InstanceId, InstanceId>,
     /// From feature level 9: members that keep a standby copy of an instance.
@@ -120,14 +122,15 @@ pub struct ClusterState {
     pub warnings: Table<WarningId, Warning>,
     /// Custom storage volumes. The root volumes of instances are not included.
     pub volumes: Table<VolumeId, CustomVolume>,
-    /// Index of the `volumes` that are not being deleted.
+    /// Index of the `volumes` that are not being deleted, by pool, project, name and owner.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
     /// From feature level 9: the instance that a volume will move with to another member, and the epoch of that move.
-    /// It remains after an abort, so that the epoch is not reused: see [`ClusterState::instance_moving_volume`].
+    /// The entry remains after the move is aborted, so that the epoch is not reused.
+    /// [`ClusterState::instance_moving_volume`] ignores such entries.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,
-    /// From feature level 10: epochs under which storage volumes were lost with former owners: see
-    /// [`ClusterState::was_abandoned`].
+    /// From feature level 10: for each storage volume, the epochs of the former owners from which a failover has taken
+    /// it. Such a member may still have data that the standby copy lacked. See [`ClusterState::was_abandoned`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[serde(rename = "abandoned_volumes")]
     pub abandoned_volume_epochs: Table<VolumeId, BTreeSet<Epoch>>,
@@ -145,10 +148,11 @@ pub struct ClusterState {
     pub lost_volumes: Table<VolumeId, ()>,
     #[serde(rename = "vaults")]
     pub backup_targets: Table<BackupTargetName, BackupTarget>,
-    /// The status of the scheduled backups of each volume, by target.
+    /// The status of the scheduled backups of each volume, by backup target.
     #[serde(rename = "series")]
     pub backup_series: Table<(VolumeId, BackupTargetName), Series>,
-    /// From feature level 10: the snapshots of storage volumes that belong to a snapshot or backup of a root volume.
+    /// From feature level 10: for a snapshot or backup of an instance's root volume, the snapshots of the attached
+    /// storage volumes that belong to it.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub snapshot_groups: Table<(VolumeId, SnapshotId), Vec<GroupVolume>>,
     /// From feature level 10: groups, identities and logins.

@@ -64,12 +64,13 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// Id of an instance for its whole life: survives renames and moves, and names its dataset and its runtime directory.
+    /// Id of an instance for its whole life, across renames and moves. The instance's dataset and runtime directory
+    /// are named after it.
     InstanceId
 );
 uuid_id!(
-    /// Id of a snapshot of an instance or a storage volume for its whole life: survives renames, and names its copy of
-    /// the volume.
+    /// Id of a snapshot of an instance or a storage volume for its whole life, across renames. The snapshot's data in
+    /// the pool is named after it.
     SnapshotId
 );
 uuid_id!(
@@ -85,7 +86,8 @@ uuid_id!(
     WarningId
 );
 
-/// Marks the id of a standby copy. It is a bit of the UUID version that no id of an instance or a volume has set.
+/// Marks the id of a standby copy. It is the highest bit of the UUID's version field, and is never set in the id of an
+/// instance or an ordinary volume.
 const STANDBY_BIT: u128 = 1 << 79;
 
 impl VolumeId {
@@ -94,7 +96,8 @@ impl VolumeId {
         VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ STANDBY_BIT ^ u128::from(node.0)))
     }
 
-    /// Returns the id of the custom volume in which a former owner keeps a volume's data after a failover.
+    /// Returns the id of the custom volume in which a former owner keeps a volume's data after a failover. The epoch
+    /// is mixed into the id, so that the id differs for each failover.
     pub fn abandoned(volume: impl Into<VolumeId>, epoch: Epoch) -> Self {
         VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ u128::from(epoch.0) << 16))
     }
@@ -258,7 +261,8 @@ fn check_segment_starting_with_letter(s: &str) -> Result<(), &'static str> {
     if s.starts_with(|c: char| c.is_ascii_alphabetic()) { check_segment(s) } else { Err("must begin with a letter") }
 }
 
-/// Accepts lower-case DNS domains short enough to be prefixed with an instance name.
+/// Accepts lower-case DNS domains short enough to be prefixed with an instance name: a DNS name has at most 253
+/// characters, of which the instance name and its dot take up to 64.
 fn check_zone_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
@@ -275,7 +279,7 @@ fn is_dns_label(s: &str) -> bool {
     !s.is_empty() && s.len() < 64 && s.bytes().all(is_allowed)
 }
 
-/// Accepts record names relative to a zone: `@` is the zone itself, `*` stands for all names that do not exist.
+/// Accepts record names relative to a zone: `@` is the zone itself, and `*` is the DNS wildcard.
 fn check_record_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
@@ -448,7 +452,8 @@ impl ProjectName {
 }
 
 impl InstanceName {
-    /// Returns the lowest feature level at which all members accept the name.
+    /// Returns the lowest feature level at which all members accept the name. Names may start with a digit only from
+    /// level 9; all other names are valid from the first level.
     pub fn since(&self) -> u32 {
         if self.0.starts_with(|c: char| c.is_ascii_digit()) { LEVEL_9 } else { 1 }
     }
@@ -529,14 +534,14 @@ mod tests {
     }
 
     #[test]
-    fn names_never_hold_what_a_path_would_obey() {
+    fn names_that_are_unsafe_in_paths_or_arguments_are_refused() {
         for bad in ["..", ".", "a/b", "-rf", "", "a b", "a\0"] {
             assert!(PoolName::new(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn volumes_have_names_for_people() {
+    fn volume_names_may_contain_spaces_and_unicode() {
         for (good, in_url) in [("data", "data"), ("old backups", "old%20backups"), ("Bücher?", "B%C3%BCcher%3F")] {
             assert_eq!(VolumeName::new(good).unwrap().url_encoded(), in_url);
         }

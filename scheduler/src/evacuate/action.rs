@@ -1,4 +1,7 @@
-//! Decides what an evacuation does to an instance, for the evacuation itself and for its forecast.
+//! Decides what an evacuation does to an instance, both for a real evacuation and for a prediction of its outcome.
+//!
+//! A paused guest has the phase `Frozen`. `can_move_paused` is true for a VM that its user has paused and that can be
+//! moved with its memory. A blocker is the reason, as text, why something cannot be done.
 
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::{Instance, Intent, Phase};
@@ -14,6 +17,7 @@ pub(super) enum Action<T> {
     Moves(T),
     /// The instance stays on its member, and is stopped.
     Stays {
+        /// Whether the guest is killed rather than shut down.
         force: bool,
         /// Why the instance cannot move, if it was meant to.
         why: Option<String>,
@@ -30,6 +34,7 @@ pub(super) fn decide_action<T>(
     mode: Mode,
     find_destination: impl FnOnce() -> Result<T, String>,
 ) -> Action<T> {
+    // `force` kills the guest instead of shutting it down. `reason` says why an intended move is not possible.
     let stay_action = |force, reason| Action::Stays { force, why: reason };
     // An instance that could not be created has nothing to move.
     if !instance.has_root_volume() {
@@ -51,7 +56,7 @@ pub(super) fn decide_action<T>(
         (Mode::Stop, _) | (Mode::PerInstance, "stop") => stay_action(false, None),
         (Mode::Force, _) | (Mode::PerInstance, "force-stop") => stay_action(true, None),
         _ if let Some(reason) = paused_blocker(view, instance) => Action::CannotMove(reason),
-        // If no member can take a paused guest, it is not shut down instead.
+        // A paused guest that no member can take stays as it is, because stopping it would discard its memory.
         _ if view.can_move_paused(instance) => find_destination().map_or_else(Action::CannotMove, Action::Moves),
         (Mode::Migrate, _) | (Mode::PerInstance, "migrate") => {
             find_destination().map_or_else(Action::CannotMove, Action::Moves)
@@ -92,13 +97,14 @@ pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Res
         return Err(format!("its device {name} exists only on this member"));
     }
     let moving_volumes = view.volumes_to_move(instance, &instance.project, &instance.spec);
-    if let Some(reason) = view.volume_move_blocker(instance, &moving_volumes, None)
+    let to_any_member = None;
+    if let Some(reason) = view.volume_move_blocker(instance, &moving_volumes, to_any_member)
         && !view.instance_group_of(instance).has_several_instances()
     {
         return Err(reason);
     }
     let current_owner = instance.placement.owner().map(|(node, _)| node);
-    // Prefer a member with a standby copy, as the move itself does: see `basalt_migration::source::vm`.
+    // Prefer a member that has a standby copy. The migration code (`basalt_migration::source::vm`) does the same.
     let standby_member = view.standby_members_of(instance.id).next();
     let request = Request {
         placement_target: target_elsewhere(&instance.placement_target),
@@ -111,8 +117,8 @@ pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Res
     Ok(if stays_running(view, instance) { request.for_live_migration(view, instance, may_restart) } else { request })
 }
 
-/// Returns the placement target for an instance, or its copy, that must leave its member: a target that names one
-/// member is widened to any member.
+/// Returns the placement target (the members that are allowed) for an instance, or a copy of it, that must go to
+/// another member. A placement target that names one member is widened to any member.
 pub(crate) fn target_elsewhere(target: &Target) -> Target {
     match target {
         Target::Any | Target::Member(_) => Target::Any,
@@ -125,15 +131,18 @@ pub(crate) fn stays_running(view: &ClusterState, instance: &Instance) -> bool {
     view.can_move_unstopped(instance) && !view.instance_group_of(instance).has_several_instances()
 }
 
-/// Says why an instance cannot return to `origin`.
+/// Says why an instance cannot return to `origin`, the member from which it was evacuated.
 pub(super) fn return_blocker(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
     if let Some(reason) = paused_blocker(view, instance) {
         return Some(reason);
     }
+    let may_restart = false;
     if view.can_move_paused(instance)
         && let Some(member) = view.members.get(&origin)
-        && let Err(reason) =
-            filter::check_vm_can_resume(member, &Request::of(view, instance).for_live_migration(view, instance, false))
+        && let Err(reason) = filter::check_vm_can_resume(
+            member,
+            &Request::of(view, instance).for_live_migration(view, instance, may_restart),
+        )
     {
         return Some(paused_move_refusal(&format!("{}: {reason}", member.name)));
     }

@@ -1,7 +1,11 @@
 //! Chooses which frozen (read-only) layers of a volume's qcow2 chains to merge.
 //!
-//! To bound the cost, a layer is rewritten only if the layers above it amount to half its size. Mergeable layers
-//! therefore take at most twice the space of the lowest one.
+//! A chain lists its layers from the lowest to the top. The volume and each of its snapshots have a chain, and chains
+//! share a layer through hard links to its file.
+//!
+//! A merge rewrites its layers. To bound that cost, a layer joins a merge only if the layers above it in that merge
+//! have, together, at least half its size. Layers that could be merged, but are left unmerged by this rule, therefore
+//! take at most twice the space of the lowest of them.
 
 use std::collections::HashMap;
 use std::io;
@@ -31,12 +35,13 @@ pub struct VolumeChains {
 }
 
 impl VolumeChains {
-    /// Measures the layers of these chains. Blocks.
+    /// Reads the size and link count of each layer of these chains. Performs blocking I/O.
     pub fn measure(chains: &[Chain]) -> io::Result<Self> {
         let mut usage = HashMap::new();
         for chain in chains {
             for layer in chain.layers() {
                 let metadata = std::fs::metadata(chain.path(&layer))?;
+                // `st_blocks` counts units of 512 bytes.
                 usage.insert(layer.id, Usage { bytes: metadata.blocks() * 512, link_count: metadata.nlink() });
             }
         }
@@ -59,7 +64,8 @@ impl VolumeChains {
         [lower, upper].into_iter().all(|layer| count_chains_with(layer) == pair_count as u64 && is_private(layer))
     }
 
-    /// Extends a range downwards by each layer that is small enough, and for whose index `is_allowed` returns true.
+    /// Extends a range of layers downwards, as long as the next lower layer is at most twice as large as the range, and
+    /// `is_allowed` returns true for the index of that layer.
     fn extend_downwards(
         &self,
         chain: &[Layer],

@@ -1,5 +1,6 @@
-//! The backend for a directory that all members have mounted. A register is the key-value store of a volume, and the
-//! marker names the cluster and pool that own the directory.
+//! The shared storage backend for a directory that all members have mounted from a file server. An image is here the
+//! disk file of a volume, not a template for instances. A register is the key-value store of a volume, and the marker
+//! is a file that names the cluster and pool that own the directory.
 //!
 //! ```text
 //!   <source>/basalt/owner                        the marker
@@ -7,8 +8,10 @@
 //!                   images/<image>               a sparse raw file
 //!                   images/<image>@<snapshot>    a copy, which shares its blocks if the file server can clone files
 //! ```
-//! Only child processes access the directory. They can be killed when the server hangs, whereas a file that is open in
-//! the agent would block every new child process when the child closes its inherited descriptor.
+//! Only child processes access the directory, because they can be killed when the file server hangs. If the agent had a
+//! file open there, each new child process would inherit the descriptor, and would hang while closing it.
+//! `pool_command` builds such a process: a shell script that runs in `<source>/basalt` if the marker there is this
+//! pool's. `run_without_queueing` runs a command outside the limit on concurrent commands.
 
 mod locks;
 mod mount;
@@ -37,9 +40,9 @@ const OUTAGE: Outage = Outage {
 pub(crate) struct Directory {
     /// Tracks whether the file server is reachable, and limits concurrent calls.
     link: StorageLink,
-    /// An absolute path.
+    /// The absolute path of the mounted directory, from the pool's key `source`.
     source: String,
-    /// The text in the marker.
+    /// The text that the marker has if the directory belongs to this pool.
     marker_text: String,
 }
 
@@ -64,15 +67,15 @@ impl Directory {
         format!("{}/basalt", self.source.trim_end_matches('/'))
     }
 
-    /// Returns the command that copies a file to a new one, which a crash may leave incomplete.
+    /// Returns the command that copies the file `from` to `to`. A crash may leave the copy incomplete.
     fn copy_command(&self, from: &str, to: &str) -> Invocation {
         let script = r#"rm -f "$2"; cp --reflink=auto "$1" "$2" && sync "$2" images || { rm -f "$2"; exit 1; }"#;
         self.pool_command(script, &[from, to]).time_limit(LONG_DEADLINE)
     }
 
-    /// Returns the fields that `stat` prints in a format.
+    /// Runs `stat --format FORMAT` on an image, and returns the `N` numbers that it prints.
     async fn stat_image<const N: usize>(&self, image: &str, format: &str) -> Result<[u64; N], Error> {
-        // Opening a file discards the attributes that the NFS client has cached.
+        // `head -c 0` opens the file, which makes the NFS client discard the attributes that it has cached.
         let step = "inspect image";
         let script = r#"head -c 0 "$1"; stat --format "$2" "$1""#;
         self.parse_numbers(step, &self.run(step, self.pool_command(script, &[&image_path(image, None), format])).await?)
@@ -98,20 +101,24 @@ impl Backend for Directory {
         &self.link
     }
 
+    /// Returns how other hosts are kept from writing to an image: by file locks.
     fn fence(&self) -> Fence<'_> {
         Fence::Locks(self)
     }
 
+    /// Returns `None`, because this backend cannot map images as block devices of the kernel.
     fn kernel_client(&self) -> Option<&dyn KernelClient> {
         None
     }
 
+    /// Returns the options of QEMU's block node for an image or one of its snapshots.
     fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value {
         json!({
             "driver": "file", "filename": format!("{}/{}", self.root(), image_path(image, snapshot)), "locking": "on",
-            // In a live migration, two hosts have the file open.
+            // Bypass the host's page cache, because two hosts have the file open during a live migration.
             "cache": { "direct": true }, "discard": "unmap",
-            // Required for fencing: see the `locks` module.
+            // With io_uring, a pending write keeps the file lock even if QEMU is killed. Otherwise the kernel could
+            // resend the write without the lock, after another host has taken over the image.
             "aio": "io_uring",
         })
     }
@@ -142,10 +149,11 @@ impl Backend for Directory {
     async fn space(&self) -> Result<Space, Error> {
         let step = "measure pool";
         let output =
-            // A probe runs even while the server is marked unreachable, and a response clears that mark.
+            // Unlike `run`, `run_as_probe` runs even while the file server is marked unreachable, and a response clears
+            // that mark.
             self.run_as_probe(step, self.pool_command("stat --file-system --format '%S %b %a' .", &[])).await?;
         let [block_bytes, total_blocks, free_blocks] = self.parse_numbers(step, &output.unwrap_or_default())?;
-        // Check the mount last, because this check can succeed without the server.
+        // Check the mount only after the probe, because the mount check can succeed while the file server is down.
         self.check_mount().await?;
         Ok(Space {
             total: total_blocks.saturating_mul(block_bytes),
@@ -195,8 +203,8 @@ impl Backend for Directory {
             .map(drop)
     }
 
-    /// Copies a snapshot to a new image. Returns the number of the image's ancestors, which is 0 for an independent
-    /// copy.
+    /// Copies a snapshot of `parent.image` to a new image. Returns the number of images on which the new image depends,
+    /// which is always 0 in this backend, because the copy is independent.
     async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
         self.run("copy image", self.copy_command(&image_path(&parent.image, Some(snapshot)), &image_path(image, None)))
             .await
@@ -215,7 +223,7 @@ impl Backend for Directory {
 
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
         // `truncate` is only the fallback for NFS 4.1, which lacks `fallocate`. It reads the size and then sets it,
-        // which can shrink the file if the host is suspended in between.
+        // so it can shrink the file if this host is suspended in between while another host grows the file.
         let script = r#"head -c 0 "$1"; fallocate --offset $(($2 - 1)) --length 1 "$1" || truncate --size ">$2" "$1"; sync "$1""#;
         self.run("grow image", self.pool_command(script, &[&image_path(image, None), &size.to_string()]))
             .await

@@ -3,9 +3,10 @@
 use crate::Error;
 use std::io;
 
-/// The subject of errors about image archives.
+/// The word with which error messages refer to an image archive.
 pub(super) const ERROR_SUBJECT: &str = "image";
 
+/// Converts the reason why an image's archive is refused into a storage error.
 pub(super) fn refusal_error(refusal: super::rules::Refusal) -> Error {
     match refusal {
         super::rules::Refusal::NoSpace(_) => Error::NoSpace {

@@ -1,4 +1,5 @@
-//! `basalt backup`: scheduled backups to external targets. `basalt export` writes a single backup to a file.
+//! `basalt backup`: scheduled backups to backup targets. Writing a single backup to a file is the job of another
+//! command, `basalt export`. The option `--target` names a member, not a backup target.
 
 mod file;
 mod names;
@@ -233,7 +234,8 @@ fn volume_names(backup: &StoredBackup) -> String {
     names.join(" ")
 }
 
-/// Formats the time elapsed since an RFC 3339 timestamp.
+/// Formats the time elapsed since an RFC 3339 timestamp: in minutes below two hours, in hours below two days, and
+/// otherwise in days.
 fn age_text(timestamp: &str, now: OffsetDateTime) -> String {
     match OffsetDateTime::parse(timestamp, &Rfc3339).map(|time| (now - time).whole_minutes().max(0)) {
         Ok(minutes @ ..120) => format!("{minutes}m ago"),
@@ -270,7 +272,8 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
     let mut stored_backups = all_backups.clone();
     stored_backups.retain(|backup| name.as_ref().is_none_or(|name| names::is_backup_of(backup, name)));
     output.print_list(&stored_backups, || {
-        // Scripts read CSV by position, so it keeps its six columns and their values.
+        // Scripts read CSV by column position, so the CSV output must stay stable: it has only the first six columns,
+        // and never shows the value DAMAGED.
         let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
         let headings =
             ["BACKUP", "PROJECT", "TYPE", "CREATED AT", "SIZE", "CONTENT", "VOLUMES", "LAST GOOD", "VERIFIED"];

@@ -1,8 +1,9 @@
-//! Starts the backup verifications that `verify.schedule` requests.
+//! Starts the backup verifications (trial restores) that the key `verify.schedule` of a backup target requests.
 //!
-//! Each member verifies the backups of its own instances and volumes, one at a time, because it is known to have their
-//! engine and pool. A series (the backups of one instance or volume) is due if none of its verifications has ended
-//! since the last scheduled time, so a missed or interrupted verification runs later.
+//! Each member verifies the backups of its own instances and volumes, because it is known to have the engine and the
+//! pool that restoring them requires. It verifies one backup at a time. A series (the backups of one instance or
+//! volume) is due if none of its verifications has ended since the last scheduled time, so a missed or interrupted
+//! verification runs later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,20 +47,23 @@ pub async fn run_due(service: &Arc<Service>) {
         {
             continue;
         }
+        // A verification runs in the context of an API request (`Call`), so build one for a fully trusted caller.
         let caller = Identity::with_trust(Trust::Full);
         let parameters = Parameters::default();
         let call = Call { service: Arc::clone(service), caller, view, parameters };
-        let operation = verify::start_verification(call, target, BackupChoice::NewestOf(series), String::new());
+        // With an empty pool name, the pool for the trial restore is chosen automatically.
+        let pool_name = String::new();
+        let operation = verify::start_verification(call, target, BackupChoice::NewestOf(series), pool_name);
         if let Some(handle) = operation.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
             handle.wait_until_done().await;
         }
     }
 }
 
-/// Returns the series that this member has to verify now, each as its target and its id.
+/// Returns the series that this member has to verify now, each as its backup target and the id of its volume.
 fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
     let mut verifications = Vec::new();
-    // A member that is evacuated is not active.
+    // An evacuated member verifies nothing.
     if state.members.get(&local_member).is_none_or(|member| member.duty != Duty::Active) {
         return verifications;
     }
@@ -100,6 +104,8 @@ mod tests {
         state.members.insert(other, testing::member(other, "m9"));
         state.backup_targets.insert(target.name.clone(), target.clone());
         state.volumes.insert(id, volume);
+        // Each case has the time of the newest backup, the hour of the last verification, the current hour, and the
+        // expected number of due verifications.
         for (newest, tried, now, count) in [
             (Timestamp::NEVER, None, 30, 0),
             (hour(1), None, 30, 1),
@@ -113,7 +119,7 @@ mod tests {
                 Series { last_success_at: newest, last_trial_restore: trial, ..Series::new(id) },
             );
             assert_eq!(
-                [owner, other].map(|me| due_verifications(&state, me, hour(now)).len()),
+                [owner, other].map(|member| due_verifications(&state, member, hour(now)).len()),
                 [count, 0],
                 "{tried:?} {now}"
             );

@@ -1,5 +1,7 @@
 //! Copies an image between two projects of this cluster. The request looks like a download from another server, but is
 //! served without a connection, because this member would refuse to connect to a loopback address.
+//!
+//! To download a private image, a client presents a one-time secret. Only the member that has issued a secret knows it.
 
 use basalt_model::image::Image;
 use basalt_model::{Fingerprint, ProjectName};
@@ -14,7 +16,7 @@ use crate::secret::SecretPurpose;
 use crate::{pull, token};
 
 /// Returns the image that `source` names if its server is this cluster, which is recognized by its API certificate. As
-/// for a download, the image must be public, or the secret must be for it.
+/// for a download, the image must be public, or `source.secret` must have been issued for that image.
 pub(crate) fn find_local_source(call: &Call, source: &PostSource) -> Option<Image> {
     let cluster_fingerprint = token::pem_fingerprint(&call.view.secrets.api_certificate)?;
     if token::pem_fingerprint(&source.certificate)? != cluster_fingerprint {
@@ -23,7 +25,8 @@ pub(crate) fn find_local_source(call: &Call, source: &PostSource) -> Option<Imag
     let fingerprint = Fingerprint::new(source.fingerprint.as_str()).ok()?;
     let image = match call.image_secrets.peek(&source.secret) {
         Some(SecretPurpose::Download(key)) => call.view.images.get(&key),
-        // Another member may have issued the secret. A private image is then downloaded from that member.
+        // Without a download secret of this member, only a public image is found. Another member may have issued the
+        // secret; a private image is then downloaded from that member in the ordinary way.
         Some(SecretPurpose::Upload(..)) | None => {
             let project = ProjectName::new(source.project.as_str()).unwrap_or_else(|_| ProjectName::default_project());
             let key = call.view.image_key(&project, &fingerprint);
@@ -35,10 +38,12 @@ pub(crate) fn find_local_source(call: &Call, source: &PostSource) -> Option<Imag
 
 /// Adds the image that [`find_local_source`] has returned to the project of the request.
 pub(crate) fn copy_to_project(call: Call, post: &Post, secret: &str, image: Image) -> Outcome {
-    let options = register::parse_options(&call, post, None)?;
+    // There is no remote server from which the copy could be updated later.
+    let update_source = None;
+    let options = register::parse_options(&call, post, update_source)?;
     let spec =
         OperationSpec { description: "Copying image", project: Some(call.project()?), ..OperationSpec::default() };
-    // The secret is valid once, and somebody else may have used it meanwhile.
+    // Use up the secret. This fails if another request has used it since `find_local_source` looked at it.
     if !image.public && call.image_secrets.redeem(secret).is_none() {
         return Err(Error::NotFound("Image".into()));
     }

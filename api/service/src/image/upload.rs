@@ -19,18 +19,19 @@ pub fn register_upload(
     authorization: UploadAuthorization,
 ) -> Outcome {
     let secret = match authorization {
-        // With the secret, the sender may also wait for the end of the operation.
-        UploadAuthorization::Secret(secret, _) => Some(secret),
+        UploadAuthorization::Secret(secret, _announced_options) => Some(secret),
         UploadAuthorization::Trusted => call.check_may_add_images().map(|()| None)?,
     };
     let spec = OperationSpec {
         description: "Downloading image",
         project: Some(project),
+        // The secret also allows an untrusted uploader to wait for the end of the operation.
         wait_secret: secret.clone(),
         ..OperationSpec::default()
     };
     call.continue_in_operation(spec, |call, handle| {
         if let Some(secret) = secret {
+            // Private metadata appears only in the response to this request, where other callers cannot see it.
             handle.set_private_metadata("secret", secret.into());
         }
         async move {

@@ -1,11 +1,13 @@
 //! Gives the copy of an instance its own copies of the storage volumes that it can write to.
 //!
 //! ```text
-//!  check everything on a copy of the state --> snapshot, if a guest runs --> copy each volume, marked --> copy the instance
+//!  check all commands on a simulated state --> snapshot, if a guest runs --> copy each volume --> copy the instance
 //! ```
-//! As in a restore, the new volumes are marked with the key `VOLATILE_RESTORES` until the instance is complete. After a
-//! failure, the volumes are deleted. After a crash, this member, which owns them, deletes the marked volumes when it
-//! restarts.
+//! Until the instance is complete, the new volumes are marked with its id in the key `VOLATILE_RESTORES`. Restoring a
+//! backup marks its new volumes in the same way, hence the name. After a failure, the volumes are deleted. After a
+//! crash, this member, which owns them, deletes the marked volumes when it restarts.
+//!
+//! In this file, a source is the instance or volume that is copied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +37,8 @@ use crate::outcome::Effect;
 use crate::volume::{config, copy as volume_copy, record};
 use crate::{host_access, volume_resource, wait};
 
-/// Time after which the cluster deletes the temporary snapshots of a copy that a crash has interrupted. They cannot be
-/// deleted while a copy reads them.
+/// Time after which the cluster deletes the temporary snapshots of a copy that a crash has interrupted. A copy that
+/// takes longer is not affected, because a snapshot cannot be deleted while a copy reads it.
 const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 struct NewVolume {
@@ -68,6 +70,8 @@ impl VolumeCopies {
         let (source, source_snapshot, spec) = copy::find_source(call, &instance.project, body)?;
         let source_at_copy_time = Instance { spec, ..source.clone() };
         let mut warnings = Vec::new();
+        // The new instance must not write to the same host paths as the source. Remove such devices, or mask them with
+        // a device of type `none` if they come from a profile.
         let source_paths = shared_volumes::writable_host_paths(view, &source_at_copy_time);
         for (name, path) in shared_volumes::writable_host_paths(view, instance) {
             if source_paths.iter().any(|(_, source_path)| *source_path == path) {
@@ -91,7 +95,8 @@ impl VolumeCopies {
             let new_volume = copies.plan_volume_copy(call, instance, volume, source_snapshot, &body.source)?;
             for (name, mut device_config) in volume_devices {
                 device::set_volume(&mut device_config, &new_volume.pool, &new_volume.name);
-                // This overrides a device of a profile, which refers to the original.
+                // If the device comes from a profile, this local device overrides it. The profile's device still refers
+                // to the original volume.
                 instance.spec.devices.insert(name, device_config);
             }
         }
@@ -106,6 +111,8 @@ impl VolumeCopies {
         self.volumes.is_empty()
     }
 
+    /// Plans the copy of the volume `source`, adds it to the simulated state, and returns its record.
+    /// `instance_snapshot` is set if the instance is copied from a snapshot.
     fn plan_volume_copy(
         &mut self,
         call: &Call,
@@ -141,8 +148,8 @@ impl VolumeCopies {
             origin: volume::Origin::Copy(Box::new(copy)),
             description: source.description.clone(),
             owner: self.choose_owner(call, instance, source)?,
-            // A refresh of the instance recognizes these volumes by a creation time equal to the instance's, which
-            // volumes that a user has copied do not have.
+            // The volume gets exactly the creation time of the instance. By this time, a later refresh of the instance
+            // tells these volumes from volumes that a user has copied separately.
             created_at: instance.created_at,
             ..empty_volume
         };
@@ -156,8 +163,8 @@ impl VolumeCopies {
         Ok(record)
     }
 
-    /// Returns the pool for the copy of `volume`: the pool of the copy's root disk if that differs from the source's,
-    /// or else the volume's pool.
+    /// Returns the pool for the copy of `volume`. If the root disk of the new instance is in another pool than that of
+    /// the source instance, the volume follows the root disk. Otherwise the copy stays in the pool of `volume`.
     fn choose_pool(&self, instance: &Instance, volume: &CustomVolume) -> PoolName {
         let source_root_pool = self.simulated_view.root_pool(&self.source.project, &self.source.spec);
         match self.simulated_view.root_pool(&instance.project, &instance.spec) {
@@ -186,6 +193,7 @@ impl VolumeCopies {
         snapshots.find(|snapshot| snapshot.is_ready() && snapshot.created_at == time).map(|snapshot| snapshot.id)
     }
 
+    /// Applies a command to `simulated_view`, to find out whether the cluster would accept it.
     fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
         self.simulated_view.check_new_snapshots(command).map_err(Error::Forbidden)?;
         let mut state = ClusterState::clone(&self.simulated_view);
@@ -259,9 +267,10 @@ impl VolumeCopies {
         let expires_at = Timestamp(created_at.0 + SNAPSHOT_LIFETIME.as_secs() * 1_000_000);
         let create_command =
             SnapshotCommand::CreateWithVolumes { instance: self.source.id, id, name, at: created_at, expires_at };
-        // Bypasses the check in `Call::propose`: a project that blocks snapshots may still copy, as these are
-        // temporary.
+        // `Call::propose` would refuse this command in a project that blocks snapshots. It is bypassed because these
+        // snapshots are temporary, and such a project may still copy instances.
         call.tasks.propose(Command::Snapshot(create_command)).await?;
+        // Wait until the snapshot is taken. If it fails, its record is deleted.
         wait::snapshot::taken_or_delete(&call.tasks, self.source.id.into(), id).await?;
         temporary_snapshots.push((self.source.id.into(), id));
         copy.source_snapshot = Some(id);
@@ -334,7 +343,8 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
                 copy_devices.values().find(|copy_device| path.is_some() && disk::PATH.text(copy_device) == path);
             let was_replaced =
                 device_at_path.or(copy_devices.get(name)).is_some_and(|copy_device| !is_automatic_copy(copy_device));
-            // The copy of an earlier volume of the source is no replacement: it would silently stay outdated.
+            // An automatic copy of a volume that the source used earlier does not count as a replacement: the refresh
+            // would not update it, and the user would not notice.
             let is_replacement = |requested_device: &Map| {
                 !device::is_volume(requested_device, &source_volume.pool, &source_volume.name)
                     && !is_automatic_copy(requested_device)
@@ -362,8 +372,8 @@ pub(super) async fn refresh_copied_volumes(
 ) -> Result<(), Error> {
     let view = call.latest_view();
     let Some((source, copy)) = view.instances.get(&source).zip(view.instances.get(&copy)) else { return Ok(()) };
-    // A refresh from a snapshot skips the volumes, because their current content does not match the snapshot's root
-    // disk.
+    // A refresh from a snapshot (`INSTANCE/SNAPSHOT`) skips the volumes, because their current content does not match
+    // the snapshot's root disk.
     if requested_source.source.contains('/') {
         return Ok(());
     }
@@ -388,6 +398,7 @@ pub(super) async fn refresh_copied_volumes(
             },
             ..Default::default()
         };
+        // Refresh the volume as if a client had sent `POST` for it, addressed to the member that owns it.
         let mut request = Call { view: call.latest_view(), ..call.clone() };
         request.parameters.target = owner_name(copy_volume);
         let pool = call.find_pool(copy_volume.pool.as_str())?;

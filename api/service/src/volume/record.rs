@@ -8,10 +8,11 @@ use basalt_port::clock;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns the record of a new volume on this member.
+/// Returns the record of a new volume on this member, in the project of the request `call`. `content` is the content
+/// type (files, block or ISO), and `origin` says where the initial data comes from.
 ///
 /// # Errors
-/// The name is not valid, or the project may have no volumes.
+/// The name is not valid, or the project does not exist or is not visible to the caller.
 pub(crate) fn new_volume(
     call: &Call,
     pool: &PoolName,

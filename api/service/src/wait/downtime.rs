@@ -7,10 +7,13 @@ use tokio::time::Instant;
 /// When the phases of a cutover began.
 #[derive(Debug, Default)]
 pub(super) struct Cutover {
+    /// When the guest was first seen to be stopping or paused.
     begun_at: Option<Instant>,
     /// Whether the guest is shut down and started, rather than paused.
     is_restart: bool,
+    /// When the guest was first seen to have shut down.
     stopped_at: Option<Instant>,
+    /// When the move was seen to be committed, which means that the migration target has all data.
     committed_at: Option<Instant>,
 }
 
@@ -28,7 +31,7 @@ impl Cutover {
         }
     }
 
-    /// Records that the target has all data.
+    /// Records that the move is committed. Only the first call counts.
     pub(super) fn record_commit(&mut self, now: Instant) {
         self.committed_at.get_or_insert(now);
     }

@@ -1,4 +1,8 @@
-//! Image metadata and templates of an instance. The port `image_parts` reads and writes the template files.
+//! Routes for the image metadata and the file templates of an instance. `ports.image_parts` is the trait through which
+//! the template files are read and written on this member.
+//!
+//! `Access::Projects` admits all trusted clients, including those that are restricted to some projects. `Need::Guest`
+//! is the right to access the data of guests, such as their files.
 
 use basalt_port::parts::{MAX_TEMPLATE_SIZE, is_template_name};
 use basalt_service::instance::metadata::{get, patch, put};
@@ -88,8 +92,8 @@ async fn get_templates(mut call: HttpCall, name: String) -> Reply {
 async fn set_template(mut call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance_or_forward(&name).await?;
     let template = template_name(&call)?;
-    // The permit counts the buffered body against a memory limit, until it is dropped.
-    let _reservation = call.buffer_body().await?;
+    // Until the permit is dropped, the body counts against the memory limit for buffered request bodies.
+    let _memory_permit = call.buffer_body().await?;
     let content = read_bytes(call.request.take()?.into_body(), MAX_TEMPLATE_SIZE).await?;
     call.ports.image_parts.set_template(instance.id, &template, content).await?;
     call.publish_instance_event("instance-metadata-template-created", &instance);

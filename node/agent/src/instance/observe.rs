@@ -16,12 +16,12 @@ use crate::volume::plan::FoundVolume;
 #[derive(Debug, Default)]
 pub(crate) struct HostInventory {
     pub(crate) instances: BTreeSet<InstanceId>,
-    /// Volumes of users and standby copies, with their pools.
+    /// Custom volumes and standby copies, with their pools.
     pub(crate) volumes: BTreeSet<(VolumeId, PoolName)>,
 }
 
-/// Returns every instance and volume that has any trace here. If a driver or pool cannot be listed now, the next pass
-/// covers it.
+/// Returns every instance and volume that has a guest or data on this host. A driver or pool that cannot be listed now
+/// is skipped, and is listed again in the next pass.
 pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
     let mut inventory = HostInventory::default();
     for driver in ctx.drivers.all() {
@@ -36,7 +36,8 @@ pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
                 let view = ctx.cluster.view();
                 for volume in volumes {
                     match volume.belongs_to {
-                        // A custom volume left by a move may have no stamp, and then looks like a root volume.
+                        // A custom volume that a move has left behind may have no stamp, and the pool then reports it
+                        // as the root volume of an instance. The replicated state shows which kind it really is.
                         Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => {
                             inventory.instances.extend([id])
                         }
@@ -50,8 +51,8 @@ pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
     inventory
 }
 
-/// Returns the actual state of one instance: its guest in its own driver and its volume in its own pool, or in any of them
-/// if `instance` is `None`.
+/// Returns the state of the guest and the root volume of one instance on this host. `instance` is the record from the
+/// replicated state, which determines the driver and the pool. If it is `None`, all drivers and pools are searched.
 ///
 /// # Errors
 /// Fails if a driver or the instance's own pool cannot be queried. Errors of other pools are left to a later pass.
@@ -63,7 +64,7 @@ pub(super) async fn read_actual_state(
     let mut actual = Actual { guest: inspect_guest(ctx, id, instance).await?, ..Actual::default() };
     let view = ctx.cluster.view();
     let root_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
-    // A volume whose pool is unavailable is not gone: return the error.
+    // If the root volume has been created but its pool is unavailable, fail, so that the volume is not taken for lost.
     let created_instance = instance
         .filter(|i| i.desired_run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.is_root_created));
     if let Some(root_pool_name) = root_pool.as_ref()
@@ -74,6 +75,7 @@ pub(super) async fn read_actual_state(
     for (name, store) in pools_to_search(ctx, instance) {
         let is_other_pool = root_pool.as_ref().is_some_and(|root_pool_name| *root_pool_name != name);
         match store.volumes.find(id.into()).await {
+            // A stray volume is a leftover of the root volume in a pool other than the instance's own.
             Ok(Some(volume_on_disk)) if is_other_pool => {
                 actual.has_stray_volumes |= view.may_remove_volume_data(id.into(), volume_on_disk.epoch)
             }
@@ -92,7 +94,7 @@ pub(super) async fn read_actual_state(
     Ok(actual)
 }
 
-/// Returns the guest of one instance: in its own driver, or in any of them if `instance` is `None`.
+/// Returns the status of an instance's guest. Asks the instance's driver, or all drivers if `instance` is `None`.
 pub(super) async fn inspect_guest(
     ctx: &Context,
     id: InstanceId,
@@ -111,10 +113,10 @@ pub(super) async fn inspect_guest(
     Ok(guest)
 }
 
-/// Returns the open pools that may hold a volume of an instance: its root pool, or all pools if it has ever moved or is
-/// `None`.
+/// Returns the open pools that may hold a volume of an instance: the pool of its root disk, or all pools if the
+/// instance has ever moved or `instance` is `None`.
 pub(super) fn pools_to_search(ctx: &Context, instance: Option<&Instance>) -> Vec<(PoolName, Store)> {
-    // Only moves leave volumes in other pools.
+    // Only moves leave volumes in other pools. `highest_epoch` is 0 until the first move or rebuild begins.
     let unmoved_instance = instance.filter(|instance| instance.pending.highest_epoch == Epoch(0));
     let root_pool =
         unmoved_instance.and_then(|instance| ctx.cluster.view().root_pool(&instance.project, &instance.spec));

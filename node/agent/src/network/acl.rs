@@ -1,4 +1,7 @@
 //! Access control lists (ACLs) and forwards of a bridge network, converted to rules for the host.
+//!
+//! A policy is the rules of several ACLs, with address sets expanded, and the default action for each direction. A
+//! forward translates the destination of traffic from a listen address to a target address (DNAT).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -55,6 +58,7 @@ impl<'a> Policies<'a> {
                 && let Some(policy) = self.get_or_resolve(&interface.managed_settings)
             {
                 nic_acls.push(NicAcl {
+                    // The bridge port: the end of the interface on the host.
                     port: interface.port.clone(),
                     mac: interface.mac,
                     addresses: interface.addresses.clone(),
@@ -84,8 +88,8 @@ impl<'a> Policies<'a> {
     }
 }
 
-/// Returns the ACL policy of an interface, which replaces the network's: it has the ACLs of both, and the interface's
-/// defaults take precedence.
+/// Returns the policy that applies to an interface instead of the network's policy. It has the ACLs of both the network
+/// and the interface, and the interface's default actions take precedence. `None` if neither has ACLs.
 fn resolve_nic_policy(state: &ClusterState, network: &Network, nic_settings: &ManagedSettings) -> Option<AclPolicy> {
     let (mut names, network_defaults) = network.acls();
     let nic_acls = nic_settings.acls.iter().map(|name| network.in_same_project(name.clone()));
@@ -136,18 +140,20 @@ fn enabled_rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRul
     ingress.into_iter().chain(convert_rules(Direction::Egress, "egress", &acl.egress))
 }
 
-/// Returns all forwards of the network, without the ports that the cluster uses, which may have changed since a forward
-/// was created.
+/// Returns all forwards of the network, without the TCP and UDP ports on which the cluster itself listens. These ports
+/// are removed here because the cluster may have begun to use them after a forward was created.
 pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> {
     let mut host_forwards = Vec::new();
     for forward in network.forwards.values() {
         let mut reserved_ports = cluster_ports::all(state);
         reserved_ports.retain(|cluster_port| cluster_port.ip() == Some(forward.listen_address));
+        // Each mapping is (transport, listen port, target address, target port).
         let mut mappings = forward.port_mappings();
         mappings.retain(|(transport, port, ..)| {
             !reserved_ports.iter().any(|cluster_port| cluster_port.is_within(*transport, *port, *port))
         });
         host_forwards.append(&mut merge_into_port_ranges(forward.listen_address, mappings));
+        // The default target address receives the traffic to all ports that have no mapping.
         let default_forward = |target: IpAddr| Forward {
             listen_address: forward.listen_address,
             ports: None,
@@ -208,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_reported_in_runs() {
+    fn consecutive_ports_are_merged_into_ranges() {
         let port = |protocol, listen: &str, target: &str| balance::ForwardPort {
             description: String::new(),
             protocol,
@@ -266,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_rules_that_count_are_carried_out() {
+    fn disabled_rules_are_omitted_and_interface_defaults_take_precedence() {
         let mut state = ClusterState::default();
         let ingress = vec![rule(RuleState::Enabled), rule(RuleState::Disabled), rule(RuleState::Logged)];
         let acl = Acl { ingress, ..Acl::new(AclName::new("web").unwrap()) };
@@ -275,27 +281,30 @@ mod tests {
         assert_eq!(Policies::new(&state, &network).of_network(), None);
         network.config.insert("security.acls".into(), "web".into());
         network.config.insert("security.acls.default.egress.action".into(), "allow".into());
-        let guard = Policies::new(&state, &network).of_network().unwrap();
-        let logged: Vec<_> = guard.rules.iter().map(|rule| rule.verdict.log_prefix.as_deref()).collect();
+        let network_policy = Policies::new(&state, &network).of_network().unwrap();
+        let logged: Vec<_> = network_policy.rules.iter().map(|rule| rule.verdict.log_prefix.as_deref()).collect();
         assert_eq!(logged, [None, Some("web-ingress-2")]);
-        assert_eq!((guard.ingress_default.action, guard.egress_default.action), (Action::Reject, Action::Allow));
+        assert_eq!(
+            (network_policy.ingress_default.action, network_policy.egress_default.action),
+            (Action::Reject, Action::Allow)
+        );
         let defaults = Defaults { ingress: Some(Action::Drop), ..Defaults::default() };
-        let own = resolve_nic_policy(
+        let nic_policy = resolve_nic_policy(
             &state,
             &network,
             &ManagedSettings { acl_defaults: defaults, ..ManagedSettings::default() },
         )
         .unwrap();
         assert_eq!(
-            (own.ingress_default.action, own.egress_default.action),
+            (nic_policy.ingress_default.action, nic_policy.egress_default.action),
             (Action::Drop, Action::Allow),
             "its own come first"
         );
-        assert_eq!(own.rules, guard.rules);
+        assert_eq!(nic_policy.rules, network_policy.rules);
     }
 
     #[test]
-    fn rules_are_about_what_is_in_address_sets() {
+    fn address_sets_in_rules_are_expanded() {
         let mut state = ClusterState::default();
         let office = AddressSet {
             addresses: vec!["192.0.2.9".into(), "2001:db8::/32".into()],

@@ -1,7 +1,8 @@
 //! Tracks failovers in progress, to publish an event when one completes and to report its downtime as a metric.
+//! A takeover is the failover of one instance.
 //!
-//! **Failure.** The next leader continues with the failovers that are still in progress. A failover that completes
-//! while there is no leader is not reported.
+//! **Failure.** If the leader fails, the next leader tracks the failovers that are still in progress. A failover that
+//! completes while there is no leader is not reported.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,7 +24,6 @@ pub struct Takeovers {
 
 #[derive(Debug)]
 struct Takeover {
-    /// The lost owner.
     lost_owner: NodeId,
     /// The instance's epoch on the lost owner.
     epoch: Epoch,
@@ -44,13 +44,12 @@ impl Takeovers {
     pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
         let Some((from, epoch)) = instance.placement.owner() else { return };
         let started_at = Instant::now();
-        let has_arrived = false;
         let new_takeover = || Takeover {
             lost_owner: from,
             epoch,
             started_at,
             owner_silence_at_start: heartbeats.time_since_heartbeat(from),
-            has_new_owner: has_arrived,
+            has_new_owner: false,
         };
         self.in_progress.entry(instance.id).or_insert_with(new_takeover);
     }
@@ -67,7 +66,7 @@ impl Takeovers {
             let Some(instance) = view.instances.get(id) else { return false };
             let Some((owner, epoch)) = instance.placement.owner() else { return false };
             if epoch == takeover.epoch {
-                // Stop tracking a failover that was aborted because the copy could not be used.
+                // Stop tracking a failover that was aborted because the standby copy could not be used.
                 return is_failing_over(instance);
             }
             if !std::mem::replace(&mut takeover.has_new_owner, true) {
@@ -122,20 +121,22 @@ mod tests {
 
     fn moving(web: &Instance) -> Placement {
         let Instance { placement_target: target, project, name, spec, .. } = web.clone();
+        let (cutover_budget_ms, may_restart) = (None, false);
         Placement::Moving(Box::new(Move {
             from: OWNERS[0],
             epoch: Epoch(1),
             to: Some(OWNERS[1]),
             target_epoch: Epoch(2),
             plan: MovePlan { placement_target: target, project, name, spec },
-            live: Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) }),
+            live: Some(Live { stage: LiveStage::Lost, ..Live::new(cutover_budget_ms, may_restart) }),
         }))
     }
 
     #[test]
     fn each_takeover_is_reported_once() {
         let events = EventHub::new(LocalCluster::initialised_with(testing::init()));
-        let mut reported = events.subscribe(true);
+        let from_all_members = true;
+        let mut reported = events.subscribe(from_all_members);
         let heartbeats = Heartbeats::default();
         let metrics = FailoverMetrics::register(&Registry::new()).unwrap();
         let mut takeovers = Takeovers::new(events, metrics.clone());
@@ -148,7 +149,8 @@ mod tests {
         let [owner, new_owner] = [1, 2].map(|id| Placement::On { node: NodeId(id), epoch: Epoch(id) });
         web.placement = owner.clone();
         takeovers.begin(&web, &heartbeats);
-        // The first copy was unusable. Then another leader continues.
+        // The first failover is aborted, as when the standby copy is unusable. The second is found in the state without
+        // a call of `begin`, as when another leader has started it.
         for placement in [moving(&web), owner, moving(&web), new_owner] {
             assert!(reported.try_recv().is_err());
             web.placement = placement;

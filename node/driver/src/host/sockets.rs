@@ -1,4 +1,5 @@
-//! Sockets on which the guests of one engine call this process. Each guest has its own socket, which identifies it.
+//! Unix sockets on which the guests of one engine connect to the guest API (`/dev/lxd/sock`) of this process. Such a
+//! connection is named a call. Each guest has its own socket, so the socket identifies the calling guest.
 //!
 //! A guest outlives this process. The next process creates a new socket at the same path, so the guest must mount the
 //! directory, not just the socket.
@@ -21,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::calls::Call;
 
-/// Connections that one guest may have at a time. More wait in the kernel.
+/// Connections that one guest may have at a time. Further connections wait in the socket's backlog.
 pub const MAX_CONNECTIONS_PER_GUEST: usize = 16;
 /// Capacity of the queue of accepted calls, for all guests together.
 const CALL_QUEUE_CAPACITY: usize = 64;
@@ -57,9 +58,10 @@ impl Sockets {
     }
 
     /// Listens at `path`, in place of a socket that an earlier process has left there. Does nothing if this process
-    /// already listens. Only `owner`, a host uid and gid, can connect.
+    /// already listens. Only the socket's file owner, `owner` (a host uid and gid), can connect.
     ///
-    /// `directory` is the guest's runtime directory, where no one else can change anything.
+    /// `directory` is the guest's runtime directory. The socket is prepared there, where neither the guest nor other
+    /// users can interfere, and is then renamed to `path`.
     pub fn open(&self, id: InstanceId, directory: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
         let mut listeners = self.listeners.lock();
         let socket_exists = fs::symlink_metadata(path).is_ok_and(|metadata| [metadata.uid(), metadata.gid()] == owner);
@@ -122,12 +124,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_reaches_the_next_process_at_the_same_place() {
+    async fn a_guest_reaches_a_restarted_agent_at_the_same_path() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("sock");
         let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         for _ in 0..2 {
-            // Dropped without a word, as by a kill.
+            // Each iteration drops `sockets` without removing the socket file, as when the agent is killed.
             let sockets = Sockets::default();
             let mut calls = sockets.take_calls().unwrap();
             assert!(sockets.take_calls().is_none());
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_has_few_connections_at_a_time() {
+    async fn the_concurrent_connections_of_a_guest_are_limited() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("sock");
         let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();

@@ -1,4 +1,4 @@
-//! Lines of LXC's config for mounts.
+//! Builds the `lxc.mount.entry` lines of a container's LXC configuration.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use basalt_driver::{DeviceFile, Disk, Error, GuestSpec};
 use super::IDMAP_OPTION;
 use crate::{links, staged};
 
-/// The line for a disk. `directory` is the guest's runtime directory. The source is the disk's own, or a bind mount
-/// that the host has prepared for it (module `staged`).
+/// The line for a disk device. `directory` is the guest's runtime directory. The line mounts either the disk's host
+/// path, or a bind mount of that path that the host has prepared (module `staged`).
 pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Result<String, Error> {
     let Some(path) = &disk.path else {
         return Err(Error::Unsupported(format!("device {}: containers do not have their own disks", disk.device)));
@@ -21,19 +21,21 @@ pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Re
     Ok(mount(&staged::mount_source(directory, disk)?, &resolve_guest_path(guest, &disk.device, path)?, &options))
 }
 
-/// The line for a device file at `source`. It has the same form as a disk's, and is hot-plugged in the same way.
+/// The line for the device node at the host path `source`. It is a bind mount like that of a disk, and is hot-plugged
+/// in the same way.
 pub(super) fn file_entry(guest: &GuestSpec, source: &Path, file: &DeviceFile) -> Result<String, Error> {
     Ok(mount(source, &resolve_guest_path(guest, &file.device, &file.path)?, "rbind,create=file"))
 }
 
-/// Resolves the symbolic links in a guest path, as LXC requires.
+/// Resolves the symbolic links in the guest path of a device, as LXC requires. Refuses the guest's root directory, a
+/// path with `..`, and a path that a later mount would hide.
 fn resolve_guest_path(guest: &GuestSpec, device: &str, path: &str) -> Result<String, Error> {
     let root = &guest.container()?.root.path;
     let resolved_path = links::resolve_in_root(root, Path::new(path));
     if resolved_path.parent().is_none() || path.split('/').any(|part| part == "..") {
         return Err(Error::Unsupported(format!("device {device}: path {path:?}")));
     }
-    // LXC mounts id-mapped disks after all others.
+    // LXC mounts id-mapped disks after all others, so such a disk would hide any other mount below its path.
     let is_mounted_last = guest.disks.iter().any(|disk| disk.device == device && is_shifted(guest, disk));
     let would_hide_path = |disk: &&Disk| {
         !is_mounted_last
@@ -52,7 +54,8 @@ fn resolve_guest_path(guest: &GuestSpec, device: &str, path: &str) -> Result<Str
     }
 }
 
-/// Whether the disk needs an id-mapped mount. A privileged container has the host's IDs, and never does.
+/// Whether the disk needs an id-mapped mount. A privileged container uses the host's IDs, so its disks never
+/// need one.
 fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
     disk.options.is_id_mapped && guest.container().is_ok_and(|container| container.id_map.is_some())
 }

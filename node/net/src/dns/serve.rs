@@ -17,12 +17,12 @@ use tokio::time::timeout;
 use super::answer::{Reply, Transport, reply_or_drop};
 use super::zone_set::ZoneSet;
 
-/// Connections at a time: in total, and from one address.
+/// The maximum number of concurrent TCP connections: in total, and from one address.
 const MAX_CONNECTIONS: usize = 64;
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 8;
 /// The maximum number of requests over one connection.
 const MAX_REQUESTS_PER_CONNECTION: usize = 128;
-/// Largest request, in bytes. A request is a name and a signature; nothing legitimate is longer.
+/// Largest request, in bytes. A legitimate request holds only a DNS name and a TSIG signature, and is shorter.
 const MAX_REQUEST_BYTES: usize = 4096;
 /// Time limit for receiving a request, and for sending a message.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +36,7 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
     tracing::info!(%address, "serving network zones to their peers");
     let connection_counts: ConnectionCounts = Arc::default();
     let mut connections = JoinSet::new();
+    // The extra byte makes an oversized datagram detectable. Such a datagram is ignored.
     let mut datagram = vec![0; MAX_REQUEST_BYTES + 1];
     loop {
         // Receiving and accepting are cancel-safe, and their results are handled before the next iteration.
@@ -69,7 +70,8 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
     }
 }
 
-/// Delays after a socket error, which may persist, for example when no more files can be opened.
+/// Logs a socket error and sleeps briefly. The error may persist, as when no more files can be opened, and the server
+/// would otherwise loop at full speed.
 async fn pause_after_error(message: &str, error: &io::Error) {
     tracing::warn!(%error, "DNS: {message}");
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -109,7 +111,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// Answers requests one after the other until the client disconnects or reaches the limit.
+/// Answers requests one after the other until the client disconnects or reaches [`MAX_REQUESTS_PER_CONNECTION`].
 async fn serve_connection(mut stream: TcpStream, client: IpAddr, zones: &watch::Receiver<Arc<ZoneSet>>) {
     for _ in 0..MAX_REQUESTS_PER_CONNECTION {
         let Ok(Ok(request)) = timeout(TIMEOUT, read_request(&mut stream)).await else { return };

@@ -1,5 +1,8 @@
-//! Root disks on network storage, which QEMU opens with its built-in client: see [`RemoteDisk`]. The pool records that
-//! client, so that it can be fenced.
+//! Root disks on network storage, which QEMU opens with its built-in storage client. The pool provides a description of
+//! such a disk ([`RemoteDisk`]) in place of the disk itself.
+//!
+//! The pool records the identity of QEMU's client, so that it can fence the client later. To fence a client means here
+//! to make sure that it can no longer write to the storage.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use crate::hardware::{Devices, Drive};
 /// How long QEMU may take to close its client before it is killed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the description of a VM's root disk, if that is remote.
+/// Returns the description of a VM's root disk, if the disk is on network storage.
 pub(super) fn read_remote_root(id: InstanceId, devices: &Devices) -> Result<Option<RemoteDisk>, Error> {
     devices
         .root_drive()
@@ -25,12 +28,14 @@ pub(super) fn read_remote_root(id: InstanceId, devices: &Devices) -> Result<Opti
 }
 
 impl QemuDriver {
-    /// Sets the pools that record the clients of remote disks. Without them, no VM with such a disk starts.
+    /// Sets the interface through which the pools record the clients of remote disks. Until it is set, no VM with a
+    /// remote disk can start.
     pub fn set_disk_clients(&self, clients: Arc<dyn DiskClients>) {
         self.disk_clients.get_or_init(|| clients);
     }
 
-    /// Runs `launch`, which leaves QEMU paused, and has the pool record its client.
+    /// Runs `launch`, which starts QEMU with the guest paused. If the root disk is remote, the pool then records the
+    /// storage client of that QEMU.
     pub(super) async fn with_client_recorded<T>(
         &self,
         id: InstanceId,
@@ -42,17 +47,19 @@ impl QemuDriver {
         }
         let open_error = |error| step_error(id, "open its root disk")(io::Error::other(error));
         let clients = self.disk_clients.get().ok_or_else(|| open_error("this process has no pools".into()))?;
-        // The pool fences the clients of earlier guests, and returns those that have the disk open before the launch.
+        // The pool fences the clients of earlier guests on this host, and returns the clients that still have the disk
+        // open. After the launch, the client that is not in this list is QEMU's.
         let clients_before = clients.before_open(id.into()).await.map_err(open_error)?;
         let launch_output = launch.await?;
         clients.after_open(id.into(), &clients_before).await.map_err(open_error)?;
         Ok(launch_output)
     }
 
-    /// Lets a QEMU that is about to be killed close its remote disk. A killed client keeps its lock, and the next writer
-    /// waits until it is fenced.
+    /// Sends SIGTERM to a QEMU that is about to be killed, so that it closes its remote disk. A killed client would
+    /// keep its lock on the disk, and the next writer would have to wait until that client is fenced.
     pub(super) async fn terminate_if_remote_root(&self, id: InstanceId, process: Process) {
         let devices = self.host.read_vm_record(id).ok().and_then(|record| record.devices);
+        // `terminate` returns whether the process has exited within the time limit.
         if devices.is_some_and(|devices| matches!(read_remote_root(id, &devices), Ok(Some(_))))
             && !matches!(process.terminate(CLOSE_TIMEOUT).await, Ok(true))
         {

@@ -1,7 +1,7 @@
 //! The guest's screen: QEMU serves it over SPICE and VNC, and takes screenshots.
 //!
-//! Every VM has a display adapter. So a VM that was started without SPICE or VNC needs only a restart to get them, not
-//! new hardware.
+//! Every VM has a display adapter. A VM that was started without SPICE or VNC therefore gets these protocols at its
+//! next start, without a change to its virtual hardware.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -29,7 +29,7 @@ const MIN_VERSION_FOR_PNG: Version = Version(7, 1, 0);
 const MAX_SCREENSHOT_BYTES: u64 = 64 << 20;
 
 impl QemuDriver {
-    /// Returns the protocols in which a VM that starts now can serve its screen.
+    /// Returns the protocols in which a VM that starts now can serve its screen. `program` is the QEMU binary.
     pub(super) async fn available_screen_protocols(&self, program: &Path, vm: &Vm) -> Result<ScreenProtocols, Error> {
         // Leave out a protocol that the user sets up through `raw.qemu`.
         Ok(ScreenProtocols {
@@ -40,13 +40,15 @@ impl QemuDriver {
 
     async fn can_serve(&self, program: &Path, protocol: ScreenProtocol) -> bool {
         match protocol {
-            // Cache only a positive result: the check costs as much as a VM start, but SPICE may be installed later.
+            // A positive result is cached, because the check costs as much as starting a VM. A negative result is not,
+            // because SPICE may be installed later.
             ScreenProtocol::Spice if self.has_spice.load(Ordering::Relaxed) => true,
             ScreenProtocol::Spice => {
                 let has_spice = probe::has_spice(&*self.host.runner, program).await;
                 self.has_spice.store(has_spice, Ordering::Relaxed);
                 has_spice
             }
+            // Without QEMU's keyboard layout files, a VM with VNC does not start.
             ScreenProtocol::Vnc => has_keymaps(program),
         }
     }
@@ -126,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// A fake QEMU that refuses the command `refused`. Returns what it was asked.
+    /// A fake QEMU that refuses the command `refused`. Returns the commands that it has received.
     async fn serve(listener: UnixListener, refused: &str) -> Vec<Value> {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = BufReader::new(stream);
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_picture_leaves_no_file_in_qemu() {
+    async fn the_screenshot_descriptor_is_always_removed_from_qemu() {
         for refused in ["", "screendump"] {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("qmp.sock");
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_picture_has_a_largest_size() {
+    fn an_oversized_screenshot_is_refused() {
         let picture = tempfile::tempfile().unwrap();
         picture.set_len(MAX_SCREENSHOT_BYTES + 1).unwrap();
         assert!(read(picture).unwrap_err().to_string().contains("64 MiB"));

@@ -7,7 +7,8 @@ use crate::volume::{CustomVolume, Stage};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Rejected, Table, VolumeId};
 
 /// Number of tombstones (records of removed ids) that are kept per kind of object. They stop a retried creation from
-/// reviving a deleted object. A retry arrives within seconds; this many deletions take far longer.
+/// reviving a deleted object. The limit is high enough because a retry arrives within seconds, whereas deleting this
+/// many objects takes far longer.
 pub(super) const MAX_TOMBSTONES: u64 = 1024;
 
 pub(super) fn find_instance_mut(state: &mut ClusterState, id: InstanceId) -> Result<InstanceMut<'_>, Rejected> {
@@ -42,7 +43,8 @@ pub(super) fn find_active_instance(state: &ClusterState, id: InstanceId) -> Resu
     }
 }
 
-/// Records that `id` was removed, and evicts the oldest tombstones to free space.
+/// Records that `id` was removed, and evicts the oldest tombstones beyond [`MAX_TOMBSTONES`]. Each tombstone stores the
+/// sequence number of its removal, which is taken from `removal_count`.
 pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removal_count: &mut u64, id: K) {
     *removal_count += 1;
     tombstones.insert(id, *removal_count);
@@ -52,6 +54,7 @@ pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, remo
     }
 }
 
+/// Checks that the member exists and is not evacuated.
 pub(super) fn check_member_active(state: &ClusterState, node: NodeId) -> Outcome {
     let member = state.members.get(&node).ok_or_else(|| not_found("member", node))?;
     match member.duty {

@@ -1,4 +1,7 @@
 //! Applies the commands that raise, resolve, acknowledge and remove warnings.
+//!
+//! The `Cause` of a warning identifies its problem: the kind of problem, and the affected project, object and member.
+//! There is at most one warning per cause.
 
 use std::collections::BTreeSet;
 
@@ -38,10 +41,12 @@ impl Change for WarningCommand {
     fn feature_level(&self) -> u32 {
         match self {
             WarningCommand::Raise { cause, .. } => cause.kind.required_feature_level(),
+            // These commands were introduced at feature level 2.
             WarningCommand::Resolve { .. } | WarningCommand::SetStatus { .. } | WarningCommand::Remove(_) => 2,
         }
     }
 
+    /// Returns no objects, because warnings are not counted among the objects that belong to a project.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
@@ -60,12 +65,13 @@ fn find_warning_mut(state: &mut ClusterState, id: WarningId) -> Result<&mut Warn
     state.warnings.get_mut(&id).ok_or_else(|| not_found("warning", id))
 }
 
+/// Updates the warning that has this cause, or creates a warning with the id `id` if there is none.
 fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, seen_at: Timestamp) -> Outcome {
     let existing_id = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
     match existing_id {
-        // Two producers reported the same problem around a change of leader: the second report adds nothing.
         Some(existing_id) => {
             let warning = find_warning_mut(state, existing_id)?;
+            // The same problem can be reported twice when the leader changes. The second report is ignored.
             if warning.status != Status::Resolved && warning.message == message {
                 return Ok(());
             }

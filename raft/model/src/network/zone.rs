@@ -26,12 +26,12 @@ pub const REVERSE6_KEY: &str = bridge::DNS_ZONE_REVERSE_IPV6.name();
 /// Maximum length of a DNS name (RFC 1035, 2.3.4), as text without the trailing dot.
 const MAX_NAME_LENGTH: usize = 253;
 
-/// Entries that users added to a zone under one name.
+/// The DNS resource records (entries) that users have added to a zone under one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub name: RecordName,
     pub description: String,
-    /// `user.*` only.
+    /// Only `user.*` keys are allowed.
     pub config: BTreeMap<String, String>,
     pub entries: Vec<Entry>,
     pub generation: Generation,
@@ -56,13 +56,13 @@ pub struct Zone {
 pub struct ZonePeer {
     /// Source address of its requests; `None` for any.
     pub address: Option<IpAddr>,
-    /// Decoded secret that signs its requests (RFC 8945). The key's name is the zone's name, an underscore, the peer's
-    /// name and a trailing dot.
+    /// Decoded secret of the TSIG key that signs its requests (RFC 8945). The key's name is the zone's name, an
+    /// underscore, the peer's name and a trailing dot.
     pub key: Option<Vec<u8>>,
 }
 
 impl Zone {
-    /// Returns a zone that has no records and has not been applied yet.
+    /// Returns a new zone without configuration or records.
     pub fn new(name: ZoneName, project: ProjectName) -> Self {
         let description = String::new();
         let config = BTreeMap::new();
@@ -70,7 +70,7 @@ impl Zone {
         Zone { name, project, description, config, records, generation: Generation(1) }
     }
 
-    /// Returns the peers that may transfer the zone, by name. A peer with neither address nor key may not.
+    /// Returns the peers that may transfer the zone, by name. A peer with neither address nor key is omitted.
     pub fn peers(&self) -> BTreeMap<String, ZonePeer> {
         let mut peers: BTreeMap<String, ZonePeer> = BTreeMap::new();
         for (key, value) in self.config.iter().filter(|(_, value)| !value.is_empty()) {
@@ -105,6 +105,7 @@ pub enum PeerField {
 
 /// Splits a key `peers.NAME.address` or `peers.NAME.key` into peer name and setting.
 pub fn parse_peer_key(key: &str) -> Option<(&str, PeerField)> {
+    // `PEERS` is the key pattern `peers.*`, and the wildcard part is the text that the `*` matches.
     let (name, field) = keys::zone::PEERS.wildcard_part(key)?.rsplit_once('.')?;
     let is_name_character = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let field = match field {
@@ -115,7 +116,8 @@ pub fn parse_peer_key(key: &str) -> Option<(&str, PeerField)> {
     (!name.is_empty() && name.len() <= 63 && name.bytes().all(is_name_character)).then_some((name, field))
 }
 
-/// Checks a zone and its records by themselves, at the feature level `level`. An error names the invalid key or field.
+/// Validates a zone and its records at the feature level `level`, without regard to other objects. An error names the
+/// invalid key or field.
 pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
     let key_error = |key: &str, why: String| InvalidKey { key: key.into(), why };
     if let Err(errors) = keys::validate(keys::zone::TABLE, &zone.config, level)
@@ -142,6 +144,7 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
     zone.records.values().try_for_each(|record| check_record(zone, record, level))
 }
 
+/// Checks the limits of the DNS: the length of the whole name, and 63 characters per label.
 fn check_name_length(zone: &Zone, name: &str) -> Result<(), String> {
     if name.len() <= MAX_NAME_LENGTH && name.split('.').all(|label| label.len() <= 63) {
         Ok(())
@@ -165,6 +168,7 @@ fn check_record(zone: &Zone, record: &Record, level: u32) -> Result<(), InvalidK
         if !unique_entries.insert((entry.kind.to_ascii_uppercase(), entry.value.clone())) {
             return Err(key_error(&field_path("value"), format!("{} {:?} is there twice", entry.kind, entry.value)));
         }
+        // A host name in the entry's data that has no trailing dot is relative to the zone. `@` is the zone itself.
         if let Some(host) = data.host().filter(|host| *host != "@" && !host.ends_with('.')) {
             check_name_length(zone, &format!("{host}.{}", zone.name))
                 .map_err(|why| key_error(&field_path("value"), why))?;

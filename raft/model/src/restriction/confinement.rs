@@ -1,8 +1,11 @@
 //! Network confinement: the destinations that the guests of a restricted project may reach. Members enforce it on
 //! bridges, and the leader on logical networks.
 //!
-//! Confinement begins at [`LEVEL_11`]. Before that, `restricted.networks.reachable` cannot be set, and a leader of the
-//! earlier release would remove the rules of logical networks.
+//! A confined guest may reach the internet, but not the protected subnets, which are the non-public ranges, the hosts
+//! and the networks of the default project. Its project can allow further destinations.
+//!
+//! Confinement begins at feature level 11. Below that level, `restricted.networks.reachable` cannot be set, and a
+//! leader that runs the previous release would remove the confinement rules from logical networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -44,15 +47,16 @@ const NON_PUBLIC_SUBNETS: [&str; 13] = [
 /// The destinations that one restricted project's guests may reach besides the internet, and their address filtering.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Confinement {
-    /// The project itself, and the projects in its `restricted.networks.reachable`.
+    /// The projects whose guests may be reached: the project itself, and those in its `restricted.networks.reachable`.
     pub projects: BTreeSet<ProjectName>,
+    /// The subnets in the project's `restricted.networks.reachable`.
     pub subnets: Vec<IpNet>,
     /// Whether guests are prevented from using addresses that are not their own. False if an administrator has switched
     /// the address filters off.
     pub filters_addresses: bool,
 }
 
-/// Ports of an address that all guests may reach, even if the address is protected.
+/// A range of TCP or UDP ports at one address that all guests may reach, even if the address is in a protected subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Service {
     pub address: IpAddr,
@@ -70,6 +74,7 @@ pub fn of(state: &ClusterState, name: &ProjectName) -> Option<Confinement> {
     let mut confinement = Confinement {
         projects: BTreeSet::from([name.clone()]),
         subnets: Vec::new(),
+        // The mode is the value of `restricted.devices.nic.filtering` that is in effect.
         filters_addresses: filtering_mode(state, project) != "optional",
     };
     for entry in allow_list(project, REACHABLE_KEY).into_iter().flatten() {
@@ -90,7 +95,8 @@ pub fn is_address_assigned(state: &ClusterState, project: &ProjectName, bridge: 
 }
 
 /// Returns the subnets that confined guests cannot reach, unless their project allows them. Only networks of the
-/// default project contribute, or a tenant could block a part of the internet for all others.
+/// default project contribute. Otherwise a tenant could give its network a public subnet, and so block that part of the
+/// internet for all other tenants.
 pub fn protected_subnets(state: &ClusterState) -> Vec<IpNet> {
     let mut subnets: Vec<IpNet> = NON_PUBLIC_SUBNETS.iter().filter_map(|subnet| subnet.parse().ok()).collect();
     subnets.extend(host_addresses(state).into_iter().map(IpNet::from));
@@ -100,7 +106,8 @@ pub fn protected_subnets(state: &ClusterState) -> Vec<IpNet> {
     IpNet::aggregate(&subnets)
 }
 
-/// Returns the subnets that a network protects: those of its guests, and those that are configured.
+/// Returns the protected subnets that a network contributes: those in its `security.protected_subnets` and, unless it
+/// is a physical network, its own subnets.
 pub fn subnets_protected_by(network: &Network) -> Vec<IpNet> {
     // The key has the same name on networks of all types.
     let mut subnets = bridge::SECURITY_PROTECTED_SUBNETS.of(&network.config).unwrap_or_default();
@@ -110,7 +117,8 @@ pub fn subnets_protected_by(network: &Network) -> Vec<IpNet> {
     subnets
 }
 
-/// Returns `HOST:PORT` of the listeners that trust members: those for Raft, and OVN's northbound databases.
+/// Returns `HOST:PORT` of the cluster's internal services, which trust connections from members: the Raft listener of
+/// each member, and OVN's northbound databases.
 pub fn cluster_endpoints(state: &ClusterState) -> BTreeSet<String> {
     let mut endpoints: BTreeSet<String> =
         state.members.values().map(|member| member.announced.cluster_address.clone()).collect();
@@ -145,14 +153,16 @@ pub fn web_address(member: &Member) -> Option<SocketAddr> {
     parse_listen(member::CORE_WEB_ADDRESS.text(&member.config)?, member::WEB_PORT).ok()
 }
 
-/// Returns the listen addresses of the forwards and load balancers of logical networks. Only a router answers there.
+/// Returns the listen addresses of the forwards and load balancers of logical networks, except addresses of
+/// hosts. Traffic to these addresses reaches only a logical router, never a host.
 pub fn router_listeners(state: &ClusterState) -> BTreeSet<IpAddr> {
     let hosts = host_addresses(state);
     let logical_networks = state.networks.values().filter(|network| network.kind == NetworkKind::Ovn);
     logical_networks.flat_map(Network::listen_addresses).filter(|address| !hosts.contains(address)).collect()
 }
 
-/// Returns the ports that members publish: the web console, and the forwards of bridges. They do not overlap.
+/// Returns the port ranges that members offer to everyone: those of the web console and of the forwards of bridges.
+/// Overlapping and adjacent ranges are merged.
 pub fn published_services(state: &ClusterState) -> Vec<Service> {
     let mut ranges: BTreeMap<(IpAddr, Transport), Vec<(u16, u16)>> = BTreeMap::new();
     for member in state.members.values() {
@@ -167,6 +177,7 @@ pub fn published_services(state: &ClusterState) -> Vec<Service> {
         for (transport, port, ..) in forward.port_mappings() {
             ranges.entry((forward.listen_address, transport)).or_default().push((port, port));
         }
+        // A forward with a default target address forwards all ports.
         if forward.default_target().is_some() {
             for transport in [Transport::Tcp, Transport::Udp] {
                 ranges.entry((forward.listen_address, transport)).or_default().push((0, u16::MAX));
@@ -249,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn confinement_follows_from_restricted_once_all_members_enforce_it() {
+    fn a_restricted_project_is_confined_from_feature_level_11() {
         let mut state = state_with(&[("restricted", "true")]);
         let expected = Confinement { projects: [name("t")].into(), subnets: Vec::new(), filters_addresses: true };
         assert_eq!(of(&state, &name("t")), Some(expected));
@@ -259,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_opened_project_must_exist_and_follows_its_name() {
+    fn a_reachable_project_must_exist_and_its_entry_follows_rename_and_deletion() {
         let checked = |state: &ClusterState| check(state, state.projects.get(&name("t")).unwrap());
         assert!(checked(&state_with(&[("restricted", "true"), (REACHABLE_KEY, "10.0.0.5")])).is_err());
         let mut state = state_with(&[("restricted", "true"), (REACHABLE_KEY, "mirror, 10.0.0.5/24")]);

@@ -2,9 +2,13 @@
 //! `--optimized-storage`. Each stream produces one state of the volume: a snapshot, or its final content.
 //!
 //! A stream is a list of file commands, either complete or relative to the previous state. `btrfs receive` would need a
-//! Btrfs pool, and would run untrusted input with the host's privileges. Here each command goes through
-//! [`basalt_storage::confined`], in a private directory. A clone command may need data of the previous state. ZFS pools
-//! cannot provide that state, so changed files are tracked, and a command that needs their old data is refused.
+//! Btrfs pool, and would run untrusted input with the host's privileges. Here each command runs in a private
+//! directory, through a `Tree` of [`basalt_storage::confined`], which keeps all file access inside that directory.
+//!
+//! A clone command may need data of the previous state. ZFS pools cannot provide that state, so the data is read from
+//! the current state instead. Changed files are tracked, and a command that needs their old data is refused.
+//!
+//! The top level of a stream contains:
 //!
 //! ```text
 //!  stream of an instance:  rootfs/ metadata.yaml templates/      kept; other entries are renamed, then removed
@@ -36,8 +40,8 @@ use super::layout::Subject;
 /// which get this prefix too.
 const UNUSED_PREFIX: &str = "stream.";
 
-/// The allowed mode bits of each inode whose ACL could not be stored. The mode is set after the ACL, perhaps in a later
-/// stream.
+/// For each inode whose POSIX ACL the file system could not store, the mask of the mode bits that are safe to keep
+/// without the ACL. The mask is remembered because a file's mode is set after its ACL, perhaps in a later stream.
 pub(super) type ModeLimits = HashMap<u64, u32>;
 
 /// Applies one stream.
@@ -49,7 +53,7 @@ pub(super) struct StreamApplier<'a> {
     id_map: &'a ForeignIdMap,
     /// For a storage volume, the directory that receives all files of the stream.
     target_directory: Option<&'static str>,
-    /// The top-level names that Basalt uses.
+    /// The top-level names that Basalt uses: the root file system or disk, the metadata file, and the templates.
     top_level_names: [&'static str; 3],
     /// The file that was written last, with its path in the stream.
     open_file: Option<(Vec<u8>, File)>,
@@ -63,7 +67,8 @@ pub(super) struct StreamApplier<'a> {
 }
 
 impl<'a> StreamApplier<'a> {
-    /// Creates an applier for the state in `tree`, which is the directory of `attached`.
+    /// Creates an applier for the state in `tree`, which is the directory of the destination volume. `attached` says
+    /// whether that volume is a file system or a disk, and `subject` whether the backup is of an instance or a volume.
     pub(super) fn new(
         tree: &'a Tree,
         previous_state: Option<Tree>,
@@ -116,8 +121,8 @@ impl<'a> StreamApplier<'a> {
         }
     }
 
-    /// Validates the top level of the volume, on which the host relies. After the last stream, removes the unused
-    /// entries.
+    /// Validates the file types at the top level of the volume, because the host relies on them. After the last stream,
+    /// also removes the entries with [`UNUSED_PREFIX`].
     pub(super) fn finish(&mut self, is_last: bool) -> io::Result<()> {
         self.open_file = None;
         for entry in self.tree.read_dir("")? {
@@ -193,6 +198,7 @@ impl<'a> StreamApplier<'a> {
         let tree = self.tree;
         match command.kind {
             K::Write => apply::write(self.open_for_write(path)?, *command),
+            // Inode flags, such as those of `chattr`, are not imported.
             K::Flags => Ok(()),
             K::Allocate => apply::punch_hole(self.open_for_write(path)?, *command),
             K::Clone => self.clone_range(command, state_uuid),
@@ -202,10 +208,12 @@ impl<'a> StreamApplier<'a> {
             K::Fifo => tree.mkfifo(self.track_changed_entry(path)?, 0o600),
             K::Socket => tree.mknod(self.track_changed_entry(path)?, NodeKind::Socket, 0o600, 0),
             K::Device => {
+                // The mask is `S_IFMT`, and the value is `S_IFCHR`.
                 let is_character = command.number(A::Mode)? & 0o170_000 == 0o020_000;
                 let device = command.number(A::Device)?;
                 let character_device = if is_character { Some(device) } else { None };
-                // Any other device becomes a whiteout (character device 0:0), which cannot be opened.
+                // Harmless character devices, such as /dev/null, are kept. Any other device becomes a whiteout
+                // (character device 0:0), which cannot be opened.
                 let device =
                     character_device.filter(|device| is_harmless_device(NodeKind::CharDevice, *device)).unwrap_or(0);
                 tree.mknod(self.track_changed_entry(path)?, NodeKind::CharDevice, 0o600, device)
@@ -256,7 +264,7 @@ impl<'a> StreamApplier<'a> {
         Ok(volume_path)
     }
 
-    /// Opens a file for writing. The last file stays open, as consecutive commands usually concern the same one.
+    /// Opens a file for writing. The file stays open, because consecutive commands usually write to the same file.
     fn open_for_write(&mut self, path: &[u8]) -> io::Result<&File> {
         if self.open_file.as_ref().is_none_or(|(open_path, _)| open_path != path) {
             let volume_path = self.entry_path(path)?;
@@ -289,12 +297,12 @@ impl<'a> StreamApplier<'a> {
     }
 }
 
-/// Adds the command's path to an error.
+/// Adds the command's path, truncated to 200 characters, to an error.
 fn with_path(command: &Command<'_>, error: io::Error) -> io::Error {
     let Ok(path) = command.value(A::Path) else { return error };
     let path: String = String::from_utf8_lossy(path).chars().take(200).collect();
     match error.raw_os_error() {
-        // Keep an OS error unchanged: its code decides whether the file or the host is at fault.
+        // Keep an OS error unchanged: its code tells the caller whether the backup file or the host is at fault.
         Some(_) => error,
         None => io::Error::new(error.kind(), format!("{path:?}: {error}")),
     }

@@ -8,7 +8,8 @@ use basalt_types::Map;
 use basalt_types::backup_file::{Config, Index};
 use serde::Deserialize;
 
-/// Returns the map of the volume itself, and the maps of its snapshots in the order of the index.
+/// Returns the ID map of the instance or volume itself, and the ID maps of its snapshots in the order in which `index`
+/// lists them. The index is the file in a backup that describes its content.
 pub fn id_maps(index: &Index) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortError> {
     index.check_size_limits().map_err(|reason| PortError::Invalid(format!("snapshots: the index {reason}")))?;
     let Config { container, snapshots, volume, volume_snapshots, .. } = &index.config;
@@ -40,8 +41,11 @@ pub fn id_maps(index: &Index) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortE
 struct Range {
     isuid: bool,
     isgid: bool,
+    /// The first ID on the host.
     hostid: u32,
+    /// The first ID in the container's user namespace.
     nsid: u32,
+    /// The number of IDs.
     maprange: u32,
 }
 
@@ -67,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_state_has_its_own_map() {
+    fn each_snapshot_has_its_own_id_map() {
         let map = r#"[{"Isuid":true,"Isgid":false,"Hostid":100000,"Nsid":0,"Maprange":65536},
                       {"Isuid":true,"Isgid":true,"Hostid":1000,"Nsid":70000,"Maprange":1}]"#;
         let config = |text: &str| Map::from([(instance::last_idmap_key(), text.to_owned())]);
@@ -86,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn a_malformed_id_map_is_refused() {
         for text in ["{}", "[1]", r#"[{"Isuid":true,"Hostid":-1}]"#, r#"[{"Isuid":true,"Hostid":4294967296}]"#] {
             let config = Map::from([("a".to_owned(), text.to_owned())]);
             assert!(parse_id_map(&config, "a").is_err(), "{text}");

@@ -77,10 +77,10 @@ pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()>
         Ok(())
     };
     tokio::select! {
-            serve_result = Box::pin(screen.serve(&listener)) => Ok(serve_result?),
-    exit_result = viewer_exit => exit_result,
-            signal_result = terminal::termination_signal() => signal_result,
-        }
+        serve_result = Box::pin(screen.serve(&listener)) => Ok(serve_result?),
+        exit_result = viewer_exit => exit_result,
+        signal_result = terminal::termination_signal() => signal_result,
+    }
 }
 
 /// Starts the first viewer that is installed, and returns its name and process. Dropping the `Child` kills it.
@@ -111,7 +111,7 @@ impl PrivateDirectory {
 
 impl Drop for PrivateDirectory {
     fn drop(&mut self) {
-        // A leftover in the directory for temporary files does no harm.
+        // An error is ignored, because a leftover temporary directory does no harm.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

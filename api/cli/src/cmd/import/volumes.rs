@@ -1,4 +1,7 @@
 //! Finds the files of the storage volumes that were exported with an instance.
+//!
+//! Each backup file is a tar archive whose first entry is the index, a JSON description of the backup. The head of a
+//! file is its leading part, which is long enough for the server to read the index.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
@@ -12,8 +15,8 @@ use crate::cmd::export::volume_prefix;
 
 /// The largest backup index that the server accepts, in bytes.
 const MAX_INDEX_BYTES: u64 = 8 << 20;
-/// Bytes added to the file's head, the part that holds the index, because the server's decompressor may read further
-/// ahead than this one.
+/// Bytes by which a file's head extends beyond what this program has read to get the index. The server's decompressor
+/// may read further ahead than this program's.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
 
 /// Returns the file of an instance and those of its volumes. `None` if none were exported as separate files.
@@ -56,10 +59,10 @@ fn find_volume_file(volume: &AttachedVolume, instance_file: &Path, sibling_files
     )
 }
 
-/// Reads the index of a backup file that Basalt has written. Returns `None` for any other file, which the server then
-/// checks.
+/// Reads the index of a backup file that Basalt has written. Returns `None` for any other file; validating such a
+/// file is left to the server.
 fn read_index(path: &Path) -> Option<(ExportedFile, Index)> {
-    // A pipe can be read only once.
+    // Only regular files are inspected. A pipe can be read only once, and its data is needed for the upload.
     let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
     let mut file = File::open(path).ok()?;
     let index = {
@@ -71,6 +74,7 @@ fn read_index(path: &Path) -> Option<(ExportedFile, Index)> {
     Some((ExportedFile { path: path.to_owned(), head_length, rest_length: size - head_length }, index))
 }
 
+/// Wraps a file in the decompressor that its magic number indicates. Any other file is read as it is.
 fn decompressor<'a>(mut file: impl BufRead + 'a) -> Option<Box<dyn Read + 'a>> {
     Some(match file.fill_buf().ok()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),

@@ -1,4 +1,5 @@
-//! Shared arguments, paths and `create` of access control lists, address sets, forwards, load balancers, peerings and zones.
+//! Arguments, API paths and the `create` step that are shared by the commands for access control lists, address sets,
+//! forwards, load balancers, peerings and zones.
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
@@ -14,12 +15,13 @@ pub(crate) struct ListenerArgs {
     pub(super) listen_address: String,
 }
 
-/// Path of a collection below a network.
+/// Returns the API path `/1.0/networks/NETWORK/COLLECTION`, where the collection is `forwards`, for example.
 pub(super) fn collection_path(network: &str, collection: &str) -> Path {
     Path::of_collection("networks").segment(network).segment(collection)
 }
 
-/// Builds a new object from the YAML on standard input, if any, and from arguments, which take precedence.
+/// Builds a new object from the YAML on standard input, if any, and from arguments, which take precedence. `pairs` are
+/// the `KEY=VALUE` arguments for the object's configuration.
 pub(super) fn read_new_object<T: Configurable + Default>(pairs: &[String], description: String) -> Result<T> {
     let pairs = pairs::parse(pairs)?;
     let mut object: T = crate::edit::read_optional_object(&T::default())?;

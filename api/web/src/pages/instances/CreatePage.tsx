@@ -1,4 +1,7 @@
 // The form that creates an instance, with a preview of the member that the scheduler would choose.
+// `createInstance` is an action: a description of form fields, API requests and the equivalent `basalt` command. An
+// action works on a target. Here that is a `CreationTarget`: the project, and the settings that the chosen profiles
+// provide. The form field `target` is unrelated: it restricts the members on which the instance may be placed.
 import { useEffect, useState } from "react";
 import { commandOf, Fields, fieldOf, useAvailability, useRun } from "../../actions";
 import {
@@ -43,6 +46,7 @@ const SECTIONS = {
 /** The placement is requested again once the form has been unchanged for this long. */
 const DEBOUNCE_MS = 400;
 
+/** Shows the member on which the scheduler would place the instance, and what prevents its creation. */
 function Placement({ target, input }: { target: CreationTarget; input: CreationInput }) {
   const [debouncedInput, setDebouncedInput] = useState(input);
   useEffect(() => {
@@ -57,6 +61,7 @@ function Placement({ target, input }: { target: CreationTarget; input: CreationI
     { project: target.project, target: debouncedInput.target },
     body,
   );
+  // `every: false` turns off the periodic repetition of the request.
   const query = useRequest(planRequest, { enabled, every: false });
   if (!enabled) return <p className="muted">Enter a name and an image to see which member would run the instance.</p>;
   if (query.error) return <Notice tone="warning">{messageOf(query.error)}</Notice>;
@@ -79,6 +84,7 @@ function Placement({ target, input }: { target: CreationTarget; input: CreationI
   );
 }
 
+/** Checks the form's YAML field. It holds the base configuration and devices, which the other fields override. */
 function yamlError(yaml: string): Error | undefined {
   try {
     parseBaseYaml(yaml);
@@ -111,10 +117,13 @@ export default function CreatePage() {
   });
   const invalidYamlError = yamlError(input.yaml);
   const error = invalidYamlError ?? outcome.error;
-  const { blocked } = useAvailability()(createInstance, target);
+  const { blocked: blockedReason } = useAvailability()(createInstance, target);
+  // A string disables the submit button and gives the reason.
   const disabled =
-    busy || (blocked ?? (invalidYamlError ? "The YAML is not valid" : !profiles && "The profiles are not known yet"));
+    busy ||
+    (blockedReason ?? (invalidYamlError ? "The YAML is not valid" : !profiles && "The profiles are not known yet"));
   const fields = withoutFalsy(createInstance.fields?.(target, input) ?? []);
+  // Returns the names by which an error message can refer to these form fields.
   const errorKeysOf = (names: string[]) =>
     fields
       .filter(({ name }) => names.includes(name))

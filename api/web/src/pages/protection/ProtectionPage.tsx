@@ -1,4 +1,5 @@
 // The Protection page: the failover, standby copy and backup status of each instance, and the backup targets.
+// A verdict is the server's assessment of one such status: a level, such as "good" or "warning", and a summary.
 import { Archive, ShieldCheck } from "lucide-react";
 import { useMemo } from "react";
 import { ActionButton, ActionMenu, BulkActions } from "../../actions";
@@ -14,9 +15,13 @@ import { type Column, duration, Empty, href, Page, Status, Table, Tabs, Time } f
 import { instanceHref } from "../instances/common";
 import { VerdictStatus } from "./VerdictStatus";
 
-/** Describes how much work a failover would lose. It is omitted if no member could start the standby copy. */
+/**
+ * Describes the period whose changes a failover would lose, which is the age of the newest standby copy. Returns
+ * `false`, for an empty cell, if no member could start the standby copy.
+ */
 function describeFailoverLoss({ protection, usage }: InstanceRow) {
   const ageSeconds = usage?.standby_age;
+  // At the level "warning", a standby copy exists, although it may be too old, for example.
   const isUsable = protection.failover.level === "good" || protection.standby.level === "warning";
   return typeof ageSeconds === "number" && isUsable && `The last ${duration(ageSeconds)}`;
 }
@@ -37,6 +42,10 @@ function renderOutcome(time: string | null | undefined, error: string | undefine
 
 const parseTime = (time: string | null | undefined) => (time ? Date.parse(time) : undefined);
 
+/**
+ * `grow` is a column's share of the spare width. A column with `optional` is hidden if the table is too narrow; columns
+ * with higher numbers are hidden first.
+ */
 const COLUMNS: Column<InstanceRow>[] = [
   { title: "Instance", id: "name", value: (row) => row.name, grow: 2 },
   { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 8 },
@@ -75,6 +84,8 @@ const rowKey = (row: InstanceRow) => row.id;
 function Instances() {
   const { project, allProjects } = useProject();
   const instances = useInstances();
+  // "cluster" is the right to change objects that belong to no project.
+  const mayChangeCluster = useAccess().can("cluster");
   const data = useMemo(
     () => instances?.filter((row) => allProjects || row.project === project),
     [instances, allProjects, project],
@@ -89,7 +100,7 @@ function Instances() {
       rowKey={rowKey}
       sort="name"
       to={(row) => instanceHref(row, "backups")}
-      bulk={useAccess().can("cluster") ? renderBulkActions : undefined}
+      bulk={mayChangeCluster ? renderBulkActions : undefined}
       menu={(row) => <ActionMenu compact actions={[protectInstance, backUpInstance]} target={row} />}
       empty={
         <Empty icon={ShieldCheck} title="No instances yet">
@@ -100,7 +111,8 @@ function Instances() {
   );
 }
 
-function Targets() {
+/** The table of backup targets. The prop `target` is unrelated: it is the object on which an action works, if any. */
+function BackupTargets() {
   const targets = useList("/1.0/backup-targets", {});
   return (
     <Table
@@ -140,12 +152,14 @@ function Targets() {
 }
 
 export default function ProtectionPage() {
+  // "inspect" is the right to read objects that belong to no project.
+  const mayInspectCluster = useAccess().can("inspect");
   return (
     <Page title="Protection">
       <Tabs
         tabs={[
           { id: "instances", label: "Instances", content: <Instances /> },
-          useAccess().can("inspect") && { id: "targets", label: "Backup targets", content: <Targets /> },
+          mayInspectCluster && { id: "targets", label: "Backup targets", content: <BackupTargets /> },
         ]}
       />
     </Page>

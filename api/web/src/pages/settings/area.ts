@@ -1,4 +1,6 @@
-// Registers the Settings page and its navigation entry.
+// Registers the Settings page and its navigation entry. An `Area` lists what one part of the console adds to it.
+// The page and the entry require the right "inspect", which allows reading objects that belong to no project. `manual`
+// is the page of the documentation that the help button opens.
 import { Settings } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -13,8 +13,8 @@ use crate::{Error, ForeignChange};
 
 pub(super) const RULES: &str = include_str!("rules.nft");
 
-/// Elements that change together; not an nftables set. No element is in two `ElementSet`s, and an unchanged one keeps
-/// its pointer.
+/// A group of elements that change together. It does not correspond to one nftables set. No element is in two groups.
+/// Callers pass the same `Arc` again for a group that has not changed, so groups can be compared by pointer.
 pub(super) type ElementSet = Arc<BTreeSet<Element>>;
 
 /// What this process knows about the tables in the kernel.
@@ -22,8 +22,9 @@ pub(super) type ElementSet = Arc<BTreeSet<Element>>;
 pub(super) struct Tables {
     /// The elements in the kernel; `None` if they are unknown.
     loaded_sets: Option<Vec<ElementSet>>,
-    /// nft's listing of the tables with these elements. Listing gets slower with every guest, so starting a guest only
-    /// clears this field.
+    /// The output of `nft list table` for `loaded_sets`, against which `repair` detects changes by other programs.
+    /// Listing gets slower with every guest, so an update, as at the start of a guest, clears this field instead of
+    /// refreshing it.
     listing: Option<String>,
     /// Whether [`Tables::take_unsaved`] has returned these elements, for the caller to store.
     is_saved: bool,
@@ -67,7 +68,7 @@ impl Tables {
             return true;
         }
         self.record_change();
-        // Additions alone are sent to the kernel as one batch of messages, without running nft.
+        // If elements are only added, they are sent to the kernel in one netlink transaction, without running nft.
         if removed_elements.is_empty()
             && let Some(batch) = Batch::add_elements(&added_elements)
             && block_in_place(|| batch.commit()).is_ok()
@@ -91,8 +92,9 @@ impl Tables {
         let Some(desired_sets) = self.loaded_sets.clone().filter(|loaded_sets| !loaded_sets.is_empty()) else {
             return Ok(());
         };
-        // Only a possible change is checked against the listing. A change that the kernel reported may have come
-        // between the last load and its listing, so the tables are always reloaded then.
+        // `Possible` means that the kernel's notifications were lost; an unchanged listing then shows that no repair is
+        // needed. A change that the kernel did report always causes a reload: it may have happened between the last
+        // load and the listing of that load, in which case the stored listing already includes it.
         if change == ForeignChange::Possible
             && let Some(listing) = &self.listing
             && *listing == list(runner).await?
@@ -109,7 +111,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Makes [`Tables::take_unsaved`] return the elements again.
+    /// Records that the caller could not store the elements, so that [`Tables::take_unsaved`] returns them again.
     pub(super) fn record_failed_save(&mut self) {
         self.is_saved = false;
     }
@@ -154,6 +156,7 @@ fn needed_families(element_sets: &[ElementSet]) -> &'static [Family] {
 
 /// Returns a script that replaces the tables, whether they exist or not.
 pub(super) fn replacement_script(desired_sets: &[ElementSet]) -> String {
+    // `table` first creates the table if it is missing, so that `delete table` cannot fail.
     let removal_commands = |family: Family| format!("table {0} {TABLE}\ndelete table {0} {TABLE}\n", family.as_str());
     let mut script = Family::ALL.map(removal_commands).concat();
     let (bridge_rules, inet_rules) = RULES.split_at(RULES.find("table inet").expect("the rules have both tables"));
@@ -186,7 +189,8 @@ pub(super) async fn take_counters(runner: &dyn CommandRunner) -> BTreeMap<String
     counters
 }
 
-/// Returns the commands by which [`crate::TableChanges`] recognises a transaction as Basalt's.
+/// Returns commands that create and delete a marker table. By these commands, [`crate::TableChanges`], which watches
+/// for changes to the firewall, tells Basalt's transactions from those of other programs.
 fn marker_commands() -> String {
     format!("table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n")
 }

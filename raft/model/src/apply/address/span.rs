@@ -1,5 +1,8 @@
-//! Addresses on bridges that span the cluster. They are chosen here, in the command that needs them, so that creating an
-//! instance takes no second command and no guest waits for a controller.
+//! Assigns the addresses of interfaces on bridges that span the cluster, that is, form one network across all members.
+//!
+//! An address is chosen while the command that needs it is applied, so that creating an instance takes no second
+//! command and no guest waits for a controller. In this file, a port is an instance's interface with its network and
+//! settings, and a fixed address is one that a user has configured.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,12 +15,12 @@ use crate::network::{Network, NicAddress, port, subnet};
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, NetworkKey, Rejected};
 
-/// Maximum number of interfaces of one instance that get addresses. With this, a project's instance limit bounds its
-/// share of a subnet.
+/// Maximum number of interfaces of one instance that get addresses. Together with a project's limit on instances, this
+/// limit bounds the number of addresses that the project can take from a subnet.
 const MAX_INTERFACES: usize = 32;
 
-/// Refuses new addresses for an instance that has too many interfaces on bridges that span the cluster. A port is an
-/// interface with its network and settings, and `filter.is_ipv4_disabled` means `ipv4.address=none`.
+/// Refuses new addresses for an instance that has too many interfaces on bridges that span the cluster.
+/// `filter.is_ipv4_disabled` means that the interface has `ipv4.address=none`.
 pub(super) fn check_interface_count(ports: &[port::Port<'_>]) -> Outcome {
     let ports_with_ipv4 = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.is_ipv4_disabled);
     if ports_with_ipv4().count() > MAX_INTERFACES && ports_with_ipv4().any(|port| port.allocated_addresses.is_none()) {
@@ -81,16 +84,17 @@ pub(in crate::apply) fn reassign_addresses(
 ) -> Outcome {
     let entries = state.nic_addresses.iter().filter(|(_, address)| address.network == *id);
     let current_addresses: Vec<(InterfaceKey, Option<Ipv4Addr>)> =
-        entries.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
-    for (holder, _) in &current_addresses {
-        release_address(state, holder);
+        entries.map(|(interface_key, address)| (interface_key.clone(), address.ipv4)).collect();
+    for (interface_key, _) in &current_addresses {
+        release_address(state, interface_key);
     }
     let Some(network) = state.networks.get(id).filter(|network| network.spans_cluster()) else { return Ok(()) };
     let leased_addresses = leases.iter().map(|lease| ((lease.instance, lease.device.clone()), lease.ipv4));
     let old_addresses: BTreeMap<InterfaceKey, Option<Ipv4Addr>> = leased_addresses.chain(current_addresses).collect();
     let ports = state.instances.values().flat_map(|instance| port::addressed_ports_of(state, instance));
     let mut ports: Vec<_> = ports.filter(|port| port.network.is_same_network(network)).collect();
-    // If two members have leased the same address, a running guest has priority, and then the older instance.
+    // If the DHCP servers of two members have leased the same address, a running guest has priority, and then the older
+    // instance.
     ports.sort_by_key(|port| (!port.instance.is_running_or_starting(), port.instance.created_at));
     let mut used_addresses: BTreeSet<IpAddr> = BTreeSet::new();
     let mut interfaces = Vec::new();
@@ -104,9 +108,9 @@ pub(in crate::apply) fn reassign_addresses(
         interfaces.push(((port.instance.id, port.device.clone()), address));
     }
     let is_usable = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::is_usable4(network, net, *ip));
-    for (holder, address) in interfaces_without_ipv4(&ports, &mut interfaces) {
+    for (interface_key, address) in interfaces_without_ipv4(&ports, &mut interfaces) {
         address.ipv4 = old_addresses
-            .get(&*holder)
+            .get(&*interface_key)
             .copied()
             .flatten()
             .filter(|ip| is_usable(ip) && used_addresses.insert((*ip).into()));
@@ -116,8 +120,8 @@ pub(in crate::apply) fn reassign_addresses(
     Ok(())
 }
 
-/// Checks that no IPv4 address filter or access control list of an interface depends on an address that the network no
-/// longer assigns. Such an interface must set `ipv4.address`.
+/// Checks that `network` can stop assigning IPv4 addresses. An IPv4 address filter or an access control list needs the
+/// address of its interface, so each interface on the network that has either must set `ipv4.address`.
 pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -> Outcome {
     for instance in state.instances.values() {
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {

@@ -1,7 +1,8 @@
 //! Checks and updates for the users of storage volumes, which here means the instances and profiles that refer to them.
 //!
-//! An instance finds each of its volumes on its own member. While its guest runs, the volumes cannot be overwritten or
-//! moved. When a volume is renamed or moved, the devices that refer to it are updated.
+//! A disk device names a volume by pool and name. Several members can each have a volume of that name, and an instance
+//! uses the one that its own member can reach. While its guest runs, the volumes cannot be overwritten or moved. When a
+//! volume is renamed or moved, the devices that refer to it are updated.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,8 @@ fn check_content_type(volume: &CustomVolume, disk: &VolumeDisk) -> Result<(), In
     }
 }
 
-/// Checks that a disk device suits at least one of the ready volumes with its source name. Passes if there is none.
+/// Checks that a disk device suits the content type of at least one of the ready volumes that it names. The check also
+/// passes if no ready volume has that name.
 pub(in crate::apply) fn check_disk(
     state: &ClusterState,
     project: &ProjectName,
@@ -82,6 +84,7 @@ pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, 
             if is_running && let Some(why) = state.volume_busy_reason(volume) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
+            // The volume may be moving only with this instance, or with another one of the same instance group.
             let is_other_group = |moving_instance: &&Instance| {
                 moving_instance.id != instance.id
                     && !moving_instance.pending.instances_moving_along.contains(&instance.id)
@@ -103,8 +106,8 @@ fn member_name(state: &ClusterState, node: NodeId) -> &str {
     state.members.get(&node).map_or("another member", |member| member.name.as_str())
 }
 
-/// Refuses a move that would leave a volume of the instance behind. A volume of the same name on the target is no
-/// substitute.
+/// Refuses a move that would leave a volume of the instance behind. A volume of the same name on the migration
+/// target is not accepted as a substitute.
 pub(in crate::apply) fn check_none_left_behind(
     state: &ClusterState,
     old_instance: &Instance,
@@ -123,6 +126,7 @@ pub(in crate::apply) fn check_none_left_behind(
         let Some(volume) = state.volume_on(from, &old_instance.project, &disk) else { continue };
         let name = &volume.name;
         let project = &new_instance.project;
+        // `volume_project` returns the project whose volumes `project` uses: itself or the default project.
         let why = match state.volume_project(project) == volume.project {
             true if from != to => {
                 let member = member_name(state, from);
@@ -139,7 +143,7 @@ pub(in crate::apply) fn check_none_left_behind(
 }
 
 /// Refuses a block volume that several instances would write to, unless `security.shared` declares that its file system
-/// supports that. `new_user` is an instance that may be about to get the volume.
+/// supports several writers. `new_user` is counted as a user, whether or not the volume is already attached to it.
 pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new_user: Option<&Instance>) -> Outcome {
     if volume.content != Content::Block || SECURITY_SHARED.of(&volume.config) {
         return Ok(());
@@ -170,8 +174,8 @@ pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> O
     Ok(())
 }
 
-/// Points all instances and profiles that use `old_volume` to `new_volume`, which must already be in `state`. After an error, the
-/// caller must discard the state.
+/// Points all instances and profiles that use `old_volume` to `new_volume`, which must already be in `state`. After an
+/// error, the caller must discard the state.
 pub(super) fn redirect_users(
     state: &mut ClusterState,
     old_volume: &CustomVolume,
@@ -197,7 +201,8 @@ pub(super) fn redirect_users(
             format!("storage volume {volume} is used by instance {user}, which stays on its member: detach it first");
         return Err(Rejected::Busy(why));
     }
-    // If other members have a volume of this name, only the instances on the member of `old_volume` refer to it.
+    // If other members have volumes of the same name (namesakes), only the instances on the member of `old_volume` are
+    // known to refer to `old_volume`. Profiles and unplaced instances are then left unchanged.
     let mut namesakes =
         state.volumes_named(&old_volume.pool, &old_volume.project, &old_volume.name).filter(|volume| volume.is_ready());
     let has_namesakes = namesakes.any(|volume| ![old_volume.id, new_volume.id].contains(&volume.id));
@@ -226,13 +231,15 @@ pub(super) fn redirect_users(
         }
     }
     if !has_namesakes {
-        // Rename the volume in saved configurations too, also in those of instances that no longer use it.
+        // Rename the volume in the configurations that snapshots and backups have saved, even if their instances do not
+        // use the volume any more.
         crate::apply::renamed::update_volume_references(state, old_volume, new_volume);
     }
     for id in affected_instances {
         state.instances.mark_changed(id);
         if let Some(instance) = state.instances.get(&id) {
-            check_usable(state, instance, false)?;
+            let is_running = false;
+            check_usable(state, instance, is_running)?;
         }
     }
     Ok(())
@@ -248,7 +255,7 @@ fn replace_volume_references(devices: &mut Devices, old_volume: &CustomVolume, n
     has_replaced
 }
 
-/// Names an instance or a profile in a project that uses a storage volume.
+/// Returns the text `profile NAME` or `instance NAME` for one object in the project that uses any storage volume.
 pub(super) fn describe_user_in_project(state: &ClusterState, project: &ProjectName) -> Option<String> {
     let has_volume = |devices: &Devices| {
         let mut parsed_devices = devices.values().filter_map(|device_config| device::parse(device_config).ok());
@@ -264,11 +271,13 @@ pub(super) fn describe_user_in_project(state: &ClusterState, project: &ProjectNa
     profile.or_else(describe_instance)
 }
 
-/// Checks that each instance has its volumes on its member, and no disk that another one writes to. Profiles, and
-/// instances without an owner, may name a volume that was lost with its member.
+/// Checks that each instance has its volumes on its member, and shares no block volume that lacks `security.shared`.
+/// Profiles and instances without an owner are not checked, because they may name a volume that was lost with its
+/// member.
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for instance in state.instances.values().filter(|instance| instance.placement.owner().is_some()) {
-        if let Err(why) = check_usable(state, instance, false) {
+        let is_running = false;
+        if let Err(why) = check_usable(state, instance, is_running) {
             violations.push(format!("instance {} lacks a storage volume: {why}", instance.name));
         }
     }

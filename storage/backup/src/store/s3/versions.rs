@@ -1,6 +1,8 @@
-//! Deletes objects with all their versions: in a versioned bucket, deleting a name frees no space.
+//! Deletes objects with all their versions. In a versioned bucket, a delete request without a version id only adds a
+//! delete marker, and frees no space.
 //!
-//! Where Object Lock or the permissions forbid that, the name is deleted, and the versions are left to a lifecycle rule.
+//! Where Object Lock or the permissions forbid deleting versions, the object is deleted without a version id, and its
+//! versions are left to a lifecycle rule of the bucket.
 
 use std::collections::BTreeMap;
 
@@ -43,15 +45,21 @@ struct Version {
 type Versions = BTreeMap<String, Vec<String>>;
 
 impl BucketStore {
+    /// Deletes one object with all its versions.
     pub(super) async fn erase_object(&self, key: &str) -> Result<(), Error> {
         let versions = self.list_versions(key).await?.and_then(|mut versions_by_key| versions_by_key.remove(key));
         self.delete_all_versions(key, &versions.unwrap_or_default()).await
     }
 
+    /// Deletes all objects below a prefix, with all their versions.
     pub(super) async fn erase_below(&self, prefix: &str) -> Result<(), Error> {
         let versions_by_key = match self.list_versions(prefix).await? {
             Some(versions_by_key) => versions_by_key,
-            None => self.list_keys(prefix, false).await?.into_iter().map(|key| (key, Vec::new())).collect(),
+            None => {
+                let only_direct_children = false;
+                let keys = self.list_keys(prefix, only_direct_children).await?;
+                keys.into_iter().map(|key| (key, Vec::new())).collect()
+            }
         };
         let removals = stream::iter(versions_by_key)
             .map(|(key, versions)| async move { self.delete_all_versions(&key, &versions).await });
@@ -78,18 +86,21 @@ impl BucketStore {
         if let Some(id) = version {
             request.query_mut().insert("versionId", id);
         }
-        match self.send_with_retries(Method::DELETE, || request.sign(SIGNATURE_LIFETIME).to_string(), None).await {
+        let request_body = None;
+        let sign_url = || request.sign(SIGNATURE_LIFETIME).to_string();
+        match self.send_with_retries(Method::DELETE, sign_url, request_body).await {
             Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Lists the versions below a prefix. `None` if the store does not support that, or denies it to these credentials.
+    /// Lists the versions below a prefix. `None` if the store cannot list versions, or the credentials do not allow it.
     async fn list_versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
         let mut versions_by_key = Versions::new();
         let mut marker = None::<(String, String)>;
         loop {
-            // The library has no such action; an empty key addresses the bucket.
+            // `rusty_s3` has no ListObjectVersions request, so it is built from a GetObject request. The empty key
+            // addresses the bucket itself.
             let mut request = self.bucket.get_object(Some(&self.credentials), "");
             let query = request.query_mut();
             query.insert("versions", "");

@@ -8,6 +8,7 @@ import { onAbort, openStreams, type Session, useSession } from "./session";
 import { Viewer } from "./Viewer";
 
 const SHIFT_KEYSYM = 0xffe1;
+/** The X11 keysyms of Return and Tab. The keysym of a printable ASCII character equals its character code. */
 const KEYSYMS: Record<string, number> = { "\n": 0xff0d, "\t": 0xff09 };
 const SHIFTED_CHARACTERS = /[A-Z~!@#$%^&*()_+{}|:"<>?]/;
 const TYPABLE_TEXT = /^[ -~\n\t]*$/;
@@ -18,6 +19,8 @@ const KEY_INTERVAL_MS = 25;
 async function typeText(screen: RFB, text: string) {
   for (const character of text) {
     const needsShift = SHIFTED_CHARACTERS.test(character);
+    // The arguments of `sendKey` are the keysym, the physical key (`null`: unknown), and whether the key is pressed or
+    // released. Without the last argument, the key is pressed and then released.
     if (needsShift) screen.sendKey(SHIFT_KEYSYM, null, true);
     screen.sendKey(KEYSYMS[character] ?? character.charCodeAt(0), null);
     if (needsShift) screen.sendKey(SHIFT_KEYSYM, null, false);
@@ -56,6 +59,7 @@ export default function Screen({ instance }: { instance: InstanceRow }) {
   const [screen, setScreen] = useState<RFB>();
   const [isTypeDialogOpen, setIsTypeDialogOpen] = useState(false);
   const connect = useCallback(
+    // With `force`, the console is taken over from another client that is connected to it.
     async ({ signal, force, onOpen, onEnd }: Session) => {
       const consoleRequest = request(
         "post",
@@ -63,10 +67,11 @@ export default function Screen({ instance }: { instance: InstanceRow }) {
         { name, project },
         { type: "vnc", force },
       );
-      const { data, control, operation } = await openStreams(consoleRequest);
+      // The VNC data flows over one websocket. A second one, `control`, must stay open during the session.
+      const { data: dataStreamPath, control, operation } = await openStreams(consoleRequest);
       onAbort(signal, () => control.close());
       if (signal.aborted || !element.current) return;
-      const { url, protocols } = socketTarget(data);
+      const { url, protocols } = socketTarget(dataStreamPath);
       const rfb = new RFB(element.current, url, { wsProtocols: protocols });
       const disconnect = () => rfb.disconnect();
       signal.addEventListener("abort", disconnect);
@@ -86,14 +91,15 @@ export default function Screen({ instance }: { instance: InstanceRow }) {
     },
     [name, project],
   );
-  const disabled = !screen && "The screen is not connected";
+  const disabledReason = !screen && "The screen is not connected";
+  // The arguments of the `basalt` command that opens the same console.
   const command = ["console", name, "--type=vnc"];
   return (
     <Viewer {...{ instance, command }} view="screen" session={useSession(connect)} ref={element}>
-      <Button icon={Keyboard} disabled={disabled} onPress={() => setIsTypeDialogOpen(true)}>
+      <Button icon={Keyboard} disabled={disabledReason} onPress={() => setIsTypeDialogOpen(true)}>
         Type text
       </Button>
-      <Button disabled={disabled} onPress={() => screen?.sendCtrlAltDel()}>
+      <Button disabled={disabledReason} onPress={() => screen?.sendCtrlAltDel()}>
         Ctrl-Alt-Del
       </Button>
       {isTypeDialogOpen && screen && (
