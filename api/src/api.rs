@@ -33,15 +33,17 @@ pub struct Api {
     history: Arc<Store>,
     pub(crate) registry: Registry,
     pub(crate) metrics: ApiMetrics,
-    /// The standby copies that the members reported after the previous scrape of the metrics.
+    /// The members' reports on their standby copies, for the metrics. Each scrape uses the reports that were collected
+    /// after the previous scrape.
     pub(crate) standby_copy_cache: StandbyCopyCache,
-    /// Memory that the large bodies of all requests share.
+    /// The memory for buffering large request bodies, which all requests share.
     pub(crate) body_buffers: BodyBuffers,
     pub(crate) started_at: Instant,
 }
 
 impl Api {
-    /// Builds the API, and starts its audit log. `registry` is part of `/1.0/metrics`, and gets the API's metrics.
+    /// Builds the API, and starts its audit log. The API's metrics are added to `registry`, and `/1.0/metrics`
+    /// includes all metrics of that registry.
     pub fn new(tasks: Arc<TaskContext>, ports: Ports, registry: Registry) -> Arc<Self> {
         let relay = Relay::new(tasks.cluster.clone(), ports.peers.clone(), tasks.events.clone(), tasks.spawner.clone());
         let history = Arc::new(Store::new(ports.state_dir.join("history")));
@@ -63,7 +65,7 @@ impl Api {
         })
     }
 
-    /// Returns the service, for work that no request starts.
+    /// Returns the service, for background tasks that use it outside of an HTTP request.
     pub fn service(&self) -> Arc<Service> {
         Arc::clone(&self.service)
     }

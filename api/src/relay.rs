@@ -1,12 +1,14 @@
-//! Relays the events of all other online members to the listeners of this member. The subscriptions to those members
-//! last as long as this member has listeners, and a little longer, because command-line clients connect only briefly.
+//! Relays the events of all other online members to this member's listeners, the clients of `/1.0/events`. The
+//! subscriptions to those members last as long as this member has listeners, and a little longer, so that successive
+//! command-line clients, which connect only briefly, can reuse them.
 //!
 //! ```text
-//!  listener count --+                        .--> up: events flow
-//!  online members --+--> manager: one task each --> down: retried with backoff
+//!  listener count --+                                                 .--> up: events flow
+//!  online members --+--> manage_subscriptions: one task per member ---+--> down: retried with backoff
 //! ```
 //! A listener gets its response only after every subscription is up or has failed once, so that it misses nothing that
-//! happens after the response. A member that was unreachable first sends the final events of its recent operations.
+//! happens after the response. When a member becomes reachable again, it first sends the final events of its recent
+//! operations, which the listeners may have missed.
 //!
 //! Between events, members send the version of the state that they have applied. The events that follow are passed on
 //! once this member has applied that version too, so a client can read a change here as soon as it gets the event.
@@ -34,8 +36,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::applied;
 
-/// Query parameter that also requests the final events of recent operations. Clients of a member that was cut off may
-/// still be waiting for them.
+/// Query parameter that also requests the final events of recent operations. After a subscription was interrupted, the
+/// subscriber's clients may still be waiting for these events.
 pub(crate) const MISSED_PARAMETER: &str = "missed";
 /// Time that a subscription outlives the last listener.
 const LINGER_TIME: Duration = Duration::from_secs(15);
@@ -233,7 +235,8 @@ impl Relay {
     }
 
     async fn relay_events(&self, mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) {
-        // A member that has fallen behind, for example without a quorum, must not delay every event.
+        // The time to wait until this member has applied a reported version. It is zero after a timeout, until this
+        // member has caught up: otherwise every event would be delayed while it lags, for example without a quorum.
         let mut time_limit = applied::APPLY_TIMEOUT;
         // Reading the stream also answers pings.
         while let Ok(Some(Ok(message))) = tokio::time::timeout(SILENCE_TIMEOUT, socket.next()).await {

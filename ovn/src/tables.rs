@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! monitor_cond_since(last) --> last unknown: all rows ---------.
-//!                          --> last known: changes since then -+--> Tables (generation + 1) --> snapshot, changed
-//! update3 (last') ---------------------------------------------'
+//!                          --> last known: changes since then -+--> new Tables (generation + 1) for readers
+//! update3 notification (with a new `last`) --------------------'
 //! ```
 //! Invariants: tables are a consistent snapshot, and advance from the end of one transaction to the end of a later one.
 //! Before the first load they are absent, not empty. While the link (the connection to the server) is down, they keep
@@ -27,18 +27,18 @@ pub(crate) use update::{OldUpdates, Updates};
 /// The part of one table to monitor.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MonitorTable {
-    /// The table. Ignored if the database does not have it.
+    /// The name of the table. A table that the database does not have is ignored.
     pub table: Name,
     /// The columns; empty for all. Columns that the database does not have are ignored; list required ones in
     /// [`crate::session::SessionOptions::required_columns`].
     pub columns: Vec<Name>,
-    /// The rows: those for which **one** of the conditions holds (unlike in an operation); empty for all. Servers
-    /// before 2.6 send all rows.
+    /// Selects the rows that meet **any** of the conditions, whereas an OVSDB operation requires all of them. An empty
+    /// list selects all rows. Servers before Open vSwitch 2.6 always send all rows.
     pub where_: Vec<Condition>,
 }
 
 impl MonitorTable {
-    /// Some columns of all rows.
+    /// Selects the given columns of all rows.
     pub fn new(table: &str, columns: &[&str]) -> Self {
         let columns = columns.iter().map(|c| (*c).into()).collect();
         MonitorTable { table: table.into(), columns, where_: Vec::new() }
@@ -59,6 +59,7 @@ pub type Table = BTreeMap<Uuid, Arc<Row>>;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Tables {
     generation: u64,
+    /// The number of the link that the tables came from.
     epoch: u64,
     tables: BTreeMap<Name, Arc<Table>>,
 }
@@ -86,8 +87,8 @@ impl Tables {
         self.generation
     }
 
-    /// The number of the link that the tables came from ([`crate::session::Status::Up`],
-    /// [`crate::session::Session::transact_on_link`]).
+    /// The number of the link that the tables came from. Each new connection gets a new number, which
+    /// [`crate::session::Status::Up`] reports and [`crate::session::Session::transact_on_link`] takes.
     pub fn link_number(&self) -> u64 {
         self.epoch
     }

@@ -1,10 +1,9 @@
 //! Life cycle of this program's membership in the Raft group.
 //!
 //! ```text
-//!   open --(no identity on disk)--> fresh --bootstrap | start_member--> running --shutdown--> closed
-//!     '---(identity on disk)---------------------------------^   |
-//!                                                  ^             | no space for the log
-//!                                                  '-- space ----'
+//!   open, no identity on disk --> Fresh --bootstrap or start_member--> Running --shutdown--> Stopped
+//!   open, identity on disk ------------------------------------------> Running
+//!   Running --no disk space for the log--> Stopped --space is available again--> Running
 //! ```
 //! The core is the running consensus engine. Without one (before initialisation, after a shutdown or a failure),
 //! commands are refused with the reason, and the last state stays readable.
@@ -52,9 +51,9 @@ pub struct RaftCluster {
     /// Locked for as long as the directory is open.
     _lock: File,
     state: Mutex<State>,
-    /// The core to monitor.
+    /// The running core, if any, for the task `monitor`, which handles its failures.
     running_core: watch::Sender<Option<Arc<Core>>>,
-    /// Serialises slow changes of `state`.
+    /// Serialises the changes of `state` that take long, such as starting or stopping the core.
     state_change_lock: tokio::sync::Mutex<()>,
     /// The identity, if a rotation of the CA has changed it since the start.
     rotated_identity: arc_swap::ArcSwapOption<NodeIdentity>,
@@ -106,7 +105,7 @@ impl RaftCluster {
         Ok(cluster)
     }
 
-    /// Truncates a damaged log after its last good entry.
+    /// Truncates a damaged log after its last intact entry.
     ///
     /// # Errors
     /// [`Error::NotRecovered`] if truncation is not the remedy: the log is intact, other members have a copy, or no
@@ -185,8 +184,8 @@ impl RaftCluster {
         Ok(())
     }
 
-    /// Whether a member had this certificate before a rotation of the CA. Such a certificate is expected on a
-    /// connection that outlasts the rotation. The member reconnects when its request is refused.
+    /// Whether another member had this certificate before a rotation of the CA. Such a certificate is no sign of a
+    /// fault: a connection may have been opened before the rotation. That member reconnects when a request is refused.
     pub fn is_former_certificate(&self, fingerprint: &Fingerprint) -> bool {
         self.former_certificates.load().contains(fingerprint)
     }
@@ -263,8 +262,8 @@ impl RaftCluster {
         Log::create(&self.options.raft_dir, self.options.segment_bytes)
     }
 
-    /// Starts the core. The future is boxed, because an `async fn` is compiled in the crate that awaits it, and this
-    /// one instantiates the consensus engine.
+    /// Starts the core. The future is boxed to save compile time: an `async fn` is compiled in each crate that awaits
+    /// it, and `start_core` instantiates the generic code of the consensus engine.
     #[inline(never)]
     fn start<'a>(self: &'a Arc<Self>, identity: NodeIdentity) -> BoxFuture<'a, Result<Arc<Core>, Error>> {
         Box::pin(self.start_core(identity))
@@ -321,6 +320,7 @@ impl Cluster for RaftCluster {
     }
 
     async fn settings_changed_since(&self, version: Version) -> StateView {
+        // "Settings" are everything in the state except single instances, whose changes are far more frequent.
         let mut settings = self.status_channels.state.settings_version.subscribe();
         let result = settings.wait_for(|settings| *settings > version).await;
         result.expect("the sender lives as long as self");

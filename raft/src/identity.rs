@@ -1,8 +1,8 @@
 //! This member's identity: its id, its cluster, its key and certificates, in a directory of their own.
 //!
-//! The file with the ids is written last, after the log exists: a member with an identity has a log, and a host without
-//! an identity is uninitialized, whatever other files it has. A rotation of the CA must change the key and the
-//! certificates together, so after a rotation a single file holds them all.
+//! The file with the ids (`IDS_FILE`) is written last, after the Raft log has been created. So a member with an
+//! identity always has a log, and a host without that file is uninitialized, whatever other files it has. A rotation of
+//! the CA must change the key and the certificates together, so after a rotation `ROTATED_FILE` holds them all.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};

@@ -2,17 +2,20 @@
 
 // The log's entries and vote in memory.
 mod content;
-// Reads the state at the end of a log, without a lock.
+// Reads the cluster state as of the last log entry, without locking the directory or changing a file.
 pub(crate) mod latest;
 pub(crate) mod log;
 // Finds this member's proposals in the log if the leader's answer is lost.
 pub(crate) mod proposals;
+// The operations that wait for the writer thread.
 mod queue;
+// Truncates a damaged log.
 pub(crate) mod recovery;
 mod replay;
-// Handles file systems on which zero-filled segments do not reserve space.
+// The log's files (segments) are filled with zeros to reserve disk space. This module handles copy-on-write file
+// systems, on which the zeros reserve nothing.
 mod reserve;
-// Restarts the group with one voter.
+// Restarts the Raft group with a single voter.
 pub(crate) mod restart;
 mod segment;
 pub(crate) mod snapshot;

@@ -38,10 +38,10 @@ pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
 
-/// A batch of entries for another member ends with the entry at which it reaches this size.
+/// Size limit of a batch of entries that is sent to another member. The entry that reaches the limit is still included.
 pub(crate) const MAX_BATCH_BYTES: u64 = 1 << 20;
 
-/// Memory that an entry uses; on disk and on the network it takes about as much.
+/// Returns the bytes of memory that an entry uses. Its size on disk and on the network is about the same.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     let command_bytes = match &entry.payload {
         EntryPayload::Normal(request) => request.as_bytes().len(),
@@ -54,15 +54,16 @@ pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome(pub(crate) Option<Result<Applied, Rejected>>);
 
-/// Version of the encoding of commands.
+/// The first byte of an encoded command that has no [`ProposalId`].
 const ENCODING: u8 = 1;
-/// The encoding from feature level 11 on, with a [`ProposalId`] before the command.
+/// The first byte of an encoded command that is preceded by a [`ProposalId`]. Used from feature level 11 on.
 const ENCODING_WITH_ID: u8 = 2;
 
 /// Random bytes by which a member recognizes its own command in the log.
 pub(crate) type ProposalId = [u8; 8];
 
-/// A command as stored in the log: one byte for the encoding, the id if it has one, then named MessagePack.
+/// A command as stored in the log: one byte for the encoding, an optional [`ProposalId`], then the command in
+/// MessagePack with field names.
 ///
 /// It stays encoded in the log and on the network, and is decoded once per replica, when it is applied.
 #[derive(Clone, PartialEq, Eq)]
@@ -117,7 +118,7 @@ impl Request {
 
 impl fmt::Debug for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The content is never printed, because it may contain keys.
+        // The content is never printed, because it may contain private keys.
         write!(f, "Request({} bytes)", self.0.len())
     }
 }

@@ -16,8 +16,8 @@ use crate::shift::IdMap;
 /// The directory in a volume that becomes `/`.
 pub const ROOTFS: &str = "rootfs";
 
-/// Returns a larger size limit in bytes for files that exceed their limit. The result leaves some free space, without
-/// which a guest cannot start, or on Btrfs delete anything.
+/// Returns a new size limit in bytes for a volume whose files, of `used_bytes`, exceed its limit. The result leaves 10%
+/// of free space, at least 16 MiB, because a guest cannot start on a full volume, and on Btrfs cannot delete files.
 pub fn raised_size_limit(used_bytes: u64) -> u64 {
     used_bytes.saturating_add((used_bytes / 10).max(16 << 20)).next_multiple_of(1 << 20)
 }
@@ -52,7 +52,8 @@ impl Default for InitialPermissions {
 /// How a pool accounts for the size of a volume. Only ZFS offers a choice: all other pools use the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Accounting {
-    /// Whether snapshots count towards the limit of files. If so, data that the volume shares with its image does not.
+    /// Whether snapshots count towards the size limit of a file system volume. If they do, data that the volume shares
+    /// with its image does not count.
     pub counts_snapshots: bool,
     /// Whether the pool reserves the whole size for the volume. Otherwise, the volume takes space as it is filled.
     pub reserves_space: bool,
@@ -93,24 +94,28 @@ pub struct NewVolume {
     /// The epoch to be stamped on the volume.
     pub epoch: Epoch,
     pub content: Content,
-    /// Size in bytes. For a file system it is the limit, which is [`Unsupported`](crate::Error::Unsupported) if the
-    /// pool does not [limit files](crate::Volumes::can_limit_files). For a disk it defaults to the size of its origin,
-    /// and to at least 10 GiB unless the origin is a volume. For an ISO image it is the exact length, by default that
-    /// of its origin.
+    /// Size in bytes. The origin is the image or volume from which the new volume gets its content.
+    ///
+    /// - For a file system, the size is a quota. It is [`Unsupported`](crate::Error::Unsupported) if the pool cannot
+    ///   [enforce quotas](crate::Volumes::can_limit_files).
+    /// - For a disk, the default is the size of the origin, but at least 10 GiB unless the origin is a volume.
+    /// - For an ISO image, the size is the exact length. The default is the length of the origin.
     pub size: Option<u64>,
     pub size_accounting: Accounting,
     /// Owner and mode of the top directory, for a volume of files that begins empty.
     pub initial_permissions: InitialPermissions,
-    /// Size of the blocks in which the pool stores the volume, where that can be chosen. By default the pool's.
+    /// Size of the blocks in which the pool stores the volume, if the driver offers a choice. `None` selects the
+    /// pool's default.
     pub block_size: Option<u64>,
     /// Whether the volume may replace a complete volume with a lower epoch. The old volume is unchanged until the new
     /// one is complete, and is then removed with its snapshots.
     pub may_replace: bool,
-    /// Whether the volume is not in use yet, so that a refresh (an update from its source) may change it in place if a
-    /// copy is expensive. An interrupted refresh then loses the volume.
+    /// Whether a refresh (an update from the source) may change the volume in place, in pools where working on a copy
+    /// is expensive. An interrupted refresh then loses the volume, so this is only for volumes that are not in use yet.
     pub may_refresh_in_place: bool,
-    /// Whether the volume is only a replica that receives the later states of another volume. If each refresh would
-    /// leave old data behind, states are received in place, and only the last snapshot is certain to be complete.
+    /// Whether the volume is only a replica, such as a standby copy, that is refreshed repeatedly from another volume.
+    /// Pools in which each ordinary refresh would leave old data behind write the received data directly into a
+    /// replica. Its current content may then be incomplete, and only its last snapshot is certain to be complete.
     pub is_replica: bool,
     /// Whether its disk is attached in a form that only QEMU can open: [qcow2 layers](basalt_layers) in a `dir` pool,
     /// or the description of an image on Ceph. A volume keeps its form when it is refreshed or restored.
@@ -165,7 +170,8 @@ pub struct FoundVolume {
     pub epoch: Epoch,
     /// Number of bytes in use, if the driver knows it without extra I/O.
     pub bytes_used: Option<u64>,
-    /// False for a volume that a crashed run left incomplete: `ensure` makes it again, `destroy` removes it.
+    /// False if a crash has interrupted the creation of the volume. `Volumes::ensure` creates such a volume again, and
+    /// `Volumes::destroy` removes it.
     pub is_complete: bool,
 }
 
@@ -177,7 +183,7 @@ pub enum Attached {
     /// A disk, or an ISO image.
     Device {
         /// A raw image or a block device, unless the volume is [layered](NewVolume::is_layered). The disk of a
-        /// [`Build`](crate::Build) is never layered.
+        /// volume under construction (a [`Build`](crate::Build)) is never layered.
         disk: PathBuf,
         /// A directory for the VM driver's small files, such as NVRAM. Snapshots, copies and streams include it with
         /// the disk.
@@ -211,13 +217,14 @@ pub struct Root {
     /// The directory that becomes `/`. Its parent is the volume's own directory, which the agent may keep small files
     /// in.
     pub path: PathBuf,
-    /// Whether the file system can be mounted with an id map. If not, the tree must be [shifted](crate::shift::shift).
+    /// Whether the file system can be mounted with an id map. If not, the uid and gid of each file must be
+    /// [shifted](crate::shift::shift) on disk into the container's range of host ids.
     pub supports_idmap_mounts: bool,
 }
 
 impl Root {
-    /// The volume's own directory. Only its owner can access it (mode 0700), so that users of the host cannot reach the
-    /// set-uid programs of a guest.
+    /// The volume's own directory. Its mode is 0700, so that other users of the host cannot reach the set-uid programs
+    /// of a guest.
     pub fn volume_directory(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
@@ -226,7 +233,8 @@ impl Root {
 /// A point in the history of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Point {
-    /// The current state. If a guest is writing to the volume, a driver that can only copy sees a mixture of states.
+    /// The current content. If a guest is writing to the volume, a driver without atomic snapshots reads a mixture of
+    /// older and newer data.
     Now,
     /// The state in a snapshot.
     Snapshot(SnapshotId),
@@ -245,7 +253,8 @@ pub struct TreeView {
 }
 
 impl TreeView {
-    /// For drivers: the volume's directory, the id map of its tree, and resources to hold as long as the view exists.
+    /// Creates a view, for storage drivers. `volume` is the volume's directory, `id_map` is the map with which the uids
+    /// and gids of its files are shifted, and `resources` are held as long as the view exists.
     pub fn new(volume: PathBuf, id_map: Option<IdMap>, resources: Option<Box<dyn Debug + Send + Sync>>) -> Self {
         TreeView { volume, id_map, device: None, started_at: None, changed_blocks: None, _resources: resources }
     }
@@ -257,13 +266,14 @@ impl TreeView {
         TreeView { started_at, ..self }
     }
 
-    /// For drivers: a view of a volume whose disk is this block device, or an export of its layers.
+    /// For drivers: sets the path of a disk that is outside the volume's directory. It is a block device, or a file
+    /// that presents the disk's qcow2 layers as a raw image.
     #[must_use]
     pub fn with_device(self, device: PathBuf) -> Self {
         TreeView { device: Some(device), ..self }
     }
 
-    /// Adds what the pool has [reported](crate::Snapshots::changed_blocks) about this view.
+    /// Adds the list of the disk's changed blocks, as the pool has [reported](crate::Snapshots::changed_blocks) it.
     #[must_use]
     pub fn with_changed_blocks(self, changed_blocks: Option<ChangedBlocks>) -> Self {
         TreeView { changed_blocks, ..self }
@@ -273,7 +283,7 @@ impl TreeView {
         self.changed_blocks.as_ref()
     }
 
-    /// A view of an attached volume that has the guest's own ids. The caller must keep the volume attached.
+    /// Returns a view of an attached volume whose uids and gids are not shifted. The caller must keep it attached.
     pub fn of(attached: &Attached) -> Self {
         let view = TreeView::new(attached.volume_directory().to_owned(), None, None);
         match attached {
@@ -304,7 +314,7 @@ impl TreeView {
         self.started_at
     }
 
-    /// The id map of the tree; `None` if the ids are the guest's own.
+    /// The map with which the files' uids and gids are shifted; `None` if they are stored as the guest sees them.
     pub fn id_map(&self) -> Option<IdMap> {
         self.id_map
     }

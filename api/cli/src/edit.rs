@@ -1,6 +1,8 @@
 //! Reads an object as YAML: from the user's editor, or from standard input when that is not a terminal.
 //!
-//! The result replaces the object, so `yaml::read` refuses unknown fields and an empty input.
+//! The result replaces the object on the server, so a misspelled field or an empty input would erase settings.
+//! `yaml::read` therefore refuses both. Its argument `full_object` is the object as the command `show` prints it, with
+//! the read-only fields, which the input may contain too.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, Write};
@@ -87,8 +89,8 @@ fn parse_input<T: Serialize + DeserializeOwned + Default>(full_object: &impl Ser
         .context("cannot read the new object from standard input (use </dev/null for none)")
 }
 
-/// Whether standard input is a file that another program has begun to read: the list of a loop, or the script that runs
-/// this command.
+/// Whether standard input is a file that another program has begun to read, such as the input of a shell's `while read`
+/// loop, or the script that runs this command. Such input is not meant for this command.
 fn is_stdin_shared() -> bool {
     let file = io::stdin().as_fd().try_clone_to_owned().map(File::from);
     file.and_then(|mut file| file.stream_position()).is_ok_and(|position| position > 0)
@@ -108,17 +110,17 @@ pub(crate) fn read_stdin_bytes() -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// All text on standard input, for a parser.
+/// Reads all of standard input as a document that is to be parsed, such as YAML.
 pub(crate) fn read_stdin() -> Result<String> {
     Ok(text::decode_document(&read_stdin_bytes()?)?)
 }
 
-/// Reads all of standard input as the value of a key, preserving line endings.
+/// Reads all of standard input as the value of a configuration key, preserving line endings.
 pub(crate) fn read_stdin_value() -> Result<String> {
     Ok(text::decode(&read_stdin_bytes()?)?)
 }
 
-/// The text of a file, for a parser.
+/// Reads a file as a document that is to be parsed, such as YAML.
 pub(crate) fn read_file(path: &Path) -> Result<String> {
     text::read(path).with_context(|| format!("cannot read {}", path.display()))
 }

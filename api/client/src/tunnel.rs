@@ -1,4 +1,4 @@
-//! Forwards connections from a local port to a member.
+//! Forwards connections from a local TCP port to a member, so that a browser can reach the member's web console.
 
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -6,6 +6,9 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
+
+/// Size of the copy buffer for each direction of a connection.
+const BUFFER_BYTES: usize = 65536;
 
 /// A TLS tunnel to a member. It adds no credential, so users of the local port must authenticate themselves.
 pub struct Tunnel(Endpoint);
@@ -17,14 +20,16 @@ impl std::fmt::Debug for Tunnel {
 }
 
 impl Tunnel {
-    /// Checks that the member can be reached. The arguments are those of [`Client::https`].
+    /// Creates a tunnel to the member at `address`, and checks that the member can be reached. The member must present
+    /// the certificate with this SHA-256 `fingerprint`.
     pub async fn open(address: &str, fingerprint: &str) -> Result<Self> {
-        let client = Client::https(address, fingerprint, None)?;
+        let client_identity = None;
+        let client = Client::https(address, fingerprint, client_identity)?;
         client.server().await?;
         Ok(Tunnel(client.transport.endpoint().clone()))
     }
 
-    /// Serves a port. Returns only on an error.
+    /// Forwards each connection that `listener` accepts to the member. Returns only on an error.
     pub async fn serve(&self, listener: TcpListener) -> Result<()> {
         let mut connections = JoinSet::new();
         loop {
@@ -33,13 +38,17 @@ impl Tunnel {
                 accept_result.map_err(|source| Error::Io { action: "accept a connection".into(), source })?;
             let endpoint = self.0.clone();
             while connections.try_join_next().is_some() {}
-            // The browser sees any failure as a closed connection, and reports it.
+            // Errors are ignored here, because the browser sees them as a closed connection and reports that.
             connections.spawn(async move {
                 let _ = local_stream.set_nodelay(true);
                 if let Ok(mut member_stream) = endpoint.open().await {
-                    let _ =
-                        tokio::io::copy_bidirectional_with_sizes(&mut local_stream, &mut member_stream, 65536, 65536)
-                            .await;
+                    let _ = tokio::io::copy_bidirectional_with_sizes(
+                        &mut local_stream,
+                        &mut member_stream,
+                        BUFFER_BYTES,
+                        BUFFER_BYTES,
+                    )
+                    .await;
                 }
             });
         }

@@ -18,15 +18,15 @@ use crate::error::Error;
 use crate::outcome::{self, Outcome};
 use crate::{bootstrap, etag, spec};
 
-/// Keys that are set here and have their own values on each member.
+/// Keys that clients set in the server configuration, like the cluster's keys, but whose values are per member.
 const MEMBER_KEYS: [&str; 3] = [
     keys::member::CORE_DNS_ADDRESS.name(),
     keys::member::CORE_METRICS_ADDRESS.name(),
     keys::member::CORE_WEB_ADDRESS.name(),
 ];
 
-/// Returns the configuration as clients see it: the cluster's keys without private keys in certificates, and this
-/// member's own keys and API address.
+/// Returns the configuration as clients see it: the cluster-wide settings, this member's own settings, and its API
+/// address. Private keys are removed from values that hold certificates.
 pub fn visible_config(call: &Call) -> Map {
     let mut config = call.view.config.clone();
     for key in CERTIFICATE_KEYS {
@@ -46,7 +46,8 @@ pub fn visible_config(call: &Call) -> Map {
 }
 
 /// Stores the cluster-wide keys of a request. Returns the changes that concern only this member, for the caller to
-/// store: its member-specific keys, and its new API address.
+/// store: its member-specific keys, and its new API address. With `replaces_all`, keys that the request omits are
+/// unset.
 pub async fn set_config(call: &mut Call, body: Put, replaces_all: bool) -> Result<(Map, Option<SocketAddr>), Error> {
     let current_config = visible_config(call);
     call.check_etag(|| etag::of(&current_config))?;
@@ -71,8 +72,8 @@ pub async fn set_config(call: &mut Call, body: Put, replaces_all: bool) -> Resul
             changes.entry(key.clone()).or_insert(None);
         }
     }
-    let expect = Some(call.view.config_generation);
-    call.propose(Command::Cluster(ClusterCommand::SetConfig { changes, expected_generation: expect })).await?;
+    let expected_generation = Some(call.view.config_generation);
+    call.propose(Command::Cluster(ClusterCommand::SetConfig { changes, expected_generation })).await?;
     Ok((member_changes, new_address))
 }
 
@@ -83,8 +84,8 @@ fn keep_only_certificates(requested_config: &mut Map, visible_config: &Map, stor
         if let Some(stored_value) = stored_config.get(key)
             && visible_config.get(key) == Some(&*value)
         {
-            // The client sent the value back unchanged, so keep the stored value. If that contains a private key, the
-            // key is removed when the cluster upgrade completes, and a warning is raised then.
+            // The client sent the value back unchanged, so keep the stored value. A value that an earlier release has
+            // stored may contain a private key. Completing the cluster's upgrade removes that key and raises a warning.
             value.clone_from(stored_value);
             continue;
         }

@@ -1,5 +1,5 @@
-//! The text of a response, in chunks. A single growing buffer would free its smaller predecessors, which the allocator
-//! retains for a while: a long list would take three times the memory of its text.
+//! Buffers the text of a response in chunks. A single buffer would be reallocated as it grows, and the allocator
+//! retains the freed buffers for a while, so a long response would take three times its size in memory.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -10,8 +10,9 @@ use std::task::{Context, Poll};
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
 
-/// Capacity of the first chunk, which is enough for most objects, and of each further one.
+/// Capacity of the first chunk, which is enough for most responses that contain a single API object.
 const FIRST_CHUNK_BYTES: usize = 2048;
+/// Minimum capacity of each further chunk.
 const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]

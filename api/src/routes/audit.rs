@@ -22,7 +22,8 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(call: HttpCall) -> Reply {
-    // Staff may read objects that belong to no project, and see all records. Tenants see only a part.
+    // A caller with the right to read objects that belong to no project is one of the cluster's staff, and sees all
+    // records. A tenant sees only the records of its projects.
     let is_staff = call.caller.rights.has_on_server(Need::Inspect);
     let reader = if is_staff {
         ReaderScope::Everything
@@ -52,7 +53,7 @@ async fn get(call: HttpCall) -> Reply {
         }
     }
     let (records, cursor) = merge(member_pages, cursor, query.limit);
-    // Members of release 0.1.0 neither search nor describe their records.
+    // Members of release 0.1.0 ignore the search words and add no descriptions to records, so both are done here.
     let records = records.into_iter().filter_map(|record| query.describe_and_search(record)).collect();
     reply::sync(Page {
         records,

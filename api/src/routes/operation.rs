@@ -1,5 +1,8 @@
-//! Routes of `/1.0/operations`: the background operations of all members, and unredeemed tokens, which the API presents
-//! as operations.
+//! Routes of `/1.0/operations`: the background operations of all members, and unredeemed tokens for joining the cluster
+//! or adding a client certificate, which the API presents as operations.
+//!
+//! A stream of an operation is a websocket, such as the standard input of a command. The client that has started the
+//! operation gets a secret for each stream, and presents it in the query parameter `secret`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -134,6 +137,7 @@ fn locate_operation(call: &HttpCall, id: &str) -> Result<OperationLocation, Erro
             None => call.caller.rights.has_on_server(Need::View) || is_started_by_caller(call, &handle),
         };
         let knows_secret = call.query("secret").is_some_and(|s| handle.accepts_secret(s));
+        // Such a caller is let through even with a wrong secret. `wait` and `websocket` check the secret and refuse it.
         let is_untrusted_with_secret = call.query("secret").is_some() && !call.caller.is_trusted();
         return if is_visible || knows_secret || is_untrusted_with_secret {
             Ok(OperationLocation::Local(handle))
@@ -180,6 +184,7 @@ async fn wait(call: HttpCall, id: String) -> Reply {
     if !call.caller.is_trusted() && !call.query("secret").is_some_and(|s| handle.accepts_secret(s)) {
         return Err(Error::NotTrusted);
     }
+    // A negative timeout means no time limit.
     let seconds = match call.query("timeout").map(str::parse::<i64>) {
         None => -1,
         Some(Ok(seconds)) => seconds,
@@ -219,6 +224,7 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
         OperationLocation::Token(_) => return Err(Error::Refused("a token has no stream".into())),
         OperationLocation::OnMember(node) => return Err(Error::ForwardTo(node)),
     };
+    // If the operation has a stream owner, only that client may attach, even if others know the secret.
     if !handle.stream_owner().is_none_or(|requestor| call.caller.is_requestor(requestor)) {
         return Err(Error::NotTrusted);
     }
@@ -237,7 +243,7 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
         .protocols(["binary"]);
     // The secret is redeemed after the upgrade check: a request that is not a WebSocket must not use it up.
     let socket_sender = handle.redeem_socket_secret(secret).ok_or(Error::NotTrusted)?;
-    // If the operation has ended meanwhile, the socket is closed, which tells the client.
+    // If the operation has ended meanwhile, the socket is closed, from which the client learns of the end.
     Ok(upgrade
         .max_message_size(MAX_MESSAGE_BYTES)
         .max_frame_size(MAX_MESSAGE_BYTES)

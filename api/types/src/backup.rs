@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Description of the failed operation that records why the download of a backup was aborted.
+/// When the server aborts the download of a backup, it records the reason in a failed operation with this description.
 pub const EXPORT_DESCRIPTION: &str = "Exporting backup";
 
 /// A backup of an instance or a storage volume.

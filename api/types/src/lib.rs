@@ -46,13 +46,16 @@ pub mod project;
 // The state of failover, standby copies and backups.
 pub mod protection;
 pub mod recover;
+// The hardware of a member.
 pub mod resources;
 pub mod server;
 // The live state of instances.
 pub mod state;
 pub mod volume;
 pub mod warning;
+// The stream of changes to the table of instances.
 pub mod watch;
+// Network zones (DNS).
 pub mod zone;
 
 use std::collections::BTreeMap;

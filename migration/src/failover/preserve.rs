@@ -1,5 +1,6 @@
 //! Preserves the volumes that this member had when it was lost. Another member has continued from a standby copy, which
 //! may lack the latest changes. So the old volumes become storage volumes, in which users can look for those changes.
+//! The cluster state calls a volume "abandoned" under the epoch in which it was lost with its owner.
 //!
 //! A volume is first renamed in its pool, with its snapshots, and then recorded in the cluster state.
 //! [`register_unrecorded`] finds the volumes that a crash has left unrecorded.
@@ -43,17 +44,15 @@ pub async fn preserve_volume(
     pool: &PoolName,
     volume: &FoundVolume,
 ) -> Result<(), StepError> {
-    // A volume is abandoned if it was lost with its owner under this epoch.
     if !volume.is_complete || !view.was_abandoned(volume.id, volume.epoch) {
         return Ok(());
     }
     let Some(lost_volume) = LostVolume::new(view, volume.id, volume.epoch) else { return Ok(()) };
     let _lock = ctx.pools.volume_lock(lost_volume.id).write().await;
     let snapshots = snapshots::select_to_keep(view, store, volume.id, lost_volume.id).await?;
-    store
-        .streams
-        .rename(volume.id, snapshots, &NewVolume::custom(lost_volume.id, Epoch(1), lost_volume.content, None))
-        .await?;
+    let size = None;
+    let preserved_volume = NewVolume::custom(lost_volume.id, Epoch(1), lost_volume.content, size);
+    store.streams.rename(volume.id, snapshots, &preserved_volume).await?;
     register(ctx, view, store, pool, &lost_volume).await
 }
 
@@ -91,6 +90,7 @@ struct LostVolume<'a> {
     id: VolumeId,
     /// The id that the volume had when this member was lost.
     original_id: VolumeId,
+    /// The epoch in which the volume was lost.
     epoch: Epoch,
     name: &'a str,
     project: &'a ProjectName,
@@ -113,6 +113,7 @@ impl<'a> LostVolume<'a> {
                 content: old_volume.content,
                 size: old_volume.size(),
             },
+            // A root volume has the id of its instance.
             None => {
                 let Instance { name, project, spec, .. } = view.instances.get(&InstanceId(original.0))?;
                 let size = layout::root_disk_for_spec(view, project, spec).ok().and_then(|root| root.size);
@@ -180,8 +181,9 @@ async fn register(
     Ok(())
 }
 
-/// Changes the random bits of an id. [`VolumeId::abandoned`] is its own inverse, so without this step a preserved
-/// volume that is lost again would get the id of its original.
+/// Changes the random bits of an id with a multiplicative hash. [`VolumeId::abandoned`] derives the id of a preserved
+/// volume by an XOR with the epoch. Without scrambling, a preserved volume that is lost again with the same epoch
+/// number would therefore get the id of its original.
 fn scrambled(id: VolumeId) -> VolumeId {
     let (high, low) = id.0.as_u64_pair();
     VolumeId(uuid::Uuid::from_u64_pair(high, low ^ (((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1)))
@@ -197,7 +199,7 @@ fn free_name(
     old_name: &str,
     epoch: Epoch,
 ) -> Result<VolumeName, StepError> {
-    // Names have at most 128 characters.
+    // The old name is truncated to leave room for the suffixes, because a name has at most 128 characters.
     let base_name = format!("{old_name:.100}-lost-{epoch}");
     let mut name = base_name.clone();
     let mut number = 1;
@@ -241,8 +243,9 @@ mod tests {
         let name = earlier.name.clone();
         state.volume_names.insert((pool.clone(), project, name, earlier.owner), earlier.id);
         state.volumes.insert(earlier.id, earlier);
-        let named = |me, epoch| free_name(&state, &pool, me, &web.project, "web", Epoch(epoch)).unwrap().to_string();
-        assert_eq!(named(NodeId(1), 1), "web-lost-1-2");
-        assert_eq!([named(NodeId(1), 3), named(NodeId(2), 1)], ["web-lost-3", "web-lost-1"]);
+        let name_on =
+            |member, epoch| free_name(&state, &pool, member, &web.project, "web", Epoch(epoch)).unwrap().to_string();
+        assert_eq!(name_on(NodeId(1), 1), "web-lost-1-2");
+        assert_eq!([name_on(NodeId(1), 3), name_on(NodeId(2), 1)], ["web-lost-3", "web-lost-1"]);
     }
 }

@@ -44,7 +44,8 @@ fn hand_over_command(view: &ClusterState, volume: &CustomVolume) -> Option<Volum
         return None;
     }
     let candidates = view.members.keys().copied().filter(|node| is_active(*node) && pool.is_ready_on(*node));
-    // Hash the volume's id with each member's, so that volumes are spread over the members.
+    // Rendezvous hashing spreads the volumes over the members: the member with the highest hash of the volume's id and
+    // its own id is chosen.
     let new_owner = candidates.max_by_key(|node| volume.id.0.as_u64_pair().1.wrapping_mul(2 * node.0 + 1))?;
     Some(VolumeCommand::HandOver { id: volume.id, epoch: volume.epoch, to: new_owner })
 }

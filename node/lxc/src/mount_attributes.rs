@@ -1,4 +1,4 @@
-//! Attributes of a whole tree of mounts, by mount_setattr(2): neither nix nor rustix has that system call.
+//! Sets the attributes of a whole tree of mounts with mount_setattr(2), which neither nix nor rustix wraps.
 
 #![expect(unsafe_code, reason = "there is no safe wrapper for it")]
 
@@ -42,8 +42,8 @@ pub(crate) fn add_flags(tree: impl AsFd, flags: &[MountFlag]) -> io::Result<()> 
 }
 
 fn mount_setattr_recursive(tree: impl AsFd, attributes: libc::mount_attr) -> io::Result<()> {
-    // SAFETY: the descriptor stays open until the call returns. The path is a constant that ends with a zero. The
-    // kernel reads `attributes`, of which it gets the size, and writes nothing.
+    // SAFETY: the descriptor stays open until the call returns. The path is a NUL-terminated constant. The kernel
+    // only reads `attributes`, and is passed its exact size.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,

@@ -1,4 +1,5 @@
-//! The hardware of a microVM. It stays the same until the VM stops, wherever the VM resumes.
+//! The hardware of a microVM. It is fixed at boot, and stays the same when the VM resumes from saved memory or
+//! migrates to another member.
 
 use std::path::{Path, PathBuf};
 
@@ -32,8 +33,8 @@ pub(crate) struct NetworkCard {
 }
 
 impl NetworkCard {
-    /// Whether the two cards are equivalent. On a logical network, the MTU and the switch's commands can change without
-    /// a user's edit, and are ignored.
+    /// Whether the two cards are equivalent. On a logical network, the MTU and the commands that add the tap to Open
+    /// vSwitch can change without a user's edit, so they are ignored.
     fn is_same(&self, other: &NetworkCard) -> bool {
         let compared_fields = |card: &NetworkCard| {
             (
@@ -50,7 +51,6 @@ impl NetworkCard {
 pub(crate) struct Hardware {
     #[serde(rename = "processors")]
     pub(crate) vcpu_count: u32,
-    /// Bytes.
     #[serde(rename = "memory")]
     pub(crate) memory_bytes: u64,
     /// The root disk comes first.
@@ -74,14 +74,16 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let shared = medium == Medium::SharedDisk;
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
-    // A disk with qcow2 layers is a directory. `REMEDY` tells the user to switch to QEMU.
+    // A disk with qcow2 layers is a directory. A microVM can only use a raw disk.
     if fs::is_dir(&vm.root_disk_path) {
         return Err(Error::Unsupported(format!(
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
         )));
     }
-    let mut disks = vec![build_disk(ROOT_DISK_NAME, vm.root_disk_path.clone(), false, Medium::Disk)];
+    let is_root_readonly = false;
+    let mut disks = vec![build_disk(ROOT_DISK_NAME, vm.root_disk_path.clone(), is_root_readonly, Medium::Disk)];
     for extra_disk in &guest.disks {
+        // `path` is a mount point in the guest, which only a shared directory or file has.
         if extra_disk.path.is_some() || fs::is_dir(&extra_disk.source) {
             return Err(Error::Unsupported(format!(
                 "device {}: microVMs do not support shared directories: {REMEDY}",
@@ -90,8 +92,12 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         }
         disks.push(build_disk(&extra_disk.device, extra_disk.source.clone(), extra_disk.readonly, extra_disk.medium));
     }
+    // The CD that provides the guest agent.
+    let readonly = true;
     disks.extend(
-        vm.agent_cd_device.iter().map(|name| build_disk(name, cd::image_path(&vm.state_directory), true, Medium::Cd)),
+        vm.agent_cd_device
+            .iter()
+            .map(|name| build_disk(name, cd::image_path(&vm.state_directory), readonly, Medium::Cd)),
     );
     Ok(disks)
 }
@@ -102,21 +108,23 @@ impl Hardware {
         let build_card = |nic| {
             let tap = Tap::from_nic(nic)?;
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
-            // A tap with `switch_registration_commands` is on a userspace switch, which reads packets as the
-            // guest wrote them.
+            // A tap with `switch_registration_commands` is on an Open vSwitch with a userspace datapath. That switch
+            // does not compute offloaded checksums, so the guest must compute them.
             let offloads = tap.switch_registration_commands.is_empty();
             Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, allows_offloads: offloads })
         };
         Ok(Hardware {
             vcpu_count: guest.vm()?.vcpu_count,
+            // Rounded down to whole MiB.
             memory_bytes: guest.limits.memory_bytes.unwrap_or(DEFAULT_VM_MEMORY) >> 20 << 20,
             disks: build_disks(guest)?,
             network_cards: guest.nics.iter().map(build_card).collect::<Result<_, Error>>()?,
         })
     }
 
-    /// Returns `saved_hardware`, backed by the files and taps of `self`. A copy gets its own MAC
-    /// addresses. The error names a missing device.
+    /// Returns `saved_hardware`, the hardware that the VM had when its memory was saved, backed by the files and taps
+    /// of `self`. If the instance is a copy of the saved one (`is_copy`), it gets the MAC addresses of `self`. The
+    /// error names a device that is missing or incompatible.
     pub(crate) fn adapt_to_saved(&self, saved_hardware: &Hardware, is_copy: bool) -> Result<Hardware, String> {
         let missing_message = |name: &str| format!("it had the device {name}, which was removed or changed");
         let adapt_disk = |saved_device: &Disk| {
@@ -194,6 +202,7 @@ impl Hardware {
             monitor_uid: engine_uid(guest.id),
             vcpu_count: self.vcpu_count,
             memory_bytes: self.memory_bytes,
+            // The VM generation ID, by which the guest detects that it was restored or copied.
             generation: vm.generation_id.into_bytes(),
             kernel: micro.kernel,
             initrd: micro.initrd,
@@ -233,7 +242,7 @@ mod tests {
         }
     }
 
-    /// The firewall confines a guest by this name.
+    /// The firewall rules that confine a guest match the name of its tap.
     #[test]
     fn the_tap_has_the_name_that_the_agent_chose() {
         let id = "12345678-0000-4000-8000-000000000001".parse().unwrap();

@@ -1,7 +1,7 @@
 //! Inspects the network namespace of another process.
 //!
-//! A thread that enters a namespace stays in it, so this runs on a thread of its own that ends afterwards. The threads
-//! of the async runtime never change their namespace.
+//! A thread that enters a namespace stays in it, so the inspection runs on a thread of its own that ends afterwards.
+//! The threads of the async runtime never change their namespace.
 
 use std::{fs::File, io, thread};
 
@@ -18,7 +18,7 @@ pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
     thread::Builder::new()
         .name("netns".to_owned())
         .spawn(move || {
-            // The caller may be gone.
+            // Sending fails only if the caller has stopped waiting.
             let _ = sender.send(list_links_in_namespace(pid));
         })
         .map_err(|source| to_error("start a thread to list the interfaces", source))?;
@@ -26,7 +26,8 @@ pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
     reply.await.map_err(panic_error)?.map_err(|(step, source)| to_error(step, source))
 }
 
-/// An error consists of the step that failed, and its cause.
+/// Moves the calling thread into the network namespace of `pid`, and lists the interfaces there. An error consists of
+/// the step that failed, and its cause.
 fn list_links_in_namespace(pid: u32) -> Result<Vec<Link>, (&'static str, io::Error)> {
     let namespace = File::open(format!("/proc/{pid}/ns/net")).map_err(|error| ("open the network namespace", error))?;
     setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|errno| ("enter the network namespace", errno.into()))?;

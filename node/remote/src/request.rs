@@ -1,4 +1,5 @@
-//! Implements the [`Https`] port with the same certificate authorities, proxy and address checks as for image servers.
+//! Implements [`Https`], the trait through which the API sends requests to other servers. The requests use the same
+//! certificate authorities, HTTP proxy and checks for allowed addresses as requests to image servers.
 
 use std::time::Duration;
 
@@ -27,9 +28,10 @@ impl Https for NodeRemotes {
         request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
         let exchange = async {
             // Without a pinned certificate, any certificate of a trusted authority is accepted.
-            let access = self.access("", &ServerPolicy::default()).await?;
+            let pinned_certificate = "";
+            let connection_settings = self.access(pinned_certificate, &ServerPolicy::default()).await?;
             let (status, mut open_response) =
-                self.fetcher.send_without_redirects(&access, &url, request.map(Body::from)).await?;
+                self.fetcher.send_without_redirects(&connection_settings, &url, request.map(Body::from)).await?;
             let mut response = Response::new(open_response.read_to_end(MAX_RESPONSE_SIZE).await?);
             *response.status_mut() = status;
             *response.headers_mut() = open_response.headers;

@@ -1,5 +1,9 @@
 //! Gives the API access to backup targets, and restores instances and volumes from them. A series consists of all
-//! backups of one volume on a target, and is identified by a `VolumeId`.
+//! backups of one volume on a backup target, and is identified by a `VolumeId`. A `Guid` identifies a backup within its
+//! series.
+//!
+//! The backup of an instance consists of a backup in the series of its root disk (the root series), and a backup with
+//! the same `Guid` for each attached storage volume. The latter are in series of their own, called volume series.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,7 +35,8 @@ const CONCURRENT_READS: usize = 8;
 /// Time for which the file index of a backup is kept after its last use.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Access to backup targets; new volumes are made by the agent.
+/// Access to backup targets. A restore offers its content through `incoming_volumes` to the agent's task that creates
+/// the new volume.
 #[derive(Debug)]
 pub struct NodeBackupTargets {
     /// File browsers of recently read backups, by backup target and backup id.
@@ -53,8 +58,8 @@ fn backup_id(series: VolumeId, guid: Guid) -> String {
     format!("{series}.{guid}")
 }
 
-/// Opens the target and finds the backup with this id (see `backup_id`). Returns the target's repository, the backup's
-/// series and its entry.
+/// Opens the backup target and finds the backup with this id (see `backup_id`). Returns the backup target's repository,
+/// the backup's series and its entry.
 async fn find_backup(
     backup_targets: &BackupTargets,
     backup_target: &BackupTargetName,
@@ -147,7 +152,7 @@ impl Port for NodeBackupTargets {
         id: &str,
         verifies_data: bool,
     ) -> Result<Box<dyn BackupFile>, PortError> {
-        let origin = (Arc::clone(&self.backup_targets), backup_target.clone());
+        let targets_and_name = (Arc::clone(&self.backup_targets), backup_target.clone());
         let (repository, series, entry) = find_backup(&self.backup_targets, backup_target, id).await?;
         let index = read_index(&repository, series, &entry).await.map_err(to_port_error)?;
         let volumes: Vec<VolumeId> =
@@ -164,7 +169,7 @@ impl Port for NodeBackupTargets {
                 guid: entry.guid,
                 verifies_data,
                 pools,
-                backup_target: origin,
+                backup_target: targets_and_name,
             },
             incoming_volumes,
         }))
@@ -196,8 +201,8 @@ impl Port for NodeBackupTargets {
         let view = self.backup_targets.cluster.view();
         let running_backups: Vec<Guid> =
             view.backup_series.values().filter_map(|record| record.running_backup_id.map(Guid::from)).collect();
-        // A `Guid` begins with its creation time. Older orphans (volume backups whose instance backup is deleted) may
-        // have been kept as bases of this backup.
+        // An orphan is the backup of an attached volume whose instance backup is deleted. Older orphans are removed
+        // too, because they may have been kept as bases of the deleted backup. `Guid`s sort by their creation time.
         let is_obsolete = |guid: Guid| guid <= entry.guid && !running_backups.contains(&guid);
         repository
             .remove_orphans(|orphan_series| belongs_to(orphan_series, series), is_obsolete)
@@ -231,9 +236,10 @@ struct RestoreSource {
     repository: Repository,
     series: VolumeId,
     guid: Guid,
+    /// Whether the restore fails unless the result matches the saved data.
     verifies_data: bool,
     pools: Arc<Pools>,
-    /// The target, which is checked for damage if the restore fails.
+    /// All backup targets, and the name of the one with this backup. It is checked for damage if the restore fails.
     backup_target: (Arc<BackupTargets>, BackupTargetName),
 }
 
@@ -241,6 +247,7 @@ struct RestoreSource {
 struct PendingRestore {
     id: VolumeId,
     content: RestoreSource,
+    /// How far the restored volume may exceed the size that was saved with it.
     growth: GrowthAllowance,
     incoming_volumes: Arc<IncomingVolumes>,
 }
@@ -258,7 +265,7 @@ impl IncomingVolume for PendingRestore {
 impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore {
-            content: RestoreSource { repository, series, guid, verifies_data, pools, backup_target: origin },
+            content: RestoreSource { repository, series, guid, verifies_data, pools, backup_target },
             growth,
             ..
         } = *self;
@@ -275,7 +282,7 @@ impl Fill for PendingRestore {
             )
             .await;
         if restore_result.is_err() {
-            let (targets, name) = origin;
+            let (targets, name) = backup_target;
             targets.request_check(&name, series).await;
         }
         growth::apply_final_size(store, new_volume, growth, restore_result).await

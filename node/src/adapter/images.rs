@@ -49,7 +49,8 @@ impl ImageUpload for Upload {
     async fn finish(self: Box<Self>) -> Result<ImageFacts, PortError> {
         let image_cache = Arc::clone(&self.image_cache);
         let cluster = Arc::clone(&self.cluster);
-        let info = self.import.finish(None).await.map_err(from_storage_error)?;
+        let expected_fingerprint = None;
+        let info = self.import.finish(expected_fingerprint).await.map_err(from_storage_error)?;
         // Keep the files from being removed as unused until the image is added to a project.
         image_cache.protect(info.fingerprint.clone(), &cluster.view());
         Ok(facts(info))
@@ -80,6 +81,7 @@ impl Images for NodeImages {
         files.map(drop).inspect_err(|_| self.image_cache.release(&image.fingerprint))
     }
 
+    /// Ends the protection of an image's files against their removal as unused.
     fn release(&self, fingerprint: &Fingerprint) {
         self.image_cache.release(fingerprint);
     }

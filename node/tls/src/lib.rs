@@ -1,8 +1,8 @@
 //! Selects the cryptography of every TLS connection, for the agent and the client alike.
 //!
-//! rustls deprecates ring because it has no post-quantum key exchange. The alternative, aws-lc-rs, adds a large C library
-//! to every build, and `.deny.toml` excludes it. Until that changes, this crate is the only place that names ring as the
-//! provider, so that nothing depends on a process-wide default.
+//! The provider is ring, which rustls deprecates because ring has no post-quantum key exchange. The alternative,
+//! aws-lc-rs, adds a large C library to every build, and the cargo-deny configuration (`.deny.toml`) excludes it. All
+//! other crates get the provider from this crate, so that nothing depends on the process-wide default of rustls.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use rustls::crypto::ring::{self, kx_group};
 /// Returns the provider for clients and for verifying certificates.
 #[expect(deprecated, reason = "see the crate documentation")]
 pub fn provider() -> Arc<CryptoProvider> {
-    // A client sends a key share for its first group. By default that is P-384, which makes a handshake several times
-    // slower.
+    // A client sends a key share for its first group. The default first group is P-384, which makes a handshake
+    // several times slower, so P-384 comes last here.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }

@@ -1,4 +1,4 @@
-//! Commands that change the cluster, and the envelope that stores them in the log.
+//! Commands that change the cluster, and the enum [`Command`], in which they are stored in the Raft log.
 //!
 //! Append variants; never reorder or rename them: the next version reads logs written by this one, and members of
 //! different versions run together. A variant that older members do not know may only be proposed once the cluster's
@@ -68,8 +68,8 @@ macro_rules! commands {
         }
 
         impl ClusterState {
-            /// Returns the objects that belong to a project. They can be removed in this order once no instance, rule
-            /// or peering refers to them.
+            /// Returns the objects that belong to a project. They can be removed in this order once no instance, ACL
+            /// rule or network peering refers to them.
             pub fn objects_in_project(&self, project: &ProjectName) -> Vec<ProjectObject<Command>> {
                 let mut objects = Vec::new();
                 $(for object in <$command>::project_objects(self, project) {
@@ -121,8 +121,9 @@ impl Command {
         change.feature_level().max(change.devices().map_or(0, device::required_feature_level))
     }
 
-    /// Whether the command frees space, or is a report that a removal waits for. On a full disk, only such commands are
-    /// accepted.
+    /// Whether the command frees disk space, or is a step that must complete before something can be removed, such as
+    /// an owner's report or `Forget`, its confirmation of a deletion. If the disk of the Raft log is full, only such
+    /// commands are accepted.
     pub fn frees_space(&self) -> bool {
         use crate::instance::Intent;
         if let Command::Access(command) = self {

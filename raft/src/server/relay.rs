@@ -1,4 +1,6 @@
-//! Relays the log to a spare member. The spare member's side is in `core::follow`.
+//! Relays the Raft log to a spare member. The spare member's side is in `core::follow`.
+//!
+//! The relay is this member, and `Core` is its consensus engine. `election_max` is the longest election timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,9 +47,10 @@ pub(super) fn entry_stream(
 
 struct Subscription<F> {
     core: Arc<Core>,
-    /// The vote for the leader and the last applied entry, up to which this member may relay the log.
+    /// The relay position: the current leader's Raft vote, which each reply carries, and the last entry that this
+    /// member has applied. The log is relayed only up to that entry.
     relay_position_changes: watch::Receiver<Option<(Vote, LogId)>>,
-    /// The member's request. `from` is the member's id, `after` is the index of the last entry that it has and advances
+    /// The spare member's request. `from` is the member's id, `after` is the index of the last entry that it has and advances
     /// with each reply, and `until` is the optional index at which the stream ends.
     follow_request: FollowRequest,
     check_access: F,
@@ -58,7 +61,8 @@ struct Subscription<F> {
 impl<F: Fn() -> Result<(), Status>> Subscription<F> {
     async fn next(&mut self) -> Result<FollowReply, Status> {
         if let Some((sent_at, due_at)) = self.reply_times {
-            // A member counts its state as stale after an election timeout without a message.
+            // A spare member considers its state stale after an election timeout without a message, so a heartbeat is
+            // sent after less than half of that time.
             let heartbeat_at = sent_at + self.core.election_max * 2 / 5;
             if self.follow_request.until.is_none() {
                 sleep_until(due_at.min(heartbeat_at)).await;
@@ -71,7 +75,8 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         }
         let started_at = Instant::now();
         loop {
-            // Read before the check, so that no entry after a member's removal is sent to it.
+            // The position is read before the access check, so that a removed member is never sent entries that follow
+            // its removal.
             let relay_position = *self.relay_position_changes.borrow();
             self.check_may_relay()?;
             match relay_position {
@@ -93,7 +98,8 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
             // A voter that followed a relay would not notice that it has lost its leader.
             "the caller is in the group: the leader sends it the entries"
         } else if self.core.is_relayed() && self.core.leader() != Some(self.core.identity.node_id.0) {
-            // Spare members that relayed to each other in a cycle would keep confirming a leader that is gone.
+            // This member gets the log through a relay itself. Spare members that relayed to each other in a cycle
+            // would keep confirming a leader that is gone.
             "this member is a spare member itself"
         } else {
             return Ok(());

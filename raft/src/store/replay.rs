@@ -1,5 +1,5 @@
-//! Reads a log from disk when it is opened. The log consists of numbered segment files. A segment has a head and frames
-//! with consecutive sequence numbers, and each frame holds the records that were synced together.
+//! Reads a log from disk when it is opened. The log consists of numbered segment files. A segment has a header
+//! (`Head`) and frames with consecutive sequence numbers, and each frame holds the records that were synced together.
 
 use std::fs::File;
 use std::io;
@@ -34,6 +34,7 @@ pub(super) fn segment_numbers(dir: &Path) -> Result<Vec<u64>, Error> {
 
 /// A log as read from disk.
 pub(super) struct ReplayedLog {
+    /// The log's entries, its vote, and the ids of its last purged and last committed entry.
     pub(super) content: Content,
     pub(super) current: ActiveSegment,
     pub(super) full_segments: Vec<FullSegment>,

@@ -1,9 +1,11 @@
 //! The only thread that writes the log. All queued operations are written and synced together (group commit).
 //!
 //! ```text
-//!   Op ... Op ---> [collect what is there] -> one frame -> fdatasync -> acknowledge each
-//!                          | does not fit: the spare becomes the next segment, a new spare is made (`spare`)
+//!   Op ... Op ---> batch of all queued operations -> one frame -> fdatasync -> notify each caller
 //! ```
+//! The log consists of files called segments, and each batch is appended to the current segment as one frame. If the
+//! frame does not fit, a preallocated file, the spare segment, becomes the next segment.
+//!
 //! After a failed write or sync nothing more is written, because the page cache cannot be trusted to match the disk.
 
 use std::fs::{self, File, OpenOptions};
@@ -26,6 +28,7 @@ const MAX_COMMIT_BYTES: usize = 1 << 20;
 
 /// The way in which the caller of an operation is notified of its result.
 enum Caller {
+    /// The callback with which openraft waits for appended entries.
     Flushed(IoFlushed),
     Reply(Reply),
 }
@@ -66,7 +69,9 @@ pub(crate) struct ActiveSegment {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HardState {
     pub(crate) vote: Option<Vote>,
+    /// The last entry that was purged from the start of the log.
     pub(crate) purged: Option<LogId>,
+    /// The last entry that Raft has committed.
     pub(crate) committed: Option<LogId>,
 }
 
@@ -158,8 +163,8 @@ impl Writer {
         };
         match &result {
             Ok(()) => self.remove_purged_segments(),
-            // Record the failure before the callers are notified: the consensus engine then stops, and the cause
-            // decides whether it is restarted.
+            // Record the failure before the callers are notified: the consensus engine then stops, and the recorded
+            // error decides whether the engine is restarted, as it is after a full disk.
             Err(error) => self.spare.record_write_failure(error),
         }
         for caller in batch.callers {

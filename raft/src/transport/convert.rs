@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
-/// Named MessagePack, so that members of different versions understand each other.
+/// Encodes a message as MessagePack with field names, so that members of different versions understand each other.
 pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, Status> {
     let bytes = rmp_serde::to_vec_named(message);
     bytes.map(Bytes::from).map_err(|e| Status::internal(format!("a message cannot be encoded: {e}")))

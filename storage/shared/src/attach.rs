@@ -1,7 +1,12 @@
-//! Makes the volumes that this member holds usable on its host.
+//! Makes the volumes of a shared pool usable on the host of the member that holds them, that is, has claimed them.
 //!
 //! An export presents a volume's image on this host, as a block device or a file. A disk's small files, such as its
 //! firmware state, are stored as an archive in the shared storage, and unpacked locally.
+//!
+//! Each volume has a register, a key-value map in the shared storage. It stores that archive, the manifest (the list of
+//! the volume's images and snapshots), and the Ceph clients that may write to the volume, so that the next member to
+//! claim the volume can fence them. To retire this host's clients is to remove them from the register after they have
+//! exited. The local record is what this host has stored about the volume.
 
 use std::path::PathBuf;
 
@@ -45,7 +50,7 @@ impl SharedPool {
 }
 
 impl Export<'_> {
-    /// Describes a mounted file system.
+    /// Returns the `Attached` value for a volume whose file system is mounted.
     pub(crate) async fn attached_files(&self) -> Result<Attached, Error> {
         let directory = self.volume_directory.clone();
         self.backend
@@ -55,7 +60,7 @@ impl Export<'_> {
             .await
     }
 
-    /// Describes a disk whose small files are in place.
+    /// Returns the `Attached` value for a disk whose small files have been unpacked.
     pub(crate) fn attached_disk(&self, disk: PathBuf, size: u64) -> Result<Attached, Error> {
         let state_directory = disk::ensure_state_directory(&self.volume_directory)
             .map_err(|error| self.backend.io_error("attach volume", error))?;
@@ -102,16 +107,19 @@ impl LockedVolume<'_> {
         // A crash may have left parts of an earlier export.
         export.force_close().await?;
         if manifest.is_writable() {
-            return self.export_and_record_client(image, &self.retire_clients().await?).await;
+            let earlier_watchers = self.retire_clients().await?;
+            return self.export_and_record_client(image, &earlier_watchers).await;
         }
-        export.start(Source::ReadOnly(image, None)).await?;
+        let snapshot = None;
+        export.start(Source::ReadOnly(image, snapshot)).await?;
         export.mark_ready()
     }
 
     /// Exports an image for writing and records the new client. `earlier_watchers` lists the Ceph clients that had the
     /// image open before the export.
     pub(crate) async fn export_and_record_client(&self, image: &str, earlier_watchers: &[String]) -> Result<(), Error> {
-        // A disk is always exported as a FUSE file, so that it can be grown by truncating the file.
+        // A disk is always exported as a FUSE file, so that it can be grown by truncating the file. For a file system,
+        // `try_map` first tries to map the image as a block device through the kernel's Ceph client.
         if self.manifest()?.is_disk() || !self.export().try_map(image).await? {
             self.export().start(Source::Writable(image)).await?;
         }
@@ -164,7 +172,8 @@ impl LockedVolume<'_> {
         let record = self.local_record();
         let directory = self.export().volume_directory;
         let saved_archive = record.manifest.and_then(|manifest| manifest.current_state.small_files_archive);
-        // A joined volume is open only for an incoming live migration, and is not claimed yet.
+        // `is_joined_for_migration`: this member has opened the volume for an incoming live migration, but has not
+        // claimed it yet.
         if record.is_joined_for_migration || saved_archive.is_none() || saved_archive != record.unpacked_archive {
             return Ok(None);
         }

@@ -23,8 +23,8 @@ fn describe_faults_in(devinfo: &Path) -> Option<String> {
         if read_attribute("missing").trim() == "1" {
             return Some(format!("Btrfs device {id} is missing: replace it with `btrfs replace`"));
         }
-        // A disk that fails while mounted is never marked as missing, so check its error counters. With a single disk,
-        // users see the errors directly.
+        // A disk that fails while mounted is never marked as missing, so check its error counters. They are not
+        // reported for a file system with a single disk, because users then get the I/O errors themselves.
         let counts = read_attribute("error_stats");
         let error_count: u64 = counts.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum();
         (error_count > 0 && devices.len() > 1).then(|| {

@@ -1,5 +1,5 @@
 //! A copy of a file tree that is brought up to date in passes. Each pass copies only what has changed since the
-//! previous one.
+//! previous one. The source is the original tree, and the target is the directory of the copy.
 //!
 //! An entry is unchanged if it has the same inode and the same ctime, which no user can set. A pass over a tree that
 //! nobody writes to makes the copy exact, whatever happened during earlier passes. A pass costs one `lstat` for each
@@ -23,7 +23,7 @@ use crate::{Progress, filesystem};
 
 /// Entries that a thread checks at once.
 const CHUNK_ENTRIES: usize = 1024;
-/// Fewer chunks are not worth a thread.
+/// One thread is used for each this many chunks, because less work does not repay the cost of starting a thread.
 const CHUNKS_PER_THREAD: usize = 16;
 const MAX_THREADS: usize = 8;
 
@@ -86,7 +86,6 @@ enum CopyState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
-    /// Device and inode.
     device_and_inode: (u64, u64),
     /// The ctime, in seconds and nanoseconds.
     changed_at: (i64, u32),
@@ -147,9 +146,11 @@ impl Chunk<'_> {
 }
 
 impl Mirror {
-    /// Copies what has changed. The first pass must be one with running writers.
+    /// Copies what has changed. The first pass must have `Writers::Running`, because only such a pass syncs the source
+    /// and sets `synced_at`.
     pub(crate) fn update(&mut self, pass: &Pass<'_>) -> io::Result<()> {
         let source = Tree::open(pass.source)?;
+        // Removals in the target clear the immutable and append-only flags that would prevent them.
         let target = Tree::open(pass.target)?.clearing_protection();
         copy_root(&source, &target)?;
         if pass.writer_state == Writers::Running {
@@ -193,7 +194,8 @@ impl Mirror {
                         copy_attributes(&node, &target.node(&path)?)?;
                     }
                 }
-                // The removal has changed the parent directory, so the next pass removes the copy.
+                // The source directory was removed during this pass. That has changed the ctime of its parent, so the
+                // next pass lists the parent again and removes the copy.
                 Err(error) if has_vanished(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -330,8 +332,8 @@ impl Mirror {
                     entry.has_hard_links = node.attributes().link_count > 1;
                     pass.progress.add(node.attributes().size);
                 }
-                // The entry is left for a later pass: another hard link was removed, or the guest holds a file lease
-                // that it must first release.
+                // The entry is left for a later pass: either the hard link that it was to be linked to was removed, or
+                // the guest holds a file lease (`F_SETLEASE`) that it must first release.
                 Err(error)
                     if pass.writer_state == Writers::Running
                         && (has_vanished(&error) || error.kind() == io::ErrorKind::WouldBlock) => {}
@@ -381,7 +383,7 @@ mod tests {
         }
     }
 
-    /// Describes every entry. Names of one file have the same first name.
+    /// Describes every entry in one line. To show hard links, a line includes the first path found for its inode.
     fn describe(root: &Path) -> Vec<String> {
         let mut first_names = HashMap::new();
         let mut lines = Vec::new();
@@ -413,7 +415,7 @@ mod tests {
         mirror.update(&pass).unwrap();
     }
 
-    /// Tries one change. Many fail, as their paths do not exist.
+    /// Tries one random change to the tree. Many attempts fail because their random paths do not exist.
     fn change(root: &Path, random: &mut StdRng) {
         let mut path = || {
             let depth = random.random_range(1..4);
@@ -435,7 +437,7 @@ mod tests {
 
     #[test]
     fn a_pass_without_writers_makes_the_copy_exact() {
-        // Each pass with writers syncs the file system, which is free in memory.
+        // Each pass with writers syncs the file system, which costs nothing on tmpfs.
         let source = tempfile::tempdir_in("/dev/shm").unwrap();
         let target = tempfile::tempdir_in("/dev/shm").unwrap();
         let mut random = StdRng::seed_from_u64(76);

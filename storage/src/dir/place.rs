@@ -1,4 +1,5 @@
-//! Moves complete volumes into place, and removes the leftovers of failed or killed calls.
+//! Moves a completely built volume of a `dir` pool to its final path, and removes what failed or interrupted storage
+//! calls have left behind.
 //!
 //! A volume that replaces another is exchanged with it atomically. That also switches the snapshots, because a volume's
 //! stamp names the directory of its snapshots. On file systems that cannot exchange directories, the old volume is
@@ -62,9 +63,10 @@ impl Inner {
         })
     }
 
-    /// Makes the final change to the directory of a volume, unless the call was cancelled. The lock on the volume's
-    /// chain of qcow2 layers is taken first: waiting for a merge of layers inside the commit would block the task that
-    /// cancels.
+    /// Makes the final change to the directory of a volume, unless the call was cancelled.
+    ///
+    /// A task that cancels the call has to wait while `cancellation.commit` runs. So the lock on the volume's chain of
+    /// qcow2 layers, which a long merge of layers may hold, is taken beforehand.
     pub(super) fn commit(
         &self,
         id: VolumeId,
@@ -94,7 +96,8 @@ impl Inner {
         let sync_result =
             exchange_result.and_then(|()| File::open(volume_path.parent().unwrap_or(&self.pool_directory))?.sync_all());
         sync_result.map_err(|error| self.io_error("move into place", error))?;
-        // A failure is harmless: the limit has no effect once the old files are removed.
+        // `new_directory` holds the replaced volume at this point. A failure to remove its size limit is harmless,
+        // because the limit has no effect once its files are removed.
         let _ = self.remove_limit(new_directory);
         Ok(())
     }

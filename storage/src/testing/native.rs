@@ -1,4 +1,8 @@
 //! Conformance tests for [`Native`](crate::Native), the file system's own send streams, in the pools that have them.
+//!
+//! Streams are received by a build: a volume under construction, which is not visible in the pool before `finish`.
+//! `build` takes the new volume and the base snapshot, if any. `send` takes the volume, the base snapshot, if any, and
+//! the snapshot to send. `receive` takes the new snapshot's id and a guid, which identifies its content.
 
 use basalt_model::{Epoch, SnapshotId};
 use tokio::io::AsyncReadExt;
@@ -9,8 +13,8 @@ use super::streams::{check_snapshots, create_origin};
 use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
 
-/// Runs the tests on the pool of `subject`. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and
-/// `id` returns a new random volume id.
+/// Runs the tests on the pool of `subject`. `ok` unwraps a result, and `error_kind` returns the kind of an expected
+/// error.
 pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
@@ -26,7 +30,7 @@ pub(super) async fn suite(subject: &Subject) {
 
     let to = new_container_volume(id(), Epoch(3), None);
     let target_snapshots = [new_snapshot(), new_snapshot()];
-    // Refused: a truncated stream, and an incremental stream whose base is missing.
+    // A truncated stream is refused, and so is an incremental stream whose base is missing.
     for mut bad_stream in [&full_stream[..full_stream.len() / 2], &incremental_stream[..]] {
         let mut build = ok(native.build(&to, None).await);
         assert_eq!(
@@ -47,7 +51,7 @@ pub(super) async fn suite(subject: &Subject) {
         ErrorKind::Invalid
     );
     match ok(build.resume_token().await) {
-        // Resuming sends only the rest. A token is refused for another snapshot.
+        // Resuming sends only the rest of the stream. The token is refused if it is used with another snapshot.
         Some(token) => {
             let mut remaining_stream = Vec::new();
             let result = native.resume(from, None, source_snapshots[1], &token, &mut remaining_stream, &progress).await;

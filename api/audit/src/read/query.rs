@@ -1,4 +1,8 @@
-//! Selects records, and removes what their reader may not see.
+//! Selects records of the audit log, and removes what their reader may not see.
+//!
+//! The reader is the client that requests the log. Each record has the role of the client whose request it describes:
+//! `Provider` for the staff of the hosting provider that runs the cluster, `Tenant`, or `Outsider` for a client without
+//! access to the record's project.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +16,7 @@ use super::words;
 const DEFAULT_LIMIT: usize = 100;
 const MAX_SEARCH_WORDS: usize = 16;
 
-/// What a caller may see.
+/// What a reader may see.
 #[derive(Debug, Clone)]
 pub enum ReaderScope {
     Everything,
@@ -33,8 +37,7 @@ impl ReaderScope {
     }
 
     /// Returns the record without the fields that the reader may not see; `None` if it may not see the record at all.
-    /// An outsider is a caller without access to the record's project. `record.owner` is the identity that an API token
-    /// belongs to.
+    /// If the recorded request used an API token, `record.owner` is the identity that the token belongs to.
     fn redact(&self, mut record: Record) -> Option<Record> {
         let ReaderScope::Tenant { identity, projects } = self else { return Some(record) };
         if projects.get(&record.project) != Some(&record.project_created_at) || record.role == Some(Role::Outsider) {
@@ -73,7 +76,7 @@ pub struct Query {
     project: Option<String>,
     identity: Option<String>,
     object: Option<String>,
-    /// In lower case.
+    /// The words that a record must all contain, in lower case.
     search_words: Vec<String>,
 }
 
@@ -107,7 +110,8 @@ impl Query {
         })
     }
 
-    /// Returns substrings that the JSON line of every matching record contains. A search is faster than parsing.
+    /// Returns substrings that the JSON line of every matching record contains. Searching a line for them is
+    /// faster than parsing it.
     pub(super) fn required_substrings(&self) -> Vec<String> {
         let only_project = match &self.reader_scope {
             ReaderScope::Tenant { projects, .. } if projects.len() == 1 => projects.keys().next(),
@@ -120,8 +124,8 @@ impl Query {
         texts.filter_map(to_json_prefix).collect()
     }
 
-    /// Returns the record as the reader sees it, if it matches. Filters see only that form, so they leak no hidden
-    /// field.
+    /// Returns the record as the reader sees it, if it matches. The filters are applied to the redacted record,
+    /// so that their results reveal nothing about hidden fields.
     pub(super) fn select(&self, record: Record) -> Option<(Timestamp, Record)> {
         let record = self.reader_scope.redact(record)?;
         let time = clock::parse(&record.time).ok()?;

@@ -1,4 +1,4 @@
-//! Limits the requests to the provider that callers without valid credentials can cause.
+//! Limits the requests to the OpenID Connect provider that callers without valid credentials can cause.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ const PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct FailureBudget(Mutex<Option<(Instant, u32)>>);
 
 impl FailureBudget {
-    /// Runs `attempt` if the budget allows it. It is counted in advance, because a caller may disconnect.
+    /// Runs `attempt` if the budget allows it. The attempt counts as failed until it has succeeded, because this future
+    /// is dropped if the caller disconnects, and could not count a failure afterwards.
     pub(super) async fn run_counted<T>(&self, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         if self.update_count(|count| count.saturating_add(1)) > MAX_FAILED_ATTEMPTS {
             let why = "too many logins have failed at the OpenID Connect provider: try again in 10 seconds";
@@ -27,6 +28,8 @@ impl FailureBudget {
         Ok(result)
     }
 
+    /// Applies `adjust` to the count of the current period and returns the result. The stored count is capped at
+    /// `MAX_FAILED_ATTEMPTS`, but the returned count is not.
     fn update_count(&self, adjust: fn(u32) -> u32) -> u32 {
         let mut period = self.0.lock();
         let (period_start, count) =

@@ -190,14 +190,14 @@ fn summary_table(records: &[Record]) -> Table {
     table
 }
 
-/// Returns the caller's name with its credential, because an API token may have the same name as a user.
+/// Returns the caller's name with the kind of its credential, because an API token may have the same name as a user.
 fn caller_text(record: &Record) -> String {
     let name = if record.name.is_empty() { &record.identity } else { &record.name };
     if record.credential.is_empty() { name.clone() } else { format!("{name} ({})", record.credential) }
 }
 
-/// Returns the record's description. Falls back to its action or verb, because servers of release 0.1.0 send no
-/// description.
+/// Returns the record's description. Falls back to its action or HTTP verb, because servers of release 0.1.0 send
+/// no description.
 fn action_text(record: &Record) -> &str {
     [&record.description, &record.action].into_iter().find(|text| !text.is_empty()).unwrap_or(&record.verb)
 }

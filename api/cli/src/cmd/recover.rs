@@ -87,6 +87,7 @@ fn print_findings(findings: &Findings, output: Output) -> Result<()> {
 
 fn parse_pool(text: &str) -> Result<Pool> {
     let usage_hint = || format!("--pool {text:?}: give NAME,driver=DRIVER[,source=PATH][,location=MEMBER]");
+    // A pool is given in the same syntax as a device: `NAME,KEY=VALUE,...`.
     let mut parsed_pools = pairs::parse_devices(&[text.to_owned()]).with_context(usage_hint)?;
     let (name, mut config) = parsed_pools.pop_first().with_context(usage_hint)?;
     let driver = config.remove("driver").with_context(usage_hint)?;
@@ -96,7 +97,8 @@ fn parse_pool(text: &str) -> Result<Pool> {
 
 fn ask_pools() -> Result<Vec<Pool>> {
     let mut pools = Vec::new();
-    while ask_yes_or_no("Search another pool that is not part of this cluster?", false)? {
+    let default_answer = false;
+    while ask_yes_or_no("Search another pool that is not part of this cluster?", default_answer)? {
         let name = ask("Name of the pool", None)?;
         let driver = ask_until_valid("Storage driver (zfs, btrfs, dir)", None, |answer| match answer {
             "zfs" | "btrfs" | "dir" => Ok(answer.to_owned()),

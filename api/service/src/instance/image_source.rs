@@ -1,4 +1,4 @@
-//! Resolves the image from which an instance is created or rebuilt.
+//! Resolves the image from which an instance is created or rebuilt. A source is the `source` field of such a request.
 
 use basalt_model::image::{Alias, Image};
 use basalt_model::{AliasKey, AliasName, Fingerprint, ImageKey};
@@ -10,8 +10,9 @@ use crate::error::Error;
 use crate::image::source;
 use crate::pull;
 
-/// Returns the image of another server that a source names. If the image is already in this cluster, returns `None` and
-/// changes the source to name the local image. `kind` is the type of the instance.
+/// Returns the image that must be downloaded, if `source` names an image on another server. If this cluster already has
+/// that image, or an automatically updated copy of it, returns `None` and changes `source` to name the local image.
+/// `kind` is the type of the instance.
 pub(crate) fn resolve_remote_image(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
     let Some(remote_image) = source::parse_instance_source(call, source, kind)? else { return Ok(None) };
     let project = call.image_project()?;

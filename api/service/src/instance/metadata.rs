@@ -1,4 +1,5 @@
-//! Requests for the image metadata of an instance, which is stored on the instance's owner.
+//! Requests for the image metadata of an instance, which is stored on the instance's owner. The port `image_parts`
+//! accesses the metadata and the file templates that an instance has received from its image.
 
 use basalt_model::instance::Instance;
 use basalt_port::parts::is_template_name;

@@ -1,5 +1,6 @@
-//! Features of LXD and Incus that Basalt does not support. A request for one is not a typo, so the error names the
-//! alternative. No release has accepted any of them.
+//! Features of LXD and Incus that Basalt does not support. A request for such a feature is not a typo, so the error
+//! says that it is unsupported, and names an alternative if there is one. No release of Basalt has accepted these
+//! settings, so refusing them cannot break a stored configuration.
 
 use basalt_model::keys::InvalidKey;
 use basalt_model::keys::disk::IO_BUS;

@@ -5,7 +5,7 @@ use basalt_types::backup as wire;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::backup::{create, delete, export, get, list, rename};
 
-/// Returns the routes. `Need::Protect` is the right to manage snapshots and backups.
+/// Returns the routes, with paths relative to the collection of instances.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{name}/backups";
     const OBJECT_PATH: &str = "/{name}/backups/{backup}";
@@ -27,7 +27,7 @@ pub(super) fn routes() -> Vec<Route> {
             .takes_json::<wire::Rename>()
             .starts_operation(),
         Route::delete(OBJECT_PATH, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
-        // `Need::Guest` is the right to access the data of guests.
+        // The file contains the guest's data, so downloading it needs the right to access that data.
         Route::get("/{name}/backups/{backup}/export", Access::Projects, Need::Guest, export, "The file of a backup.")
             .with_parameters(&[Parameter::WithoutVolumes])
             .returns_raw(OCTET_STREAM),

@@ -1,4 +1,4 @@
-//! Address sets.
+//! Routes for address sets: named lists of addresses that the rules of network ACLs can refer to.
 
 use basalt_service::network::address_set::{create, delete, get, list, patch, put, rename};
 use basalt_types::address_set as wire;
@@ -7,7 +7,8 @@ use basalt_types::network::Rename;
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    /// Unrestricted clients, and restricted ones whose project has its own networks.
+    /// Admits clients with rights on the whole server. A client whose rights are limited to projects is admitted only
+    /// if the request's project has its own networks, instead of sharing those of the default project.
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/network-address-sets/{name}";
     vec![

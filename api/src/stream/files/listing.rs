@@ -1,4 +1,4 @@
-//! Reads a guest's directory for one response.
+//! Lists a directory of a guest. The whole listing is returned in one response, so its size is limited.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -6,6 +6,9 @@ use std::path::Path;
 use basalt_port::files::{FileEntry, FileError, FileKind, Files, Tree};
 use basalt_types::file_name;
 use serde::Serialize;
+
+/// Number of directory entries that are read at a time.
+const BATCH_ENTRIES: usize = 1024;
 
 /// Entry of a directory. A symbolic link is not followed.
 #[derive(Debug, Serialize)]
@@ -24,7 +27,8 @@ pub(crate) struct Entry {
     modified: i64,
 }
 
-/// Returns the names in a directory. Fails if they take more than `max_bytes` bytes.
+/// Returns the names in the directory `path` of `tree`, the file tree that the request addresses. Fails if the names
+/// take more than `max_bytes` bytes.
 pub(super) async fn list_names(
     files: &dyn Files,
     tree: Tree,
@@ -66,8 +70,8 @@ pub(super) async fn list_entries(
     Ok(entries)
 }
 
-/// Reads all entries of a directory and converts each, given its encoded name. Fails if the results take more than
-/// `max_bytes`.
+/// Reads all entries of a directory, and calls `convert` with each entry and its name, which is encoded as text because
+/// a file name can be any bytes. Fails if the results take more than `max_bytes`.
 async fn read<T>(
     files: &dyn Files,
     tree: Tree,
@@ -79,7 +83,7 @@ async fn read<T>(
     let mut items = Vec::new();
     let mut total_bytes = 0;
     loop {
-        let entries = dir.next(1024).await?;
+        let entries = dir.next(BATCH_ENTRIES).await?;
         if entries.is_empty() {
             return Ok(items);
         }

@@ -1,4 +1,4 @@
-//! Compares two versions of a table.
+//! Compares two versions of a `Table`, the sorted map in which the cluster state stores its records.
 
 use basalt_model::Table;
 

@@ -1,4 +1,5 @@
 // The dialog that collects the input of an action and runs it, and the dialog that shows a new secret.
+// An action is something that a user can do to an object, such as stopping an instance. That object is its target.
 import { useState } from "react";
 import { Button, Command, Copyable, Dialog, Notice, Progress, Text, TextField, withoutFalsy } from "../ui";
 import { cancelOperation } from "./catalog/operation";
@@ -54,26 +55,31 @@ export function ActionDialog<T extends Target>({
   onClose: () => void;
 }) {
   const [input, setInput] = useState(() => inputOf(action, target, action.preset));
-  const [previewObstacle, setPreviewObstacle] = useState<string>();
+  // An action's preview shows a plan of what the server would do. The preview can report a reason why the action must
+  // not run, and the plan's choices, such as a member, override the form values.
+  const [previewBlockReason, setPreviewBlockReason] = useState<string>();
   const [plan, setPlan] = useState<ShownPlan>();
   const plannedInput = { ...input, ...plan?.input };
   const { run, busy, progress, operation, error, abortUpload } = useRun(action);
   const confirmation = action.confirm?.(target, input);
   const typedConfirmation = useTypedConfirmation(confirmation?.typed && target.name);
-  const { blocked } = useAvailability()(action, target);
+  const { blocked: blockReason } = useAvailability()(action, target);
+  // A string disables the submit button and gives the reason.
   const disabled =
-    busy || (blocked ?? previewObstacle ?? typedConfirmation.disabledReason ?? action.incomplete?.(target, input));
+    busy ||
+    (blockReason ?? previewBlockReason ?? typedConfirmation.disabledReason ?? action.incomplete?.(target, input));
   const isUpload = Object.values(input).some((value) => value instanceof File);
   const cancel = operation
     ? operation.may_cancel && (() => startAction(cancelOperation, operation))
     : isUpload && abortUpload;
   const fields = withoutFalsy(action.fields?.(target, input) ?? []);
-  // The displayed command has a placeholder, such as NAME, for each required field that is still empty.
+  // The dialog displays the equivalent `basalt` command, with a placeholder such as NAME for each empty required field.
   const placeholders = fields
     .filter(({ name, required }) => required && input[name] === "")
     .map(({ name }) => [name, name.toUpperCase()]);
   const submit = async () => {
     if (disabled) return;
+    // After a failure, the dialog stays open and the plan is read again.
     if (await run(target, plannedInput)) onClose();
     else plan?.renew?.();
   };
@@ -102,9 +108,11 @@ export function ActionDialog<T extends Target>({
     >
       <Consequences confirmation={confirmation} />
       <Fields fields={fields} input={input} onChange={setInput} error={error} />
-      {action.Preview && <action.Preview target={target} input={input} onBlock={setPreviewObstacle} onPlan={setPlan} />}
+      {action.Preview && (
+        <action.Preview target={target} input={input} onBlock={setPreviewBlockReason} onPlan={setPlan} />
+      )}
       {typedConfirmation.field}
-      {blocked && !busy && <Notice tone="warning">{blocked}</Notice>}
+      {blockReason && !busy && <Notice tone="warning">{blockReason}</Notice>}
       {busy && <Progress text={progress || operation?.description || "Working…"} />}
     </Dialog>
   );

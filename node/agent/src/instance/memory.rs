@@ -1,14 +1,17 @@
 //! Saved memory of virtual machines. It is stored beside the VM's disk, and is copied and moved with the disk.
 //!
 //! ```text
-//!   stop, shutdown of the host   save it, then end the VM         its name is the disk's generation ID
+//!   event                        what happens to the memory
+//!   stop, shutdown of the host   save it, then end the VM         its name is the VM generation ID
 //!   snapshot                     save it, snapshot, resume        its name is the snapshot's id
 //!   restore, refresh             delete it, unless the configuration records its name
 //!   start                        resume from it if the configuration records its name; otherwise delete it
 //! ```
-//! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come
-//! from other servers. Each saved memory has a name, a UUID that is stored in the instance's configuration, and which
-//! those servers cannot know.
+//! The VM generation ID is the UUID in `volatile.uuid.generation`.
+//!
+//! **Invariant.** An engine never reads memory that this cluster has not saved, although volumes and their snapshots
+//! may come from other, untrusted servers. To ensure this, each saved memory has a name: a UUID that is stored in the
+//! instance's configuration, and which those servers cannot know.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -32,14 +35,15 @@ pub(super) fn should_save_on_stop(desired: &Desired) -> bool {
     desired.run_request.memory_action == Memory::Save && desired.run_request.intent == Intent::Stopped
 }
 
-/// Returns the name of the memory to include in a snapshot, if the user requests it. Any snapshot of a stopped VM
-/// includes previously saved memory.
+/// Returns the name under which memory must be saved for a snapshot, if the user has requested a stateful snapshot.
+/// Returns `None` if the snapshot only includes memory that was saved earlier, as any snapshot of a stopped VM does.
 pub(super) fn name_for_snapshot(view: &ClusterState, instance: &Instance, snapshot: SnapshotId) -> Option<Uuid> {
     let name = view.snapshots.get(&(instance.id, snapshot))?.spec.saved_memory_id()?;
     (name == snapshot.0).then_some(name)
 }
 
-/// Returns the bytes available for saved memory above the reserve, if the VM is on the state directory's disk.
+/// Returns the free bytes, minus the reserve, that saved memory may use. Returns `None` if the VM's pool is not on the
+/// same disk as the agent's state directory.
 pub(super) async fn available_bytes(
     ctx: &Context,
     view: &ClusterState,
@@ -91,7 +95,8 @@ async fn save(
     let spare_bytes =
         spare_bytes.filter(|spare_bytes| quota_bytes.is_none_or(|quota_bytes| *spare_bytes < quota_bytes));
     let Err(error) = engine.save(instance.id, name, spare_bytes.or(quota_bytes)).await else { return Ok(()) };
-    // The engine's error blames size.state, even if the reserve set the limit.
+    // An engine that reaches the limit blames the configuration key `size.state`, the quota for saved memory. That
+    // message is wrong if the limit was `spare_bytes`, the free space above the reserve.
     let is_at_reserve = spare_bytes.is_some() && matches!(error, Error::OverLimit(_));
     match view.root_pool(&instance.project, &instance.spec) {
         Some(pool) if is_at_reserve || is_disk_full(&error) => {
@@ -126,13 +131,14 @@ pub(super) async fn run_with_memory_saved<T>(
         Ok(()) => work.await,
         Err(error) => Err(error),
     };
-    // If this agent is killed first, the next agent resumes the VM: see `basalt_migration::source::vm`.
+    // If the agent is killed before this call, it resumes the VM after its restart: see `basalt_migration::source::vm`.
     if let Err(error) = driver.resume(instance.id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {
         tracing::error!(instance = %instance.name, %error, "cannot resume the VM after a snapshot: start it");
     }
     drop(lock);
+    // Requests a pass over the instance.
     agent.wake(instance.id);
     result
 }
@@ -144,7 +150,7 @@ fn matches_disk(instance: &Instance, name: Uuid) -> bool {
 }
 
 /// Returns whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
-/// that memory. `guest_status` is the driver's status from its last start.
+/// that memory. `guest_status` is the driver's status of the VM, which has the number of the VM's last start.
 pub(super) async fn keep_if_resuming(
     drivers: &Drivers,
     instance: &Instance,
@@ -152,8 +158,8 @@ pub(super) async fn keep_if_resuming(
     guest_status: Option<&GuestStatus>,
     directory: &Path,
 ) -> Result<bool, StepError> {
-    // `Memory::DiscardSaved` applies only to the first start of a request: a later host shutdown may have saved memory
-    // again.
+    // One start request can cause several starts, because the VM is started again after a host shutdown. The request's
+    // `Memory::DiscardSaved` applies only to the first start, so that memory saved by such a shutdown is kept.
     let is_first_start = guest_status.is_none_or(|guest| guest.start_number != desired.run_request.start_number);
     if !(is_first_start && desired.run_request.memory_action == Memory::DiscardSaved) {
         match drivers.saved_memory_name(directory).await {
@@ -167,9 +173,9 @@ pub(super) async fn keep_if_resuming(
     Ok(false)
 }
 
-/// Deletes the memory that a restore or refresh has brought with the disk, because no quota would count it, unless the
-/// VM is to resume from it. This is safe because the VM is stopped and the confirmed job gives the disk a new
-/// generation.
+/// Deletes the saved memory that a restore or refresh has brought with the disk, unless the VM is to resume from it.
+/// Such memory would take space that no quota counts. The deletion is safe: the VM is stopped, and it gets a new
+/// generation ID when the cluster confirms the restore or refresh, so the memory's name could not match any more.
 pub(super) async fn delete_unless_resumable(
     ctx: &Context,
     view: &StateView,
@@ -185,8 +191,9 @@ pub(super) async fn delete_unless_resumable(
     Ok(())
 }
 
-/// Records whether an instance has saved memory, before the cluster is notified that it runs or is stopped. After a
-/// failure, clients only show wrong information until the next report.
+/// Records in an instance's configuration whether it has saved memory. Called before the instance is reported as
+/// running or stopped. A failure is only logged, because its only effect is that clients show wrong information until
+/// the next report.
 pub(super) async fn record_presence(ctx: &Context, view: &StateView, desired: &Desired, is_running: bool) {
     let vm = view.instances.get(&desired.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     let Some(instance) = vm else { return };

@@ -7,9 +7,11 @@ use std::time::Duration;
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-/// Removes from `copies` the copies of a lost instance that were already too old at its owner's last heartbeat,
-/// `silence` ago. `copies` lists, for each instance, the members with a copy and its age in seconds. Returns a warning
-/// message if this removed the last copy. By fencing the owner, an operator consents to any copy.
+/// Removes from `copies` the copies of `instance` that were already too old at the last heartbeat of its lost owner.
+/// `silence` is the time since that heartbeat. `copies` lists, for each instance, the members with a copy and the
+/// copy's age in seconds. Returns a warning message if the last copy was removed.
+///
+/// Nothing is removed if the owner is fenced: by fencing it, an operator consents to a failover from a copy of any age.
 pub(super) fn remove(
     view: &ClusterState,
     instance: &Instance,
@@ -48,6 +50,7 @@ mod tests {
         let mut web = testing::instance("web");
         web.spec.config = testing::map(&[("replication.interval", "10s")]);
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
+        // Returns the number of copies that remain, and whether there is a warning.
         let usable = |state: &ClusterState, ages: &[u64]| {
             let mut copies = BTreeMap::from([(web.id, ages.iter().map(|age| (NodeId(2), *age)).collect())]);
             let reason = remove(state, &web, Duration::from_secs(600), &mut copies);

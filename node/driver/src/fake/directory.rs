@@ -1,5 +1,5 @@
-//! Files of a fake host that is stored in a directory. The slot of an instance is everything that the host stores about
-//! it.
+//! The files in which the fake instance driver, used in tests, stores the state of its simulated host. The host has one
+//! directory, with a JSON file for each instance. That file, the instance's slot, holds all of the instance's state.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -22,8 +22,8 @@ pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
         let mut control = SendAncillaryBuffer::new(&mut space);
         // Cannot fail: the buffer was sized for this message.
         control.push(message);
-        // Does not wait for the receiver: the kernel buffers more of these short messages than are needed for the
-        // sockets of a proxy device.
+        // The descriptors are attached to one dummy byte. The call does not block, even if the receiver is not reading
+        // yet: the kernel buffers enough of these short messages even for all listening sockets of a proxy device.
         sendmsg(&sender, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     }
     drop(sender);
@@ -37,7 +37,7 @@ pub fn receive(stream: impl AsFd) -> io::Result<Vec<OwnedFd>> {
         let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS_PER_MESSAGE))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut byte = [0];
-        // One byte at a time, so that no message is cut off.
+        // Each message has one byte of data, so reading one byte receives exactly one message and all its descriptors.
         let receipt = recvmsg(&stream, &mut [IoSliceMut::new(&mut byte)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
         for message in control.drain() {
             if let RecvAncillaryMessage::ScmRights(batch) = message {

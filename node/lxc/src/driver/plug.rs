@@ -18,6 +18,7 @@ use crate::process::Process;
 pub(super) struct RunningGuest<'a> {
     pub(super) driver: &'a LxcDriver,
     pub(super) id: InstanceId,
+    /// The container's init process.
     pub(super) init: Process,
 }
 
@@ -109,7 +110,8 @@ impl RunningGuest<'_> {
             None => None,
         };
         let guest_mtu = interface.mtu.as_deref().or(bridge_mtu.as_deref());
-        // As at a start, the host end's MTU is at least the bridge's: see `config::mtu`.
+        // The host end's MTU is at least the bridge's, as at a container's start, because a port with a smaller MTU
+        // would lower the MTU of the whole bridge.
         let to_number = |mtu: &&str| mtu.parse::<u32>().unwrap_or_default();
         let host_mtu = guest_mtu.into_iter().chain(bridge_mtu.as_deref()).max_by_key(to_number);
         let [guest_mtu, host_mtu] = [guest_mtu, host_mtu].map(|mtu| mtu.map_or_else(Vec::new, |mtu| vec!["mtu", mtu]));
@@ -143,8 +145,8 @@ impl RunningGuest<'_> {
 }
 
 /// Builds a command that cannot load kernel modules, for programs that name an interface of the guest. The guest can
-/// rename the interface at any time, and the kernel would then load the module with the old name, which the instance's
-/// user has chosen.
+/// rename the interface at any time. When a program asks for an interface that does not exist, the kernel tries to load
+/// a module of that name, and the instance's user has chosen the name.
 fn command_without_module_loading(program: &str) -> Invocation {
     Invocation::new("setpriv").args(["--bounding-set=-sys_module", "--inh-caps=-sys_module", program])
 }

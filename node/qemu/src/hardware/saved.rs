@@ -11,8 +11,8 @@ use super::drive::ROOT;
 use super::{Device, Devices, Drive, Interface, PluggedDevice};
 
 impl Devices {
-    /// Places the configured devices of a VM as they were when its memory was saved. `old_volume` is the directory of
-    /// its root volume at that time, and `new_volume` the current one.
+    /// Gives the configured devices of a VM the bus positions and settings that they had when its memory was saved.
+    /// `old_volume` is the directory of its root volume at that time, and `new_volume` is the current directory.
     ///
     /// # Errors
     /// A device was removed since then, or a disk was replaced.
@@ -32,14 +32,14 @@ impl Devices {
         };
         let mut plugged = Vec::new();
         // `position` is the device's port or unit number on its controller.
-        for PluggedDevice { position: place, device } in &saved_devices.plugged {
+        for PluggedDevice { position, device } in &saved_devices.plugged {
             let name = device.name();
             let index = configured_devices.iter().position(|candidate| candidate.name() == name);
             let configured_device = index.map(|index| configured_devices.remove(index));
             let restored_device =
                 configured_device.and_then(|candidate| with_saved_settings(candidate, device, is_same_file));
             let removed_error = || Error::Unsupported(format!("device {name} was removed or replaced in the meantime"));
-            plugged.push(PluggedDevice { position: *place, device: restored_device.ok_or_else(removed_error)? });
+            plugged.push(PluggedDevice { position: *position, device: restored_device.ok_or_else(removed_error)? });
         }
         Ok(Devices { plugged, refused_replacements: Vec::new(), ..saved_devices.clone() })
     }
@@ -54,14 +54,15 @@ fn path_from_volume_directory(path: &Path) -> Option<&Path> {
     path.strip_prefix(path.ancestors().find(is_id)?.parent()?).ok()
 }
 
-/// Returns the configured `device` with the settings that it had when the VM was saved. `None` if it is another device.
+/// Returns the configured `device` with the settings that it had when the VM was saved. Returns `None` if it is not
+/// the same device as `saved_device`, but a replacement with the same name.
 fn with_saved_settings(
     device: Device,
     saved_device: &Device,
     is_same_file: impl Fn(&Path, &Path) -> bool,
 ) -> Option<Device> {
     match (device.with_guest_visible_settings(saved_device), saved_device) {
-        // A copy of an instance has other MAC addresses.
+        // A copy of an instance is configured with new MAC addresses, but the resumed guest still uses the saved ones.
         (Device::Interface(device), Device::Interface(saved_device)) => {
             Some(Device::Interface(Interface { mac: saved_device.mac, mtu: saved_device.mtu, ..device }))
         }
@@ -133,7 +134,7 @@ mod tests {
         let devices: Vec<Device> = found.plugged.iter().map(|attached| attached.device.clone()).collect();
         assert_eq!(devices, [drive("root", "/b", 1), drive("cd", "/cd", 1), interface("eth0", "tap2", 1)]);
         assert_eq!((found.positions(), found.pcie_port_count), (saved.positions(), saved.pcie_port_count));
-        // The VM finds its disk where it was, and learns of the other bus at its next start.
+        // If a disk is configured with another bus, the resumed VM keeps the saved bus until its next boot.
         let moved = own().into_iter().chain([drive("cd", "/cd", 1)]).map(|device| match device {
             Device::Drive(drive) => Device::Drive(Drive { io: DiskIo { bus: DiskBus::Nvme, ..drive.io }, ..drive }),
             other => other,

@@ -1,5 +1,6 @@
-//! The leader's probes of each member's cluster port and API port. Heartbeats alone are not enough: they also arrive
-//! from a member whose inbound ports are blocked, and which the other members therefore cannot use.
+//! The leader's probes, named calls, of each member's two TCP ports: the cluster port and the API port. The members'
+//! heartbeats alone are not enough: they also arrive from a member whose inbound ports are blocked, and which the other
+//! members therefore cannot use.
 
 use std::io;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ async fn call(member: &Member, is_local: bool, view: &StateView, peers: &PeerCli
     } else {
         tokio::join!(feature_level_of(member.id, peers), api_answers(member, view))
     };
-    // Raft refuses an outdated member, so it counts as unreachable.
+    // Raft refuses a member whose feature level is below the cluster's, so its cluster port counts as unreachable.
     let is_outdated = level.is_some_and(|level| level < view.feature_level);
     heartbeats.set_outdated(member.id, is_outdated);
     heartbeats.record_call(member.id, Port::Cluster, level.is_some() && !is_outdated);
@@ -80,7 +81,8 @@ async fn feature_level_of(node: NodeId, peers: &PeerClient) -> Option<u32> {
     if response.status() == StatusCode::METHOD_NOT_ALLOWED {
         return Some(LEVEL_10);
     }
-    // A member that has just joined does not know the caller yet, and refuses. Its level was checked at admission.
+    // A member that has just joined does not know the leader yet, and answers with an error instead of its level. It is
+    // assumed to be current, because its level was checked when it was admitted to the cluster.
     Some(parse_json(&response).unwrap_or(FEATURE_LEVEL))
 }
 
@@ -92,7 +94,7 @@ async fn api_answers(member: &Member, view: &StateView) -> bool {
     let name = basalt_raft::pki::node_server_name(member.id);
     match https::open(&member.announced.api_address, name, Arc::new(tls), PERIOD).await {
         Ok(_) => true,
-        // The port answers, but its certificate is being replaced.
+        // A TLS error shows that the port answers. Its certificate differs while the API certificate is being replaced.
         Err(https::Error::Connect(error)) if error.kind() == io::ErrorKind::InvalidData => true,
         Err(error) => {
             tracing::debug!(member = %member.name, %error, "the API does not answer");
@@ -148,7 +150,7 @@ mod tests {
             next_key_and_certificate: None,
         };
 
-        // One port stands for both.
+        // One listener serves as both the cluster port and the API port.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serving = Shutdown::new();

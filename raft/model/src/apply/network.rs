@@ -1,5 +1,8 @@
 //! Applies the commands for networks. Addresses are handled in `address`; forwards, load balancers and peerings in
 //! `listen`.
+//!
+//! A bridge spans the cluster if tunnels connect it across all members, to form one network. The functions in
+//! `address::span` assign the addresses on such a bridge. Levels are feature levels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -132,7 +135,8 @@ impl Change for NetworkCommand {
             NetworkCommand::Add(Network { project, .. })
             | NetworkCommand::SpanCluster { name: NetworkKey { project, .. }, .. }
             | NetworkCommand::Update { name: NetworkKey { project, .. }, .. } => Scope::Project(project.clone()),
-            // Members of earlier releases know no restrictions on listen addresses.
+            // Members below level 9 do not check a project's restrictions on listen addresses, so no member checks them
+            // until the cluster is at that level.
             NetworkCommand::PutForward { network, .. } | NetworkCommand::PutBalancer { network, .. }
                 if state.feature_level >= LEVEL_9 =>
             {
@@ -196,7 +200,8 @@ fn add(state: &mut ClusterState, network: &Network) -> Outcome {
     if state.networks.contains_key(&id) {
         return Err(already_exists("network", &network.name));
     }
-    // Members of level 1 do not number networks, so no member does until the cluster is at level 2.
+    // A network gets a unique number, which names its rows in the OVN database; 0 means none. Members of level 1 do not
+    // number networks, so no member does until the cluster is at level 2.
     let is_numbered = state.feature_level >= 2;
     let number = state.last_network_number + u32::from(is_numbered);
     let mut new_network = Network {
@@ -207,6 +212,7 @@ fn add(state: &mut ClusterState, network: &Network) -> Outcome {
         description: network.description.clone(),
         ..Network::new(network.name.clone(), network.kind)
     };
+    // Drops the `volatile.*` keys.
     new_network.config.retain(|key, _| keys::instance::VOLATILE.wildcard_part(key).is_none());
     check::check_network(state, &new_network)?;
     if new_network.kind == NetworkKind::Bridge {
@@ -215,7 +221,7 @@ fn add(state: &mut ClusterState, network: &Network) -> Outcome {
     let mut new_state = state.clone();
     new_state.last_network_number = number;
     new_state.networks.insert(id.clone(), new_network);
-    // Interfaces may already refer to this name, as an unmanaged bridge of the host.
+    // Instances' interfaces may already use this name, if it has so far referred to an unmanaged bridge of the host.
     address::span::reassign_addresses(&mut new_state, &id, &[])?;
     *state = new_state;
     Ok(())
@@ -232,6 +238,7 @@ fn edited_network(
     let old_network = state.networks.get(id).cloned().ok_or_else(|| not_found("network", &id.name))?;
     check_generation("network", expect, old_network.generation)?;
     let mut config = config.clone();
+    // Drops the `volatile.*` keys.
     config.retain(|key, _| keys::instance::VOLATILE.wildcard_part(key).is_none());
     Ok(Network {
         description: description.to_owned(),
@@ -266,7 +273,8 @@ fn update(state: &mut ClusterState, mut new_network: Network, leases: &[Allocati
             check_uplink_users(&new_state, &new_network)?;
             let has_assigned_ipv4 = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
             if has_assigned_ipv4 && !new_network.assigns_ipv4() && new_network.subnet4().is_some() {
-                // No filter or access control list may depend on an address that the network no longer assigns.
+                // The network stops assigning IPv4 addresses, so no interface's anti-spoofing filter or access control
+                // list may depend on an assigned address.
                 address::span::check_filters(&new_state, &new_network)?;
             }
             address::span::reassign_addresses(&mut new_state, &id, leases)?;

@@ -1,4 +1,8 @@
-//! Keys of uplinks (networks of type physical).
+//! Configuration keys of uplinks: networks of type physical, which connect logical networks to the outside.
+//!
+//! An entry has the form `CONSTANT: type = "name", check of the value, "default", "description"`. It may end with
+//! `live`, if a change takes effect without a restart, and with `since`, the feature level that introduced the key. A
+//! `Family` stands for all keys that match a pattern.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

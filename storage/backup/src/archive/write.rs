@@ -26,10 +26,10 @@ use super::{CONFIG_FILE, ENCLOSED_DIRECTORY, FULL_FIDELITY, INDEX_PATH, MAX_PIEC
 
 /// Number of chunks that are buffered for the receiver.
 const QUEUE_DEPTH: usize = 8;
-/// A receiver that reads nothing for this long is considered gone. Until then, the volume cannot be restored or
-/// deleted.
+/// A receiver that reads nothing for this long is considered gone. The limit is needed because the volume cannot be
+/// restored or deleted while the file is being written.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(120);
-/// Size limit of `metadata.yaml`, as enforced elsewhere. A VM's hardware record is much smaller.
+/// Maximum number of bytes that are copied from `metadata.yaml`, a VM's hardware record, or its UEFI variables file.
 const MAX_METADATA_BYTES: u64 = 4 << 20;
 
 /// A backup file to be written.
@@ -38,7 +38,7 @@ pub struct Export {
     pub volume: VolumeId,
     /// The kind of instance or volume.
     pub subject: Subject,
-    /// `backup/index.yaml`.
+    /// The content of `backup/index.yaml`.
     pub index: Vec<u8>,
     /// Snapshots, oldest first, and the volume itself as the last.
     pub parts: Vec<Part>,
@@ -51,14 +51,14 @@ pub struct Export {
 }
 
 impl Export {
-    /// Writes the file to `out`, chunk by chunk. The volume must not change meanwhile, except for writes to its current
-    /// state if that is not part of the file. `progress` counts the bytes of its files.
+    /// Writes the backup file to `out`, chunk by chunk. The volume must not change meanwhile. As an exception, its
+    /// current content may be written to if all parts are snapshots. `progress` counts the bytes of the volume's files.
     pub async fn write(self, store: &Store, out: mpsc::Sender<Bytes>, progress: &Progress) -> Result<(), Error> {
         self.write_enclosing(store, out, progress, stream::empty().boxed()).await
     }
 
     /// Like [`Export::write`], for a file that encloses the backup files of an instance's storage volumes.
-    /// `enclosed_pieces` yields their pieces, each with the number of its file.
+    /// `enclosed_pieces` yields the data of the enclosed files in pieces, each with the number of its file.
     pub async fn write_enclosing(
         self,
         store: &Store,
@@ -69,7 +69,7 @@ impl Export {
         let (chunks, chunk_receiver) = mpsc::channel(QUEUE_DEPTH);
         let write_future = self.write_parts(store, chunks, progress, enclosed_pieces);
         let (write_result, forward_result) = tokio::join!(write_future, forward_chunks(chunk_receiver, out));
-        // Without a receiver, writing fails as well: report the cause.
+        // If the receiver is gone, both futures fail. The forwarding error is checked first, because it is the cause.
         forward_result.map_err(|error| Error::io("backup", "send file", error))?;
         write_result
     }
@@ -164,12 +164,13 @@ impl PartWriter {
     fn write(self, view: &TreeView, mut archive: ArchiveWriter) -> io::Result<ArchiveWriter> {
         let volume = Tree::open(view.volume_directory())?;
         let part_directory = self.subject.state_directory(&self.part.name);
-        // Translates the ids of a shifted tree back into those that the guest sees.
-        let ids = Unshift::of(view.id_map());
+        // The files may have uids and gids that were shifted into the host's range. The archive gets the guest's ids.
+        let id_translation = Unshift::of(view.id_map());
         if self.subject != Subject::Volume {
             self.write_metadata(&volume, &part_directory, &mut archive)?;
         }
-        let mut packer = Packer::new(&mut archive, &self.progress, FULL_FIDELITY, ids);
+        // A `Fidelity` selects what is packed. `FULL_FIDELITY` includes device nodes, file flags and Btrfs subvolumes.
+        let mut packer = Packer::new(&mut archive, &self.progress, FULL_FIDELITY, id_translation);
         match disk::path_and_length(view)? {
             None if self.subject == Subject::Volume => packer.pack_tree(&volume, ROOTFS, &part_directory)?,
             None => packer.pack_tree(&volume, ROOTFS, &format!("{part_directory}/{ROOTFS}"))?,
@@ -198,6 +199,7 @@ impl PartWriter {
             append_file(archive, &format!("{part_directory}/{CONFIG_FILE}"), 0o400, self.modified, config)?;
         }
         let state_directory = Path::new(disk::STATE_DIRECTORY);
+        // Each file's path in the volume, and its name in the archive.
         let mut files = vec![
             (PathBuf::from(METADATA), METADATA.to_owned()),
             (state_directory.join(VM_HARDWARE_FILE), VM_HARDWARE_FILE.to_owned()),

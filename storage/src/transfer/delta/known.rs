@@ -41,20 +41,21 @@ pub(super) struct BaseTree {
     pub(super) id_translation: Unshift,
     /// Path and size of the state's disk or ISO image.
     pub(super) disk: Option<(PathBuf, u64)>,
-    /// Unix time in seconds. A ctime from this second on does not show that a file is unchanged.
+    /// Unix time in seconds. Two equal ctimes prove that a file is unchanged only if they are earlier than this time.
     reliable_before: i64,
     /// Keeps the snapshot or volume open.
     _state: State,
 }
 
-/// Returns the second from which the ctimes in a state are unreliable. In a live state, whose files may change while
-/// they are read, all are reliable.
+/// Returns the Unix time from which the ctimes in a state are unreliable. For a snapshot, this is its start time,
+/// because it can contain the ctime of a concurrent change without the changed data. A live state (`is_live`, files
+/// that may change while they are read) is no snapshot, so all its ctimes are reliable.
 fn ctimes_reliable_before(state: &State) -> i64 {
     if state.is_live { i64::MAX } else { state.view.started_at().unwrap_or(i64::MIN) }
 }
 
 impl BaseTree {
-    /// Opens a state, to compare another one with it.
+    /// Opens `state` as the base against which `other_state` is compared.
     pub(super) fn open(state: &State, other_state: &State) -> io::Result<Self> {
         block_in_place(|| {
             let tree = Tree::open(state.view.volume_directory())?;
@@ -125,7 +126,8 @@ pub(super) struct Description {
     has_ended: bool,
     /// Whether an entry was skipped because the sender does not have it.
     pub(super) has_extra_entries: bool,
-    /// Whether this describes the original that the compared state was restored from. See
+    /// Whether the description is of a volume that was backed up, and is being compared with its restored copy.
+    /// Security labels, file flags and subvolumes are then ignored, because they depend on the pool and the host. See
     /// [`ReceiverContent::DescribedOriginal`](super::ReceiverContent::DescribedOriginal).
     pub(super) describes_restore_original: bool,
 }
@@ -193,7 +195,6 @@ impl Description {
                     self.directory.join(as_path(&meta.name))
                 }
                 Record::HardLink { name: link_name, .. } => self.directory.join(as_path(link_name)),
-                // The end of the current directory.
                 Record::EndOfDirectory => {
                     self.directory.pop();
                     continue;
@@ -227,6 +228,7 @@ impl Description {
         Ok(())
     }
 
+    /// Reads the version that precedes the checksums of a file or disk.
     fn begin_sums(&mut self) -> io::Result<()> {
         self.version = FileVersion::read(&mut self.input)?;
         self.has_checksums = true;

@@ -1,7 +1,7 @@
 //! Builds the tar framing of a backup file with one sparse disk, so that the file can be streamed to any member.
 //!
 //! ```text
-//!  backup/index.yaml | map of the parts with data | these parts | end
+//!  backup/index.yaml | sparse map (the disk's extents that hold data) | data of these extents | end of archive
 //! ```
 
 use anyhow::Result;
@@ -22,9 +22,9 @@ pub(super) fn archive_prefix(index: &Index, extents: &Extents) -> Result<Vec<u8>
     };
     // A final empty extent marks the size of the file.
     let end_marker = extents.disk_size..extents.disk_size;
-    let parts = extents.ranges.iter().chain([&end_marker]);
-    let parts: String = parts.map(|part| format!("{}\n{}\n", part.start, part.end - part.start)).collect();
-    let sparse_map = pad_to_block(format!("{}\n{parts}", extents.ranges.len() + 1).into_bytes());
+    let ranges = extents.ranges.iter().chain([&end_marker]);
+    let map_entries: String = ranges.map(|range| format!("{}\n{}\n", range.start, range.end - range.start)).collect();
+    let sparse_map = pad_to_block(format!("{}\n{map_entries}", extents.ranges.len() + 1).into_bytes());
     let stored_size = sparse_map.len() as u64 + extents.data_bytes();
     let records = [
         pax_record("GNU.sparse.major", "1"),
@@ -52,11 +52,12 @@ pub(super) fn archive_suffix(extents: &Extents) -> Vec<u8> {
     vec![0; last_block_bytes.next_multiple_of(TAR_BLOCK_BYTES) - last_block_bytes + 2 * TAR_BLOCK_BYTES]
 }
 
-fn tar_header(path: &str, kind: u8, size: u64) -> Vec<u8> {
+/// Returns a ustar header. `type_flag` is `0` for a regular file, and `x` for the PAX records of the next entry.
+fn tar_header(path: &str, type_flag: u8, size: u64) -> Vec<u8> {
     let mut header = Header::new_ustar();
     let raw_fields = header.as_old_mut();
     raw_fields.name[..path.len()].copy_from_slice(path.as_bytes());
-    raw_fields.linkflag = [kind];
+    raw_fields.linkflag = [type_flag];
     header.set_size(size.min(MAX_USTAR_SIZE));
     header.set_mode(0o600);
     header.set_uid(0);
@@ -67,6 +68,7 @@ fn tar_header(path: &str, kind: u8, size: u64) -> Vec<u8> {
 
 /// Formats a PAX record, `LENGTH KEY=VALUE`. The length includes its own digits.
 fn pax_record(key: &str, value: &str) -> String {
+    // The three additional bytes are the space, the equals sign and the newline.
     let length_without_digits = key.len() + value.len() + 3;
     let length = (length_without_digits..).find(|length| *length == length_without_digits + length.to_string().len());
     format!("{} {key}={value}\n", length.expect("one fits"))
@@ -84,20 +86,20 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "a test runs tar as a user would")]
     fn gnu_tar_unpacks_the_same_disk() {
-        const PART: u64 = 64 << 10;
-        for (size, data) in [(5 * PART + 700, vec![1, 4, 5]), (3 * PART, vec![0, 1, 2]), (2 * PART, vec![])] {
-            let mut runs = Extents::new(size);
-            data.iter().for_each(|number| runs.add(number * PART..size.min((number + 1) * PART)));
+        const CHUNK: u64 = 64 << 10;
+        for (size, data_chunks) in [(5 * CHUNK + 700, vec![1, 4, 5]), (3 * CHUNK, vec![0, 1, 2]), (2 * CHUNK, vec![])] {
+            let mut extents = Extents::new(size);
+            data_chunks.iter().for_each(|number| extents.add(number * CHUNK..size.min((number + 1) * CHUNK)));
             let index = Index { name: "v1".into(), kind: "virtual-machine".into(), ..Index::default() };
-            let stored = vec![7; usize::try_from(runs.data_bytes()).unwrap()];
-            let file = [archive_prefix(&index, &runs).unwrap(), stored, archive_suffix(&runs)].concat();
+            let stored = vec![7; usize::try_from(extents.data_bytes()).unwrap()];
+            let file = [archive_prefix(&index, &extents).unwrap(), stored, archive_suffix(&extents)].concat();
             let directory = tempfile::tempdir().unwrap();
             std::fs::write(directory.path().join("a.tar"), file).unwrap();
             let tar = std::process::Command::new("tar").args(["-xf", "a.tar"]).current_dir(&directory).status();
             assert!(tar.unwrap().success());
             let disk = std::fs::read(directory.path().join("backup/virtual-machine.img")).unwrap();
-            let wanted = (0..size).map(|at| if data.contains(&(at / PART)) { 7u8 } else { 0 });
-            assert!(wanted.eq(disk), "{data:?}");
+            let expected = (0..size).map(|offset| if data_chunks.contains(&(offset / CHUNK)) { 7u8 } else { 0 });
+            assert!(expected.eq(disk), "{data_chunks:?}");
             let text = std::fs::read(directory.path().join("backup/index.yaml")).unwrap();
             assert_eq!(serde_json::from_slice::<Index>(&text).unwrap(), index);
         }
