@@ -174,8 +174,8 @@ pub(super) async fn keep_if_resuming(
 }
 
 /// Deletes the saved memory that a restore or refresh has brought with the disk, unless the VM is to resume from it.
-/// Such memory would take space that no quota counts. The deletion is safe: the VM is stopped, and it gets a new
-/// generation ID when the cluster confirms the restore or refresh, so the memory's name could not match any more.
+/// Such memory would take space that no quota counts. The deletion is safe: the VM is stopped, and the caller then gives
+/// it a new generation ID, so the memory's name could not match any more.
 pub(super) async fn delete_unless_resumable(
     ctx: &Context,
     view: &StateView,
