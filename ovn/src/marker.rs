@@ -3,12 +3,13 @@
 //! leader are refused.
 //!
 //! ```text
-//!  no marker ------- term 3 inserts it; if two leaders do, the second violates the unique name
-//!  term 3 (ours) --- nothing to do: wait for 3, then write
-//!  term 3, we are 5  wait for 3, then update to 5: from here on the leader of term 3 is refused
-//!  term 7, we are 5  we are no longer the leader, whatever we believe: write nothing
+//!  stored term   action of the leader of term 5
+//!  no marker     inserts the marker; if two leaders do so, the second insert fails, because the name must be unique
+//!  3             waits for 3 and updates the marker to 5; from then on, the leader of term 3 is refused
+//!  5             leaves the marker unchanged, and writes its transactions
+//!  7             writes nothing, because a later leader has replaced it
 //! ```
-//! The marker is an address set without addresses: northd copies it, and nothing uses it.
+//! The marker is an address set without addresses. northd copies it to the southbound database, but no rule uses it.
 
 use std::collections::BTreeMap;
 

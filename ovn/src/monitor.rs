@@ -1,4 +1,5 @@
-//! Monitors: handles to a session's local replica of database tables. A caller reads the tables or waits for changes.
+//! OVSDB monitors: handles to a session's local replica of database tables. A caller reads the tables or waits for
+//! changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::tables::{Feed, MonitorTable, Tables};
 #[derive(Debug, Clone)]
 pub struct Monitor {
     session: Session,
+    /// Holds the replicated tables, which the session's connection updates.
     feed: Arc<Feed>,
     generation_receiver: watch::Receiver<u64>,
 }
@@ -36,8 +38,9 @@ impl Monitor {
     /// The tables, if they were received over the session's current connection, so that no change is known to be
     /// missing.
     pub fn current_tables(&self) -> Option<Arc<Tables>> {
-        let epoch = self.session.status().borrow().link_number();
-        self.snapshot().filter(|tables| epoch == Some(tables.link_number()))
+        // The link number identifies one connection of the session. It is `None` while the session is disconnected.
+        let current_link_number = self.session.status().borrow().link_number();
+        self.snapshot().filter(|tables| current_link_number == Some(tables.link_number()))
     }
 
     /// Waits for a change that this handle has not seen: changed rows, or the first load after a reconnect.
@@ -50,26 +53,26 @@ impl Monitor {
     /// Waits until the tables are loaded.
     ///
     /// # Errors
-    /// The database refuses the monitor, or the tables are not loaded before the deadline.
-    pub async fn wait_until_loaded(&mut self, deadline: Duration) -> Result<Arc<Tables>, Error> {
-        let loaded_tables = self.wait_for(deadline, |tables| Some(Arc::clone(tables))).await?;
+    /// The database refuses the monitor, or the tables are not loaded within `time_limit`.
+    pub async fn wait_until_loaded(&mut self, time_limit: Duration) -> Result<Arc<Tables>, Error> {
+        let loaded_tables = self.wait_for(time_limit, |tables| Some(Arc::clone(tables))).await?;
         match loaded_tables {
             Some(tables) => Ok(tables),
             // If the session is not connected, this returns the connection error of each remote.
             None => match self.session.wait_until_connected(Duration::ZERO).await {
-                Ok(_) => Err(self.not_loaded_error(format!("no tables within {deadline:?}"))),
+                Ok(_) => Err(self.not_loaded_error(format!("no tables within {time_limit:?}"))),
                 Err(error) => Err(error),
             },
         }
     }
 
-    /// Waits until `inspect` returns a value; it is called now and after each change. `None` if the deadline passes.
+    /// Waits until `inspect` returns a value; it is called now and after each change. `None` after `time_limit`.
     ///
     /// # Errors
     /// The database refuses the monitor.
     pub async fn wait_for<T>(
         &mut self,
-        deadline: Duration,
+        time_limit: Duration,
         mut inspect: impl FnMut(&Arc<Tables>) -> Option<T>,
     ) -> Result<Option<T>, Error> {
         let search = async {
@@ -86,7 +89,7 @@ impl Monitor {
                 let _ = self.generation_receiver.changed().await;
             }
         };
-        match timeout(deadline, search).await {
+        match timeout(time_limit, search).await {
             Ok(result) => result.map(Some),
             Err(_) => Ok(None),
         }

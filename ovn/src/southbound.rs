@@ -1,8 +1,10 @@
 //! Reads the state of a network from the southbound database: its chassis, and where its ports are bound.
 //!
+//! The names of a network's rows begin with the network's prefix, such as `basalt-net7`.
+//!
 //! ```text
-//!  bindings(basalt-net7) --1--> its datapaths, chassis, encapsulations, progress of northd
-//!                        --2--> the ports of those datapaths
+//!  bindings(basalt-net7) --query 1--> its datapaths, chassis, encapsulations, progress of northd
+//!                        --query 2--> the ports of those datapaths
 //!  backend_health(basalt-net7, addresses) --> results of health checks on backends
 //! ```
 //! **Nothing is monitored.** Requests are rare and can come to any member, and in an OVN deployment with many hosts
@@ -101,13 +103,15 @@ impl Bindings {
     }
 }
 
-/// The port binding that stands for the router's external port on its chassis: `cr-` and the port's name.
+/// Returns the name of the chassis-redirect port, which represents the router's external port on the gateway chassis.
+/// OVN forms this name from `cr-` and the name of the external port.
 pub fn gateway_port(prefix: &str) -> String {
     format!("cr-{prefix}-lr-lrp-ext")
 }
 
 impl Southbound {
-    /// Starts to connect in the background. In a cluster any server will do, because a query only needs a recent state.
+    /// Starts to connect in the background. If the database is clustered, any of its servers will do, because a query
+    /// only needs a recent state.
     ///
     /// # Errors
     /// There is no remote, or a remote with TLS but no certificates.
@@ -115,6 +119,7 @@ impl Southbound {
         let to_names = |columns: &[&str]| columns.iter().map(|column| Name::from(*column)).collect();
         let required_columns =
             REQUIRED_COLUMNS.iter().map(|(table, columns)| ((*table).into(), to_names(columns))).collect();
+        // The shortest and the longest delay between attempts to connect.
         let retry_delays = (Duration::from_millis(100), Duration::from_secs(1));
         let options = SessionOptions {
             required_columns,
@@ -191,13 +196,14 @@ fn existing_columns<'a>(schema: &Schema, table: &str, columns: &[&'a str]) -> Ve
 /// `chassis_results` holds the rows of `Chassis`, `Encap`, `SB_Global` and `Chassis_Private`, in this order.
 fn read(chassis_results: &[OpResult], ports: &[OpResult]) -> Bindings {
     let rows = |index: usize| chassis_results.get(index).map(OpResult::rows).unwrap_or_default();
+    let [chassis_rows, encap_rows, global_rows, private_rows] = [0, 1, 2, 3].map(rows);
     let encaps: BTreeMap<Uuid, (String, String)> =
-        rows(1).iter().filter_map(|row| Some((uuid(row)?, (text(row, "type"), text(row, "ip"))))).collect();
+        encap_rows.iter().filter_map(|row| Some((uuid(row)?, (text(row, "type"), text(row, "ip"))))).collect();
     let applied_nb_cfgs: BTreeMap<String, i64> =
-        rows(3).iter().map(|row| (text(row, "name"), number(row, "nb_cfg"))).collect();
+        private_rows.iter().map(|row| (text(row, "name"), number(row, "nb_cfg"))).collect();
     let mut chassis_names = BTreeMap::new();
     let mut chassis = BTreeMap::new();
-    for row in rows(0) {
+    for row in chassis_rows {
         let name = text(row, "name");
         chassis_names.extend(uuid(row).map(|id| (id, name.clone())));
         let tunnel_endpoints =
@@ -218,7 +224,7 @@ fn read(chassis_results: &[OpResult], ports: &[OpResult]) -> Bindings {
     Bindings {
         ports: ports.collect(),
         chassis,
-        translated_nb_cfg: rows(2).first().map(|row| number(row, "nb_cfg")).unwrap_or_default(),
+        translated_nb_cfg: global_rows.first().map(|row| number(row, "nb_cfg")).unwrap_or_default(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! The context of a command: the chosen cluster and project, and output to the user.
+//! The context of a command: the chosen remote (a cluster that the client knows by name) and project, and output to the
+//! user.
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ pub(crate) struct Context {
     pub(crate) terminal_type: Option<String>,
     pub(crate) editor: Option<String>,
     options: GlobalOptions,
+    /// Collects the warnings that are printed at the end of the command.
     notices: Arc<Notices>,
 }
 
@@ -63,7 +65,7 @@ impl Context {
         Self { options, ..self.clone() }
     }
 
-    /// The same context with another project, if there is one.
+    /// The same context with `project` as its project. `None` keeps the current project.
     pub(crate) fn in_project(&self, project: Option<&str>) -> Self {
         let project = project.map(str::to_owned).or_else(|| self.options.project.clone());
         Self { options: GlobalOptions { project, ..self.options.clone() }, ..self.clone() }

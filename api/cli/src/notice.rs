@@ -1,5 +1,5 @@
-//! Collects the warnings that members send with their responses, such as about a change that another member has not
-//! applied yet. With `--debug`, also logs each request.
+//! Collects the warnings that members send with their responses, for example that a change has not yet taken effect on
+//! another member. With `--debug`, also logs each request.
 //!
 //! Warnings are printed once, after the command has ended: until then a progress bar, a list that redraws itself or the
 //! terminal of a guest may be on the screen.
@@ -15,7 +15,7 @@ use crate::output;
 #[derive(Debug)]
 pub(crate) struct Notices {
     warnings: Mutex<BTreeSet<String>>,
-    /// Print each request.
+    /// Whether each request is logged to standard error.
     prints_requests: bool,
 }
 

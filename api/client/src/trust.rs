@@ -68,7 +68,8 @@ pub struct Redeemed {
     pub fingerprint: String,
 }
 
-/// Uses the trust token `text` to make its cluster trust `identity`, at the first of its addresses that responds.
+/// Makes the cluster that issued the trust token `text` trust the client certificate `identity`. The request goes to
+/// the first address in the token that responds.
 pub async fn redeem(text: &str, identity: &Identity) -> Result<Redeemed> {
     let token = AddToken::decode(text)?;
     let make_result = |client, address: &String| Redeemed {

@@ -1,5 +1,6 @@
 //! ETags: a hash of only the user-editable part of an object, so that background changes never make an edit fail. An
-//! optional suffix after a hyphen distinguishes versions that look equal to users.
+//! ETag may have a suffix after a hyphen, such as the hash of an instance's volatile keys. The suffix makes the ETag
+//! change with data that users cannot edit, and [`check`] ignores it.
 
 use basalt_port::secret::sha256;
 use serde::Serialize;
@@ -12,7 +13,7 @@ pub fn of(editable_part: &impl Serialize) -> String {
     sha256(&text).as_str()[..32].to_owned()
 }
 
-/// Returns the part of an ETag that stands for the user-editable part of the object.
+/// Returns the hash of the object's user-editable part, which precedes the ETag's suffix.
 fn without_suffix(tag: &str) -> &str {
     tag.split_once('-').map_or(tag, |(hash, _)| hash)
 }

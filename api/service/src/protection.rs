@@ -2,8 +2,9 @@
 //! a verdict: a level, a summary and a reason. The API, the live instance table and the metrics all show these
 //! verdicts; clients do not derive their own.
 //!
-//! Tenants read the verdicts too, so a reason never quotes the error of a backup, which may name the provider's
-//! servers. A reason contains no age either, so that the verdict of an instance changes only when its state does.
+//! Tenants read the verdicts too, so a reason never quotes the error of a backup, which may name the hosting
+//! provider's servers. A reason does not state the age of a copy or backup either, so that its text does not change
+//! merely because time passes.
 
 pub mod backup;
 mod failover;
@@ -24,7 +25,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The members that have reported a standby copy of each instance, with its age in seconds.
 pub type StandbyCopyAges = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 
-/// Whether this member has had no leader for so long that its state says nothing about the other members.
+/// Whether this member has had no leader for so long that its copy of the state cannot be relied on for the condition
+/// of the other members.
 pub fn is_cut_off(raft_status: &RaftStatus) -> bool {
     raft_status.is_view_stale && raft_status.since_leader_contact.is_none_or(|elapsed| elapsed >= LEADER_TIMEOUT)
 }
@@ -34,7 +36,7 @@ pub fn standby_age(copies: &StandbyCopyAges, id: InstanceId) -> Option<u64> {
     copies.get(&id)?.iter().map(|(_, age)| *age).min()
 }
 
-/// Assesses any number of instances against the same state and at the same time of day.
+/// Assesses any number of instances against the same state and at the same point in time.
 #[derive(Debug)]
 pub struct ProtectionAssessor<'a> {
     view: &'a ClusterState,
@@ -54,7 +56,8 @@ impl<'a> ProtectionAssessor<'a> {
         copies: Option<&'a StandbyCopyAges>,
         now: Timestamp,
     ) -> Self {
-        // Computing the shortages reads all instances, so it is done only if the leader has raised the warning.
+        // Computing the shortages reads all instances, so it is done only if the leader has raised a warning that the
+        // memory does not suffice for a failover.
         let mut warnings = view.warnings.values();
         let has_memory_warning =
             warnings.any(|warning| warning.cause.kind == Kind::FailoverMemory && warning.status != Status::Resolved);

@@ -36,7 +36,7 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
-        // `is_root_created` means that the root file system exists, so only a request after the creation has failed.
+        // The root file system exists, so the instance is intact: what has failed is a later request, such as a start.
         Phase::Failed if report.is_root_created => Status::Stopped,
         Phase::Failed => Status::Error,
     }
@@ -55,14 +55,14 @@ pub fn member_name(view: &StateView, owner: Option<NodeId>) -> String {
     owner.and_then(|node| view.members.get(&node)).map(|member| member.name.to_string()).unwrap_or_default()
 }
 
-/// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:
-/// not all programs can represent the zero time.
+/// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970,
+/// because not all programs can represent Go's zero time (the year 1).
 fn format_last_used(last_used_at: Timestamp) -> String {
     if last_used_at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::to_rfc3339(last_used_at) }
 }
 
-/// Keys that are hidden from clients because LXD or Incus refuse them. Their clients send all visible keys when they
-/// move an instance to such a server, or refresh a copy there.
+/// Keys that are hidden from clients because LXD or Incus servers refuse them. The clients `lxc` and `incus` send all
+/// visible keys when they move an instance to such a server, or refresh a copy there.
 const HIDDEN_KEYS: [&str; 11] = [
     keys::instance::VOLATILE_CLOUD_INIT_SEED.name(),
     keys::instance::VOLATILE_IDMAP_SIZE.name(),
@@ -130,7 +130,7 @@ pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live_states: &
     Plan { guest, downtime_ms, ..plan }
 }
 
-/// Converts an instance with its state and snapshots.
+/// Converts an instance with its state and snapshots. `standby_age` is the age of its newest standby copy, in seconds.
 pub fn full_instance(
     view: &StateView,
     instance: &Instance,
@@ -159,11 +159,11 @@ pub fn full_instance(
 
 fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
     let key = keys::instance::BACKUPS_TARGET.name();
-    let has_target = view.config_value(&instance.project, &instance.spec, key).is_some();
+    let has_backup_target = view.config_value(&instance.project, &instance.spec, key).is_some();
     let has_backups_in = |target: &basalt_model::BackupTargetName| {
         view.backup_series.contains_key(&(VolumeId::from(instance.id), target.clone()))
     };
-    instance.has_root_volume() && (has_target || view.backup_targets.keys().any(has_backups_in))
+    instance.has_root_volume() && (has_backup_target || view.backup_targets.keys().any(has_backups_in))
 }
 
 /// Converts the backups of a volume that can be downloaded, oldest first. The root volume of an instance has the
@@ -237,7 +237,7 @@ fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// Converts the live state. A guest has only a status if it is not running or its owner is offline.
+/// Converts the live state. If the guest is not running or its owner is offline, the result contains only the status.
 pub fn state(status: Status, live_state: Option<&LiveState>) -> State {
     let status_only = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
     if matches!(status, Status::Stopped | Status::Error) {

@@ -1,4 +1,5 @@
-//! What is known about a request while it runs. Most requests are reads that leave no record, so nothing is parsed early.
+//! The data that the audit log collects about a request while it runs. Most requests are reads that leave no audit
+//! record, so the query and the body are parsed only on demand.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ pub(super) struct AuditedRequest {
     pub(super) uri: Uri,
     /// The properties of the route that determine how its requests are recorded.
     pub(super) route_facts: RouteFacts,
+    /// Whether the request comes from another member.
     pub(super) is_forwarded: bool,
     route: Option<MatchedPath>,
     remote_address: Option<SocketAddr>,
@@ -74,13 +76,15 @@ impl AuditedRequest {
         ProjectName::new(parameter).ok()
     }
 
+    /// Returns the caller's relation to `project`: the hosting provider's staff, a tenant, or an outsider.
     pub(super) fn role(&self, project: Option<&ProjectName>) -> Role {
         self.caller.get().map_or(Role::Outsider, |identity| caller::role(identity, project))
     }
 
-    /// Returns the key for the rate limit: the request's project, or else the caller's first project. The identity is
-    /// not used, since a tenant can create new identities. Callers without a project share one key. `None` if the
-    /// request is not limited, as for the provider's staff, whose rights reach beyond single projects.
+    /// Returns the key under which the rate of recorded requests is limited: the request's project, or else the first
+    /// project that the caller may view. The identity is not used, since a tenant can create new identities. Callers
+    /// without a project share one key. Returns `None` if the request is not limited, such as a request of the hosting
+    /// provider's staff, which are the callers whose rights reach beyond single projects.
     pub(super) fn rate_limit_key(&self) -> Option<String> {
         let is_limited = self.route_facts.is_recorded && !self.is_forwarded;
         let identity =

@@ -73,6 +73,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn put_certificate(call: HttpCall, body: Certificate) -> Outcome {
+    // The closure checks the certificate and its key by building the TLS settings of the API from them.
     service::set_api_certificate(call.into(), body, |certificate, key| {
         crate::serve::tls::public_config(certificate, key).map(drop)
     })
@@ -80,6 +81,9 @@ async fn put_certificate(call: HttpCall, body: Certificate) -> Outcome {
 }
 
 async fn put_web_certificate(call: HttpCall, body: WebCertificate) -> Outcome {
-    let check_key_pair = |certificate: &str, key: &str| crate::serve::tls::web_config(certificate, key, None).map(drop);
+    let check_key_pair = |certificate: &str, key: &str| {
+        let acme_challenge = None;
+        crate::serve::tls::web_config(certificate, key, acme_challenge).map(drop)
+    };
     service::set_web_certificate(call.into(), body, check_key_pair).await
 }

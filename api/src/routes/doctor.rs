@@ -1,5 +1,8 @@
 //! Routes of `basalt doctor` and of support bundles, which check all hosts and the cluster. Each member checks its own
 //! host, and the member that received the request compares the results.
+//!
+//! A `Checkup` holds the findings of the checks. A support `Bundle` is a checkup together with files, such as logs. The
+//! functions here use `Bundle` for both routes; for `basalt doctor`, it has no files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +27,8 @@ const BUNDLE_PATH: &str = "/1.0/support-bundle";
 /// How long another member may take to check its host.
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
+/// Returns the routes. `served_while_joining` also serves a route on the unix socket before this host is in a cluster.
+/// `with_target` accepts the query parameter `target`, which limits the host checks to the member that it names.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(DOCTOR_PATH, Access::Admin, Need::Inspect, get_checkup, "Problems of the hosts and of the cluster.")
@@ -74,7 +79,8 @@ async fn collect_results(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
     if !result.checkup.findings.iter().any(|finding| finding.station == NETWORKS_CHECK) {
         return Ok(result);
     }
-    // Shortly after a join or the start of an agent, the other end of a tunnel may not be set up yet.
+    // The check of the networks tests the tunnels between members. Shortly after a member has joined or its agent has
+    // started, the other end of a tunnel may not be set up yet, so wait for the tunnels and check again.
     call.await_tunnels().await;
     check_members(call, path).await
 }

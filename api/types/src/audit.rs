@@ -7,7 +7,7 @@ pub const PROVIDER: &str = "provider";
 /// Maximum number of records in one page.
 pub const MAX_LIMIT: usize = 1000;
 
-/// What a record is about.
+/// What a record is about: a request, a login, the end of an operation, or an action of the cluster itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "AuditKind"))]
 #[serde(rename_all = "lowercase")]
@@ -51,13 +51,13 @@ pub struct Record {
     /// How the caller was authenticated.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub method: String,
-    /// The credential in words, such as `API token of alice`. It is not stored.
+    /// The credential in words, such as `API token of alice`. It is not stored, but derived from the other fields.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub credential: String,
     /// For an API token, the identity that it belongs to.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub owner: String,
-    /// The name that the owner had at the time.
+    /// The name that the owner of the API token had at the time.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub owner_name: String,
     /// Absent if there was no caller.
@@ -66,6 +66,7 @@ pub struct Record {
     /// The caller's IP address.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
+    /// The HTTP method, such as `PUT`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub verb: String,
     /// The path as in the OpenAPI document.
@@ -76,13 +77,13 @@ pub struct Record {
     /// Distinguishes projects that had the same name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub project_created_at: String,
-    /// Path of the object, without escapes.
+    /// API path of the object, without percent-encoding.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub object: String,
     /// The description of the operation, or what the cluster did, such as `instance-failover`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub action: String,
-    /// What was done, in words. It is not stored.
+    /// What was done, in words. It is not stored, but derived from the other fields.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
     /// Names of the changed configuration keys and fields, and `devices.NAME` for each changed device.
@@ -105,7 +106,8 @@ pub struct Record {
     /// More about what the cluster did.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
-    /// Number of refusals or lost records that this record represents; otherwise 1.
+    /// Usually 1. In a record that sums up a flood of requests, or reports records that could not be written, their
+    /// number.
     pub count: u64,
 }
 
@@ -113,12 +115,12 @@ fn is_zero(status: &u16) -> bool {
     *status == 0
 }
 
-/// A member whose records a page lacks.
+/// A member whose records are missing from a page.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "AuditMissing"))]
 #[serde(default)]
 pub struct Missing {
-    /// Empty for tenants.
+    /// The member's name; empty if the caller is a tenant.
     pub member: String,
     pub reason: String,
 }

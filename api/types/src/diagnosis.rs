@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /1.0/networks/{name}/doctor`.
+/// The result of checking a logical network: `GET /1.0/networks/{name}/doctor`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -24,7 +24,8 @@ pub struct Diagnosis {
 pub struct Finding {
     /// `error`, `warning`, or `note` for information only.
     pub severity: String,
-    /// Name of the check. For a network, its part: `state`, `northbound`, `southbound`, `gateway`, `port` or `host`.
+    /// Name of the check that produced the finding. The checks of a network are named after the component that they
+    /// examine: `state`, `northbound`, `southbound`, `gateway`, `port` or `host`.
     pub station: String,
     /// The affected member; empty when it concerns none in particular.
     pub location: String,
@@ -65,13 +66,13 @@ pub struct HostPort {
     pub off: bool,
 }
 
-/// `GET /1.0/network-trace`.
+/// The simulated path of a packet through logical networks: `GET /1.0/network-trace`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkTrace"))]
 #[serde(default)]
 pub struct Trace {
     /// `delivered`, `left` (through the uplink), `asks` (a router asks for the MAC address of the next hop),
-    /// `answered`, `dropped` or `rejected`.
+    /// `answered` (by a router), `dropped` or `rejected`.
     pub outcome: String,
     /// Description of the outcome.
     pub end: String,

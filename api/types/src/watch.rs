@@ -39,9 +39,9 @@ pub struct Row {
     pub microvm: bool,
     /// The instance's status, or `Unknown` for the guests of other members while the answering member has no quorum.
     pub status: String,
-    /// The request in progress; empty if there is none.
+    /// What is being done to the instance, such as `starting` or `moving`; empty if nothing is.
     pub activity: String,
-    /// Its member; `none` when there is a single member, and empty before it is placed.
+    /// The instance's member; `none` when there is a single member, and empty before it is placed.
     pub location: String,
     /// Destination of the move in progress.
     pub moving_to: String,
@@ -59,19 +59,19 @@ pub struct Row {
     pub snapshots: usize,
     /// Members that keep a standby copy.
     pub standbys: Vec<String>,
-    /// The value of `replication.targets`.
+    /// The requested number of standby copies: the value of `replication.targets`.
     pub wanted_standbys: usize,
-    /// The value of `replication.failover`. `protection` says whether it would work.
+    /// The value of `replication.failover`. `protection` says whether a failover would succeed.
     pub failover: bool,
     pub backup: Option<Backup>,
     pub protection: super::protection::Protection,
     /// The lost member from which the instance failed over, if that was its last move.
     pub taken_over_from: String,
-    /// Why it is down, or why its last request failed.
+    /// Why the instance is down, or why its last request failed.
     pub error: String,
 }
 
-/// Scheduled backups of an instance, in the target that `backups.target` names.
+/// Scheduled backups of an instance, in the backup target that `backups.target` names.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "WatchBackup"))]
 #[serde(default)]
@@ -81,7 +81,7 @@ pub struct Backup {
     pub last_success: Option<String>,
     /// Why the last backup failed.
     pub error: String,
-    /// When the last trial restore ended.
+    /// When the last trial restore ended. A trial restore tests a backup by restoring it into a temporary instance.
     pub last_trial: Option<String>,
     pub trial_error: String,
 }
@@ -92,7 +92,7 @@ pub struct Backup {
 #[serde(default)]
 pub struct Usage {
     pub id: String,
-    /// Number of busy CPUs.
+    /// CPU usage, where 1 is one fully used CPU.
     pub cpu: Option<f32>,
     /// Bytes of memory used.
     pub memory: Option<u64>,

@@ -1,6 +1,7 @@
 //! Root disks that QEMU opens with its own client for shared storage, such as Ceph RBD.
 //!
-//! The pool must record each client before the client can write, or it could not fence the client later.
+//! A client is such a connection from QEMU to the storage. To fence a client means here to cut off its access to the
+//! storage. The pool must record each client before the client can write, or it could not fence the client later.
 
 use std::fmt::Debug;
 use std::io;
@@ -26,7 +27,7 @@ impl RemoteDisk {
     /// The name of the file with the description. The file is outside the volume's content.
     pub const FILE: &str = "remote.json";
 
-    /// Reads the description of a root disk. `None` for any other disk.
+    /// Reads the description, if the path `disk` names such a file. Returns `None` for an ordinary disk.
     pub fn read(disk: &Path) -> io::Result<Option<Self>> {
         disk.ends_with(Self::FILE).then(|| Ok(serde_json::from_slice(&fs::read(disk)?)?)).transpose()
     }

@@ -1,4 +1,5 @@
-//! lxcfs: files in which a container finds its own CPUs, memory, uptime and load in place of the host's.
+//! Support for lxcfs. It provides replacements for files in `/proc` and `/sys`, which show a container its own CPUs,
+//! memory, uptime and load instead of the host's.
 
 use std::path::Path;
 

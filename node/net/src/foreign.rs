@@ -2,9 +2,10 @@
 //! accept a packet, so the `accept` rules in Basalt's tables do not override a drop in another table.
 //!
 //! ```text
-//!  nft list chains --> tables that filter --nft, iptables-save--> Ruleset <-- packets that guests need
-//!                                                                    '--> tables that drop some for certain: a warning
-//!                                                                         with the commands that let them pass
+//!  1. `nft list chains` shows which tables filter packets.
+//!  2. The rules of these tables are read into a `Ruleset`, with `nft` or `iptables-save`.
+//!  3. Samples of the packets that guests need are evaluated against the rules.
+//!  4. Each table that is certain to drop a sample is reported, with the commands that make it accept such packets.
 //! ```
 //! Only the rules of the tables that filter are listed, because listing takes a tenth of a second per 10,000 rules.
 
@@ -64,7 +65,8 @@ pub(crate) async fn find_blocked_bridges(
             ruleset.add(&listing.parse()?);
         }
         let [ipv4, ipv6] = &routes;
-        // In a default route, the fields for the destination and for its mask or prefix length are all zeros.
+        // In a default route, the fields for the destination and for its mask or prefix length are all zeros. The
+        // numbers are the columns of each file: that of the interface name, and then those of these two fields.
         let uplinks = [default_interface(ipv4, 0, [1, 7]), default_interface(ipv6, 9, [0, 1])];
         let tunnel_problem = underlay.and_then(|underlay| describe_blocked_tunnel(&ruleset, &underlay));
         let describe_blockage = |bridge: &BridgeSpec| {
@@ -84,7 +86,7 @@ pub(crate) async fn find_blocked_bridges(
 async fn list_foreign_tables(runner: &dyn CommandRunner) -> Result<Vec<Listing>, ExecError> {
     let nft_list =
         |args: &[&str]| runner.run(Invocation::new("nft").args(["-j", "-t", "list"]).args(args.iter().copied()));
-    // Listing only chains is fast even if there are many rules. Most hosts have no such tables.
+    // Listing only chains is fast even if there are many rules. Most hosts have no filter tables of other programs.
     let chains: Value =
         serde_json::from_slice(&nft_list(&["chains"]).await?.stdout).map_err(|e| unreadable_output_error(e.into()))?;
     let mut listings = Vec::new();

@@ -29,6 +29,7 @@ pub struct Translation {
     pub guest_subnet: IpNet,
 }
 
+/// Makes the table contain the rules for exactly these translations.
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &StateDirectory,
@@ -39,7 +40,7 @@ pub(crate) async fn ensure(
     table(state, &table_name).ensure(runner, &chains(translations)).await
 }
 
-/// Returns a predicate that tests whether a translation was in the last applied set.
+/// Returns a predicate that tests whether a translation is among the rules that were last loaded into nftables.
 pub(crate) fn was_applied_predicate(state: &StateDirectory) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
     let script = table(state, &name()).last_loaded_script()?.unwrap_or_default();
     Ok(move |translation: &Translation| {
@@ -48,6 +49,7 @@ pub(crate) fn was_applied_predicate(state: &StateDirectory) -> Result<impl Fn(&T
     })
 }
 
+/// Returns the table's name as an `IfName`, because the errors of a `Table` name an interface, and this table has none.
 fn name() -> IfName {
     IfName::new(TABLE_NAME).expect("the table's name is a valid interface name")
 }
@@ -69,9 +71,9 @@ fn chains(translations: &[Translation]) -> Vec<String> {
 }
 
 fn hairpin_rule(translation: &Translation) -> String {
-    let Translation { forward: Forward { target_address: target, .. }, guest_subnet: neighbours } = translation;
+    let Translation { forward: Forward { target_address: target, .. }, guest_subnet } = translation;
     let family = if target.is_ipv4() { "ip" } else { "ip6" };
-    format!("ct status dnat {family} saddr {neighbours} {family} daddr {target} masquerade")
+    format!("ct status dnat {family} saddr {guest_subnet} {family} daddr {target} masquerade")
 }
 
 #[cfg(test)]
@@ -81,20 +83,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_to_neighbours_come_back_through_the_host() {
-        let one = |listen: &str, port, target: &str, neighbours: &str| Translation {
+    fn replies_to_the_guest_subnet_come_back_through_the_host() {
+        let translation = |listen: &str, port, target: &str, guest_subnet: &str| Translation {
             forward: Forward {
                 listen_address: listen.parse().unwrap(),
                 ports: Some((Transport::Tcp, port, port)),
                 target_address: target.parse().unwrap(),
                 target_port: None,
             },
-            guest_subnet: neighbours.parse().unwrap(),
+            guest_subnet: guest_subnet.parse().unwrap(),
         };
         let all = [
-            one("192.0.2.1", 80, "10.1.0.5", "10.1.0.0/24"),
-            one("192.0.2.1", 443, "10.1.0.5", "10.1.0.0/24"),
-            one("2001:db8::1", 80, "2001:db8:1::5", "2001:db8:1::5/128"),
+            translation("192.0.2.1", 80, "10.1.0.5", "10.1.0.0/24"),
+            translation("192.0.2.1", 443, "10.1.0.5", "10.1.0.0/24"),
+            translation("2001:db8::1", 80, "2001:db8:1::5", "2001:db8:1::5/128"),
         ];
         let inward = "\
 \t\tip daddr 192.0.2.1 fib daddr type local tcp dport 80 dnat ip to 10.1.0.5

@@ -9,6 +9,8 @@ use crate::error::Error;
 use crate::fetch::{Fetcher, OpenResponse, ServerAccess};
 use crate::url::Url;
 
+/// Returns the image that the server offers at `url`. The name of `requested_image` is either empty or the fingerprint
+/// that the image must have.
 pub(super) async fn look_up(
     fetcher: &Fetcher,
     access: &ServerAccess,

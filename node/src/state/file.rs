@@ -1,8 +1,9 @@
 //! Reads and writes the file that holds a backup of the replicated state.
 //!
 //! ```text
-//!   magic (8 bytes)  format (4 bytes)  SHA-256 of the rest (32 bytes)  backup (named MessagePack, like a snapshot)
+//!   magic (8 bytes)  format (4 bytes)  SHA-256 of the rest (32 bytes)  backup
 //! ```
+//! The backup is encoded like a Raft snapshot: as MessagePack with field names.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -25,7 +26,8 @@ const NEWER_RELEASE_MESSAGE: &str = "it was written by a newer release";
 pub(super) struct Backup {
     /// The member's identity in the Raft group, and its copy of the replicated state.
     pub(super) replica: Replica,
-    /// The name that identifies the state directory. Pools outside that directory can only be opened under this name.
+    /// The member name under which this host's storage pools were created. Pools that are stored outside the agent's
+    /// state directory can only be opened under this name.
     #[serde(rename = "storage")]
     pub(super) storage_member_name: MemberName,
 }
@@ -33,12 +35,13 @@ pub(super) struct Backup {
 impl Backup {
     /// Replaces the file atomically.
     pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
-        // The rename would replace a device or a link, not write to it.
+        // The new file is renamed to `path`, which would replace a device or a symbolic link instead of writing to it.
         ensure!(fs::symlink_metadata(path).ok().is_none_or(|metadata| metadata.is_file()), "it is not a regular file");
         let bytes = add_header(&rmp_serde::to_vec_named(self)?);
         let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // Use a random name, with mode 0600: the directory is the user's, and any fixed name may be in use.
+        // The temporary file has mode 0600. Its name is random, because the user chooses the directory, and a file with
+        // any fixed name may exist there.
         let mut temporary_file = tempfile::NamedTempFile::with_prefix_in(".basalt-state-", directory)?;
         temporary_file.write_all(&bytes)?;
         temporary_file.as_file().sync_all()?;
@@ -49,7 +52,8 @@ impl Backup {
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let backup: Backup =
             codec::decode(&verify_and_strip_header(File::open(path)?)?).context(NEWER_RELEASE_MESSAGE)?;
-        // Decoding has dropped the fields that this release does not know, so a higher level cannot be restored.
+        // Decoding has dropped the fields that this release does not know, so the state of a higher feature level
+        // would be incomplete.
         ensure!(backup.replica.state.feature_level <= FEATURE_LEVEL, NEWER_RELEASE_MESSAGE);
         Ok(backup)
     }

@@ -4,9 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 
-/// The serial number of a disk that is not on SCSI, which has at most 20 characters.
+/// Maximum length of the serial number of a disk that is not on a SCSI bus.
+const MAX_SERIAL_LENGTH: usize = 20;
+
+/// The serial number of a disk that is not on a SCSI bus.
 pub fn serial(device: &str) -> String {
-    guest_visible_name(device, 14)
+    guest_visible_name(device, MAX_SERIAL_LENGTH - "incus_".len())
 }
 
 /// The name of a device in the guest. The device's name is replaced by its hash if it has more than `max_length`

@@ -22,6 +22,7 @@ pub(super) struct Binding<'a> {
     pub(super) iface_id: &'a str,
 }
 
+/// Returns the root row of the database: the only row of the table `Open_vSwitch`.
 fn root(tables: &Tables) -> Result<(Uuid, &Row), Error> {
     let row = tables.table("Open_vSwitch").iter().next();
     row.map(|(id, row)| (*id, row.as_ref())).ok_or(Error::Uninitialised)
@@ -90,7 +91,7 @@ fn bound_ports(tables: &Tables, is_selected: impl Fn(&Datum) -> bool) -> Vec<Bou
                 .or_else(|| external_ids.get(PORT_TAG))
                 .unwrap_or_default()
                 .to_owned(),
-            // -1 stands for a failure, which is in `error`.
+            // Open vSwitch sets the port number to -1 if it cannot add the interface, and gives the reason in `error`.
             ofport: row.get("ofport").and_then(Datum::as_integer).filter(|n| *n > 0),
             error: non_empty_text("error"),
             is_down: row.get("admin_state").and_then(Datum::as_str) == Some("down"),
@@ -140,6 +141,7 @@ pub(super) fn set_external_ids(
     Ok(vec![Operation::mutate("Open_vSwitch", id, vec![deletion, insertion])])
 }
 
+/// Maps `uplink` to `bridge` in OVN's bridge mappings, or removes the uplink's mapping if `bridge` is `None`.
 pub(super) fn set_mapping(tables: &Tables, uplink: &str, bridge: Option<&str>) -> Result<Vec<Operation>, Error> {
     let (id, row) = root(tables)?;
     let text = row.get("external_ids").and_then(|ids| ids.get(MAPPINGS_KEY)).unwrap_or_default();
@@ -263,7 +265,8 @@ fn detach(tables: &Tables, port: Uuid) -> Vec<Operation> {
         .collect()
 }
 
-/// Increments the configuration number for the daemon, and reads it back: two operations that must come last.
+/// Returns two operations that increment `next_cfg` and read it back. They must be the last of their transaction.
+/// ovs-vswitchd copies this sequence number to `cur_cfg` once it has carried out the changes.
 pub(super) fn increment_next_cfg(tables: &Tables) -> Result<[Operation; 2], Error> {
     let (id, _) = root(tables)?;
     let increment = Mutation { column: "next_cfg".into(), mutator: Mutator::Add, value: 1.into() };

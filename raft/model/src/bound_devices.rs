@@ -13,11 +13,12 @@ impl ClusterState {
     /// Returns the names of all devices that depend on the instance's current member.
     pub(crate) fn member_bound_devices(&self, project: &ProjectName, spec: &Spec) -> Vec<String> {
         let is_bound = |device: &Device| {
-            // An engine ignores devices that it does not support.
+            // `check_engine` fails if the engine does not support the device. The engine then ignores the device.
             let is_used = device.check_engine(spec.default_engine()).is_ok();
             // Managed bridges exist on every member, whether the interface names them with `network` or with `parent`.
             let is_on_managed_network = device.nic().is_some_and(|nic| self.network_of_nic(project, nic).is_some());
-            // A local reference is one to a resource of a single member that the cluster does not manage.
+            // The references of a device are the resources that it uses. A resource is member-local if it exists on one
+            // member and the cluster does not manage it, such as a host path or a host interface.
             is_used && !is_on_managed_network && device.references().iter().any(Reference::is_member_local)
         };
         self.parsed_devices(project, spec)

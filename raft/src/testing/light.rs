@@ -34,6 +34,8 @@ use crate::{Error, NodeIdentity, tls};
 
 /// How long the leader must be silent before a relay is asked.
 const LEADER_SILENCE_LIMIT: Duration = Duration::from_millis(250);
+/// Makes the dialer use only the address that a member has in the replicated state.
+const NO_FALLBACK_ADDRESS: &str = "";
 
 /// A simulated member that receives the log and discards it.
 #[derive(Debug)]
@@ -67,7 +69,7 @@ impl LightMember {
         Version(self.last_index.load(Ordering::Relaxed))
     }
 
-    /// Like [`RaftCluster::serve_frames`].
+    /// Serves a connection on which the leader sends log entries and heartbeats, like [`RaftCluster::serve_frames`].
     pub async fn serve_frames(self: Arc<Self>, stream: TlsStream<TcpStream>) {
         let Ok(mut frames) = Frames::new(stream.into()) else { return };
         while let Ok(message) = frames.receive::<Message>().await
@@ -86,7 +88,7 @@ impl LightMember {
         Ok(last_id)
     }
 
-    /// Like [`RaftCluster::service`], but it only takes snapshots.
+    /// Returns the gRPC service for other members. Unlike [`RaftCluster::service`], it only accepts snapshots.
     pub fn service(self: &Arc<Self>) -> axum::Router {
         let member = Arc::clone(self);
         let install =
@@ -104,6 +106,7 @@ impl LightMember {
         while chunks.message().await?.is_some() {}
         let meta: SnapshotMeta = decode(&head.meta)?;
         self.last_index.fetch_max(meta.last_log_id.map_or(0, |id| id.index()), Ordering::Relaxed);
+        // The sender puts its vote into `vote` or into `gated_vote`, depending on the feature level of the cluster.
         Ok(tonic::Response::new(Reply {
             body: encode(&SnapshotResponse::new(decode(level::used_field(&head.vote, &head.gated_vote))?))?,
         }))
@@ -124,7 +127,8 @@ impl LightMember {
             {
                 let result = self.follow(relay, Purpose::Follow, None).await;
                 self.dialer.close(relay, Purpose::Follow);
-                // The entries were purged. The other relays purge at about the same time, so skip to the last one.
+                // `OutOfRange` means that the relay has purged the requested entries from its log. The other relays
+                // purge theirs at about the same time, so skip to the last relay.
                 if result.is_err_and(|status| status.code() == Code::OutOfRange) {
                     relays = Vec::from_iter(relays.next_back()).into_iter();
                 }
@@ -140,7 +144,7 @@ impl LightMember {
             until: last_index,
             sender_level: FEATURE_LEVEL,
         };
-        let mut replies = self.dialer.client(relay, "", purpose)?.follow(request).await?.into_inner();
+        let mut replies = self.dialer.client(relay, NO_FALLBACK_ADDRESS, purpose)?.follow(request).await?.into_inner();
         while let Some(reply) = replies.message().await? {
             self.last_index.fetch_max(reply.last, Ordering::Relaxed);
         }
@@ -153,7 +157,7 @@ impl LightMember {
         let request = Request::encode(command, None).map_err(|error| Status::internal(error.to_string()))?;
         let feature_level = command.feature_level();
         let command = request.as_bytes().clone();
-        let mut client = self.dialer.client(leader, "", Purpose::Proposal)?;
+        let mut client = self.dialer.client(leader, NO_FALLBACK_ADDRESS, Purpose::Proposal)?;
         let proposal =
             ProposeRequest { from: self.local_id.0, command, feature_level, sender_level: FEATURE_LEVEL, term: None };
         let reply = client.propose(proposal).await?.into_inner();

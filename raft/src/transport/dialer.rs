@@ -1,7 +1,9 @@
-//! Connections to the other members: one per member and purpose, made on demand.
+//! Connections to the other members: one per member and purpose (such as snapshots or proposals), made on demand. Log
+//! entries and heartbeats use the frames protocol, which sends length-prefixed messages directly over TLS. All other
+//! calls use gRPC.
 //!
 //! A peer that hangs delays only its own calls: connections are separate, connecting has a deadline, and HTTP/2 pings
-//! detect a dead one. Addresses come from the replicated state, so a member with a new address is found again.
+//! detect a dead peer. Addresses come from the replicated state, so a member with a new address is found again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,7 +39,8 @@ use crate::{pki, tls};
 const GRPC_PROTOCOL: &[u8] = b"h2";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// How long entries are sent to a member without delay after it has forwarded a request. A commit takes less.
+/// After a member has forwarded a request, log entries are sent to it without batching for this time. The period is
+/// longer than a commit takes.
 const URGENT_PERIOD: Duration = Duration::from_millis(20);
 
 /// Connects to members.
@@ -45,9 +48,9 @@ const URGENT_PERIOD: Duration = Duration::from_millis(20);
 pub(crate) struct Dialer {
     pub(super) local_id: NodeId,
     view: watch::Receiver<StateView>,
-    /// TLS settings that offer only gRPC, and settings that offer only the protocol for entries and heartbeats
-    /// (`frames_tls`).
+    /// TLS settings that offer only gRPC.
     grpc_tls: Arc<TlsSettings>,
+    /// TLS settings that offer only the frames protocol.
     frames_tls: Arc<TlsSettings>,
     /// The gRPC channels by member and purpose, each with the address that it connects to.
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
@@ -105,8 +108,8 @@ impl Dialer {
         }
     }
 
-    /// Replaces the TLS settings, and returns once no handshake uses the old ones. Calls that are under way finish on their
-    /// connections.
+    /// Replaces the TLS settings, and returns once no handshake uses the old ones. Calls that are under way finish on
+    /// their existing connections.
     pub(crate) async fn replace_tls_config(&self, tls: &ClientConfig) {
         self.grpc_tls.replace(with_protocol(tls, GRPC_PROTOCOL)).await;
         self.frames_tls.replace(with_protocol(tls, tls::FRAMES_PROTOCOL)).await;
@@ -204,7 +207,7 @@ impl Dialer {
     pub(crate) async fn preconnect(&self, voters: impl Iterator<Item = (u64, String)>) {
         let calls = voters.filter(|(id, _)| *id != self.local_id.0).map(|(id, address)| async move {
             let mut client = self.client(id, &address, Purpose::Heartbeat)?;
-            // Any call would do; a member that does not lead refuses this one at once.
+            // Any call opens the connection. `read_index` is cheap, because every member but the leader refuses it.
             let answer = client.read_index(self.read_index_request()).await.map(drop);
             self.record_outcome(id, Purpose::Heartbeat, answer.as_ref().copied());
             answer
@@ -224,7 +227,8 @@ impl Dialer {
         }
     }
 
-    /// Puts `bytes` into the message field that the cluster's feature level requires.
+    /// Puts `bytes` into the message field that the cluster's feature level requires: `plain`, which all releases read,
+    /// or from level 11 `gated`, which releases below that level do not read.
     pub(super) fn content(&self, bytes: Bytes) -> Content {
         Content::new(bytes, self.view.borrow().feature_level)
     }

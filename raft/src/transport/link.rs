@@ -1,5 +1,5 @@
-//! The leader's connection to one member for entries or for heartbeats. It outlives the consensus engine's calls, which
-//! may be dropped at any time.
+//! The leader's connection to one member for log entries or for heartbeats. The connection outlives the calls of the
+//! Raft library, which may drop a call at any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) type Connecting = BoxFuture<'static, Result<Connection, Status>>;
 pub(super) enum Link {
     #[default]
     Closed,
-    /// Kept across calls: the engine may drop a call before a slow host connects.
+    /// The attempt is kept across calls, because the Raft library may drop a call before a slow host has answered.
     Connecting(Connecting),
     Open(Box<Connection>),
 }
@@ -55,6 +55,7 @@ impl Link {
 
 /// An open connection, and the messages that are under way on it.
 pub(super) struct Connection {
+    /// The TLS stream, which carries each message as a frame with a length prefix.
     frames: Frames,
     /// Sizes of the unanswered messages, oldest first.
     unanswered_sizes: VecDeque<usize>,

@@ -54,14 +54,14 @@ impl Outages {
         }
     }
 
-    /// Returns what to log of a failed call, if anything.
-    fn record_failure(&self, target: u64, purpose: Purpose, status: &Status, now: Instant) -> Option<String> {
+    /// Records a failed call. Returns the description to log, if the outage is due to be logged.
+    fn record_failure(&self, member: u64, purpose: Purpose, status: &Status, now: Instant) -> Option<String> {
         let is_silent =
             [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown].contains(&status.code());
         let kind = if is_silent { Kind::Silent } else { Kind::Refuses };
         let mut outages = self.0.lock();
         let new_outage = || Outage { kind, purpose, started_at: now, last_failure: now, logged_kind: None };
-        let outage = outages.entry(target).or_insert_with(new_outage);
+        let outage = outages.entry(member).or_insert_with(new_outage);
         if now.duration_since(outage.last_failure) > OUTAGE_EXPIRY {
             *outage = new_outage();
         }
@@ -82,12 +82,13 @@ impl Outages {
         })
     }
 
-    /// Returns whether an answered call ends an outage that was logged.
-    fn record_success(&self, target: u64, purpose: Purpose) -> bool {
+    /// Records a successful call. It ends the outage if it has the purpose of the last failed call, or if it replicates
+    /// entries. Returns whether it has ended an outage that was logged.
+    fn record_success(&self, member: u64, purpose: Purpose) -> bool {
         let mut outages = self.0.lock();
         let is_over = |outage: &Outage| outage.purpose == purpose || purpose == Purpose::Replication;
-        match outages.get(&target).is_some_and(is_over) {
-            true => outages.remove(&target).is_some_and(|outage| outage.logged_kind.is_some()),
+        match outages.get(&member).is_some_and(is_over) {
+            true => outages.remove(&member).is_some_and(|outage| outage.logged_kind.is_some()),
             false => false,
         }
     }
@@ -115,7 +116,7 @@ mod tests {
             ));
         }
         assert_eq!(lines, ["does not answer: connection refused"]);
-        // It is back, but its disk is full: heartbeats succeed, entries do not.
+        // The member is back, but its disk is full: heartbeats succeed, and replication fails.
         lines.clear();
         for time in (5000..9000).step_by(100) {
             lines.extend(outages.record_failure(2, Purpose::Replication, &full, at(time)));

@@ -2,7 +2,10 @@
 //! `cluster.evacuation_parallelism`.
 //!
 //! In an instance's `Evacuation` record, `ordered_at` is the time of the order, and `starts_afterwards` says whether
-//! the guest is started at the end. `desired_run` is a request to start or stop the guest.
+//! the guest is started at the end. An instance's `desired_run` is the latest request to start, stop or delete it.
+//!
+//! A busy instance is one on which this order or another operation is in progress. A waiting instance is ready to
+//! begin, and waits only for a free slot in the batch.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +41,7 @@ impl Planner<'_> {
             return vec![Command::Member(MemberCommand::OrderDone { id: member.id, ordered_at: order.ordered_at })];
         }
         let free_slots = EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(busy_instances.len());
-        // The instances of a group wait for each other, so the limit must not separate them.
+        // The instances of an instance group move together, so a batch includes whole groups even beyond the limit.
         let batch_instances = waiting_instances
             .iter()
             .take(free_slots)
@@ -76,8 +79,8 @@ impl Planner<'_> {
         };
         let leaving_instances: Vec<&Instance> = busy_instances.iter().copied().filter(is_leaving).collect();
         let instances = [&leaving_instances[..], waiting_instances].concat();
-        let (mut chooser, requests) = TargetChooser::new(self.view, self.liveness, &instances);
-        let instance_actions = instances.iter().zip(requests).map(|(instance, request)| {
+        let (mut chooser, placement_requests) = TargetChooser::new(self.view, self.liveness, &instances);
+        let instance_actions = instances.iter().zip(placement_requests).map(|(instance, request)| {
             let planned_target = self.destinations.target_for(member.id, instance.id);
             decide_action(self.view, instance, mode, || chooser.find(instance, &request?, planned_target))
         });
@@ -104,22 +107,23 @@ impl Planner<'_> {
             ordered_at,
             failure: None,
         });
-        // An instance that an earlier order stopped here must still run in the end.
+        // A guest that an earlier evacuation of this member has stopped must also be started at the end.
         let starts = is_running || previous_evacuation.starts_afterwards && previous_evacuation.origin_member == from;
         let evacuation = Evacuation { starts_afterwards: starts, ordered_at, failure: None, ..previous_evacuation };
         let stop_request = |force| is_running.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
-        let (evacuation, run) = match instance_action {
+        let (evacuation, run_request) = match instance_action {
             Action::CannotMove(reason) => (Evacuation { failure: Some(reason.clone()), ..evacuation }, None),
             Action::Moves(_) => {
-                let run = if stays_running(self.view, instance) { None } else { stop_request(false) };
-                (Evacuation { stage: Stage::Leaving { from, moves_away: true }, ..evacuation }, run)
+                let force = false;
+                let run_request = if stays_running(self.view, instance) { None } else { stop_request(force) };
+                (Evacuation { stage: Stage::Leaving { from, moves_away: true }, ..evacuation }, run_request)
             }
             Action::Stays { force, .. } if is_running => {
                 (Evacuation { stage: Stage::Leaving { from, moves_away: false }, ..evacuation }, stop_request(*force))
             }
             Action::Stays { .. } => (evacuation, None),
         };
-        evacuate_command(instance, Some(evacuation), run, self.now)
+        evacuate_command(instance, Some(evacuation), run_request, self.now)
     }
 
     /// Returns the first step that brings an evacuated instance back to `member`.
@@ -128,7 +132,8 @@ impl Planner<'_> {
         let (owner, _) = instance.placement.owner()?;
         let evacuation = Evacuation { ordered_at: order.ordered_at, failure: None, ..previous_evacuation.clone() };
         if owner == member.id {
-            return Some(self.arrival_command(instance, &evacuation, None));
+            let failure = None;
+            return Some(self.arrival_command(instance, &evacuation, failure));
         }
         if !self.view.is_online(owner) {
             return Some(self.leave_behind(instance, &evacuation, owner));
@@ -138,11 +143,12 @@ impl Planner<'_> {
         }
         let is_running = runs_or_will_run(instance);
         let must_stop = is_running && !stays_running(self.view, instance);
-        let run = must_stop.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
+        let force = false;
+        let run_request = must_stop.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
         Some(evacuate_command(
             instance,
             Some(Evacuation { stage: Stage::Returning, starts_afterwards: is_running, ..evacuation }),
-            run,
+            run_request,
             self.now,
         ))
     }

@@ -1,5 +1,6 @@
 //! Preserves the files of images that are missing from the cluster state after a recovery, although no user deleted
-//! them.
+//! them. A recovery replaces the state by force with a copy that may be older, for example after the loss of the
+//! quorum. It makes the state's version jump, by which a member detects it.
 
 use std::io;
 use std::path::Path;

@@ -9,21 +9,23 @@ use basalt_storage::{Error, Point, Store, TreeView};
 
 use crate::lock::{VolumeGuard, VolumeLock};
 
-/// How long an unused view stays open. A recursive pull sends one request per file, and on ZFS each view is a clone.
+/// How long an unused view stays open. Views are reused because a client that downloads a directory tree sends one
+/// request per file, and on ZFS each new view requires a clone of the snapshot.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The views that were used recently.
 #[derive(Debug, Default)]
 pub struct SnapshotViews(IdleCache<(VolumeId, SnapshotId), OpenView>);
 
+/// A view, and the guard of the volume's lock, which the cache holds in export mode while the view is cached.
 type OpenView = (Arc<TreeView>, Arc<VolumeGuard>);
 
 impl SnapshotViews {
-    /// Returns a view of a snapshot. The result does not hold the volume's lock, so that a stalled download cannot
-    /// delay a move.
+    /// Returns a view of a snapshot. Only the cache holds the volume's lock, and the returned view does not, so that
+    /// a stalled download cannot delay a move of the volume.
     ///
     /// # Errors
-    /// [`Error::Busy`] while another task needs the whole volume.
+    /// [`Error::Busy`] while another task needs exclusive access to the volume.
     pub async fn open(
         &self,
         store: &Store,
@@ -31,7 +33,8 @@ impl SnapshotViews {
         id: VolumeId,
         snapshot: SnapshotId,
     ) -> Result<Arc<TreeView>, Error> {
-        // The lock is recalled while another task needs the whole volume and waits for all exports to end.
+        // An export is a long read of a volume's data. The lock is recalled while another task needs exclusive access
+        // to the volume, and waits for all exports to end.
         if lock.is_recalled() {
             return Err(Error::Busy { object: "the volume".into(), why: "it is being changed: try again".into() });
         }

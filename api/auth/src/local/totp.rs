@@ -16,6 +16,7 @@ const STEP_SECONDS: u64 = 30;
 const KEY_BYTES: usize = 20;
 const RECOVERY_CODE_COUNT: usize = 10;
 
+/// Whether the cluster's configuration requires a second factor of `user`.
 pub(crate) fn is_required(view: &StateView, user: &IdentityId) -> bool {
     match keys::cluster::AUTH_REQUIRE_TOTP.of(&view.config) {
         "none" => false,
@@ -31,12 +32,15 @@ pub(crate) fn generate_secret(user: &str) -> Result<TotpSecret, Error> {
     Ok(TotpSecret { uri: format!("otpauth://totp/Basalt:{user}?secret={secret}&issuer=Basalt"), secret })
 }
 
-/// Sets the TOTP secret in a local user's `credentials` if `code` belongs to it, and returns new recovery codes.
+/// Sets the TOTP secret in a local user's `credentials` if `code` matches it, and returns new recovery codes.
 pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Timestamp) -> Result<Vec<String>, Error> {
     let key = BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES);
     let key = key.ok_or_else(|| Error::invalid("totp_secret", "is not a secret that the server has offered"))?;
     let mismatch_error = || Error::invalid("code", "does not match the secret: check the clock of your device");
-    credentials.last_totp_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(mismatch_error)?;
+    // No code of the new secret has been used yet.
+    let last_used_step = 0;
+    credentials.last_totp_step =
+        matching_step(&key, &normalize_code(code), last_used_step, now).ok_or_else(mismatch_error)?;
     credentials.totp_secret = Some(Secret(secret.to_owned()));
     let codes = (0..RECOVERY_CODE_COUNT).map(|_| generate_recovery_code()).collect::<Result<Vec<_>, _>>()?;
     credentials.recovery_code_hashes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
@@ -67,6 +71,7 @@ fn matching_step(key: &[u8], code: &str, last_used_step: u64, now: Timestamp) ->
         .find(|step| *step > last_used_step && code_at(key, *step) == number)
 }
 
+/// Returns the six-digit code of a time step, with the dynamic truncation of RFC 4226.
 fn code_at(key: &[u8], step: u64) -> u32 {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key), &step.to_be_bytes());
     let hash = tag.as_ref();

@@ -35,7 +35,8 @@ pub(crate) struct List {
 
 pub(crate) async fn list(context: &Context, args: &List) -> Result<()> {
     let filters: Vec<Filter> = args.filters.iter().map(|text| Filter::new(text)).collect();
-    let mut instances = context.client()?.instances(None, args.all_projects).await?;
+    let server_side_filter = None;
+    let mut instances = context.client()?.instances(server_side_filter, args.all_projects).await?;
     instances.retain(|instance| filters.iter().all(|filter| filter.matches(instance)));
     instances.sort_by(|a, b| (&a.instance.project, &a.instance.name).cmp(&(&b.instance.project, &b.instance.name)));
     let has_locations = instances.iter().any(|i| !i.instance.location.is_empty() && i.instance.location != NO_LOCATION);

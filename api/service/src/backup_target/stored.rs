@@ -1,5 +1,8 @@
 //! Requests that create, list, restore and delete the backups in a backup target. A series consists of the backups of
 //! one instance or volume. The module `visible` finds the targets and backups that the caller may list and restore.
+//!
+//! The `Index` of a backup describes what the backup contains. Its field `config.container` holds the saved instance,
+//! even if that is a VM, and is `None` in the backup of a storage volume.
 
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
@@ -22,8 +25,8 @@ use crate::volume::find::by_name;
 use crate::volume::import::plan_restore;
 use crate::{saved_disks, volume_resource, wait};
 
-/// Returns the member that owns the storage volume of a series, or else owned it at the last backup. Empty for an
-/// instance, and if the backup does not record it.
+/// Returns the name of the member that owns the storage volume of a series, or else owned it at the last backup. The
+/// name is empty for the series of an instance, and if the backup records no member.
 fn owner_member_name(view: &StateView, series: &StoredSeries) -> String {
     let mut source_volumes =
         view.backup_series.iter().filter(|(_, record)| record.id == series.id).map(|((volume, _), _)| volume);
@@ -43,6 +46,7 @@ fn backups_to_wire(
     let location = owner_member_name(view, series);
     let series_record =
         view.backup_series.iter().find(|((_, target_name), record)| target_name == target && record.id == series.id);
+    // A backup counts as verified at the time of the last successful trial restore of its series.
     let verified_at =
         series_record.and_then(|(_, record)| record.last_trial_success_at).map(clock::to_rfc3339).unwrap_or_default();
     let to_wire = |backup: &StoredBackup| wire::StoredBackup {
@@ -89,7 +93,8 @@ fn find_backup_source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, St
     Ok((volume.id, volume_resource::url(volume)))
 }
 
-/// Returns the timestamp for a manual backup. It avoids whole minutes, which retention treats as scheduled backups.
+/// Returns the timestamp for a manual backup. It is never a whole minute, because the retention rules take a
+/// backup with such a timestamp for a scheduled one.
 fn manual_backup_time(now: Timestamp) -> Timestamp {
     Timestamp(now.0 + u64::from(now.0.is_multiple_of(MINUTE_MICROS)))
 }
@@ -115,8 +120,10 @@ pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outc
         ..OperationSpec::default()
     };
     let instance = call.view.instances.get(&InstanceId(volume.0));
-    let omitted_disks =
-        instance.map(|instance| saved_disks::describe_omitted_disks(&call.view, instance, true)).unwrap_or_default();
+    let includes_volumes = true;
+    let omitted_disks = instance
+        .map(|instance| saved_disks::describe_omitted_disks(&call.view, instance, includes_volumes))
+        .unwrap_or_default();
     let response = call.continue_in_operation(spec, |call, _| async move {
         wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
         Ok(Map::new())
@@ -133,12 +140,13 @@ pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outc
 pub async fn restore(call: Call, name: String, backup_id: String, body: wire::RestorePost) -> Outcome {
     let backup_target = visible::find_target(&call, &name)?;
     let project = call.project()?;
-    // `target` restricts the choice of the member. It is unrelated to the backup target.
-    let target = new_instance::allowed_target(&call, &project)?;
-    let owner = owner::choose(&call, &project, &target)?;
+    // The placement target is the member or the group of members that the request names, if any.
+    let placement_target = new_instance::allowed_target(&call, &project)?;
+    let owner = owner::choose(&call, &project, &placement_target)?;
     call.forward_unless_local(owner)?;
     let wire::RestorePost { name, share_disks, pool, instance_only } = body;
-    let file = visible::open(&call, &backup_target, &backup_id, false).await?;
+    let verifies_content = false;
+    let file = visible::open(&call, &backup_target, &backup_id, verifies_content).await?;
     let mut index = file.index().clone();
     let all_series = visible::list(&call, &backup_target).await?;
     if let Some(stored_series) = all_series
@@ -151,29 +159,29 @@ pub async fn restore(call: Call, name: String, backup_id: String, body: wire::Re
         if instance_only {
             index.volumes.clear();
         }
-        let options = import::ImportOptions {
-            project,
-            placement_target: target,
-            name,
-            pool,
-            purpose: Purpose::Restore,
-            share_disks,
-        };
-        let restore_plan = volumes::plan_volume_restores(&call, &backup_target, false, &options, index).await?;
+        let options =
+            import::ImportOptions { project, placement_target, name, pool, purpose: Purpose::Restore, share_disks };
+        let restore_plan =
+            volumes::plan_volume_restores(&call, &backup_target, verifies_content, &options, index).await?;
         let (instance, snapshots, warnings) = restore_plan.instance_records(&options)?;
-        let operation = Box::pin(restore_plan.start((instance, snapshots, file), call, None)).await?;
+        let received_bytes_counter = None;
+        let operation = Box::pin(restore_plan.start((instance, snapshots, file), call, received_bytes_counter)).await?;
         return outcome::with_warnings(outcome::started(&operation), warnings);
     }
     let pool = import::choose_pool(&call.view, &project, &pool, &index)?;
     let name = if name.is_empty() { &index.name } else { &name };
-    let (restore, warnings) = plan_restore(&call, &call.find_pool(pool.as_str())?, name, file, false)?;
-    outcome::with_warnings(outcome::started(&restore.start(call, None).await?), warnings)
+    let may_reuse_existing_name = false;
+    let (restore, warnings) =
+        plan_restore(&call, &call.find_pool(pool.as_str())?, name, file, may_reuse_existing_name)?;
+    let received_bytes_counter = None;
+    outcome::with_warnings(outcome::started(&restore.start(call, received_bytes_counter).await?), warnings)
 }
 
 pub async fn delete(call: Call, name: String, backup_id: String) -> Outcome {
     let backup_target = find(&call, &name)?;
-    // A damaged backup cannot be opened, and must still be removed.
-    let open_result = call.ports.backup_targets.open(&backup_target.name, &backup_id, false).await;
+    // The backup is opened only for the audit record. A damaged backup cannot be opened, and must still be removed.
+    let verifies_content = false;
+    let open_result = call.ports.backup_targets.open(&backup_target.name, &backup_id, verifies_content).await;
     let index = open_result.map(|file| file.index().clone());
     call.ports.backup_targets.remove(&backup_target.name, &backup_id).await?;
     if let Ok(index) = index {

@@ -1,5 +1,5 @@
-//! Detects that this member is isolated from the leader. It then does not learn of revoked access, so it soon stops
-//! letting remote callers into guests.
+//! Detects that this member is isolated from the leader. An isolated member does not learn that a caller's rights were
+//! revoked, so after `MAX_TIME_WITHOUT_LEADER` it denies remote callers access to guests.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 async fn is_isolated(cluster: &dyn Cluster) -> bool {
     let raft_status = cluster.raft_status();
-    // The status is stale if there is no leader, or the leader has been silent for longer than an election timeout.
+    // The view is stale if there is no leader, or the leader has been silent for longer than an election timeout.
     if !raft_status.is_view_stale
         || raft_status.since_leader_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER)
     {

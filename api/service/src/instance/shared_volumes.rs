@@ -18,14 +18,15 @@ use crate::saved_disks::host_path;
 /// Maximum number of instances that one warning names.
 const MAX_NAMED_INSTANCES: usize = 5;
 
-/// Maximum number of warnings. They are sent as response headers.
+/// Maximum number of warnings. The number is limited because warnings are sent as response headers.
 const MAX_WARNINGS: usize = 20;
 
 const SHARE_ADVICE: &str = "To share it, use --share-disks or add the device afterwards";
 
 /// Detaches all volumes from an instance that is restored in addition to its original, and from its snapshots, which
-/// would attach them again when they are restored. The volumes in `restored_volumes` stay, and so do unused volumes
-/// that are not the original's (`is_unrelated`). Returns descriptions of the detached devices.
+/// would attach them again when they are restored. The volumes in `restored_volumes` stay attached. So does a volume
+/// that no other instance uses, if `is_unrelated` confirms that it does not belong to the original instance. Returns
+/// descriptions of the detached devices.
 pub(crate) fn detach_original_volumes(
     view: &StateView,
     instance: &mut Instance,
@@ -149,13 +150,14 @@ fn writable_disks(view: &StateView, instance: &Instance) -> Vec<WritableDisk> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SourceLocation {
     ThisCluster,
-    /// The source's volumes are not those of this cluster, but it may run on the same host.
+    /// The source is on another server. It cannot use the volumes of this cluster, but it may use the same host paths,
+    /// because that server may run on the same host.
     OtherServer,
 }
 
-/// Removes the source's writable disks from `spec`, the source's spec that a refresh gives to `copy`. The copy keeps
-/// its own replacements for them, matched by mount path or device name. Devices for which `is_requested` is true were
-/// requested by the user and stay. Returns warnings.
+/// A refresh gives `copy` the spec of its source. This function removes the source's writable disks from that `spec`.
+/// If the copy has its own device with the same mount path or device name, that device takes the place of the removed
+/// one. Devices for which `is_requested` is true were requested by the user and stay. Returns warnings.
 pub(crate) fn keep_own_disks(
     view: &StateView,
     copy: &Instance,
@@ -246,7 +248,7 @@ fn referenced_volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(Stri
     volumes
 }
 
-/// Names the other instances that have a volume, if there are any.
+/// Names the other instances that use `volume`, if there are any.
 fn name_other_users(view: &StateView, instance: &Instance, volume: &CustomVolume) -> Option<String> {
     name_other_instances(instance, view.instances_using(volume))
 }

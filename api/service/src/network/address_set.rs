@@ -1,4 +1,5 @@
-//! Address sets. A project with its own networks has its own sets; others share those of the default project.
+//! Requests about address sets: named lists of IP addresses, to which the rules of network ACLs refer. A project with
+//! its own networks has its own sets; other projects share those of the default project.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +36,8 @@ fn find(call: &Call, name: &str) -> Result<AddressSet, Error> {
     call.view.address_sets.get(&id).filter(|set| is_visible(call, set)).cloned().ok_or_else(not_found_error)
 }
 
-/// Whether the caller may see a set. Tenants do not see shared sets, which only the rules of the owning project can
-/// use.
+/// Whether the caller may see a set, which requires a role in the set's project. A tenant whose project shares the
+/// networks of the default project does not see that project's sets: only ACLs of a set's own project can refer to it.
 fn is_visible(call: &Call, set: &AddressSet) -> bool {
     !super::shared::lacks_role_in(call, &set.project)
 }
@@ -104,12 +105,15 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 async fn update(call: &Call, current_set: &AddressSet, set: AddressSet) -> Outcome {
     call.check_etag(|| compute_etag(current_set))?;
     // Refuse the change if a member would not update its firewall. Only sets of the default project can affect bridges.
-    call.check_members_can_apply(|_| current_set.project.is_default()).await?;
+    let is_member_affected = |_| current_set.project.is_default();
+    call.check_members_can_apply(is_member_affected).await?;
     let expect = Expect::Present(call.expected_generation(current_set.generation));
     let version = propose_put(call, set, expect).await?;
     call.publish_project_event("network-address-set-updated", path(&current_set.id()), &current_set.project);
     let acls: BTreeSet<AclKey> = call.view.acls_using_set(&current_set.id()).map(Acl::id).collect();
-    call.await_network_changes(networks_using_acls(&call.view, &acls), version).await?.add_warning(outcome::done())
+    let pending_members = call.await_network_changes(networks_using_acls(&call.view, &acls), version).await?;
+    // The warning names the members on which the change has not taken effect yet, if there are any.
+    pending_members.add_warning(outcome::done())
 }
 
 async fn propose_put(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {

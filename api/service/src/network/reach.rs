@@ -1,5 +1,6 @@
-//! Warnings about forwards of bridges with `bridge.scope=member`. Such a network is a separate bridge on each member,
-//! and a forward works on the member that has its listen address: it leads only to instances there.
+//! Warnings about network forwards on bridges with `bridge.scope=member`. A forward sends the traffic for its listen
+//! address to its targets, which are addresses of instances. Such a network is a separate bridge on each member, so a
+//! forward reaches only the instances on the member that has the listen address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -50,7 +51,7 @@ fn target_addresses(forward: &Forward) -> BTreeSet<IpAddr> {
     forward.ports.iter().map(|port| port.target_address).chain(forward.default_target()).collect()
 }
 
-/// Whether a member is reached at this address.
+/// Whether `ip` is one of the addresses at which the member can be reached.
 fn has_address(view: &StateView, member_name: &str, ip: IpAddr) -> bool {
     let mut matching_members = view.members.values().filter(|member| member.name.as_str() == member_name);
     matching_members.any(|member| member.addresses().any(|address| address.ip() == ip))

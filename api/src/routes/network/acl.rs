@@ -9,8 +9,10 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route};
 
-/// `Access::Projects` admits all trusted clients. `Access::ProjectWithOwn` admits a restricted client only if its
-/// project has its own networks, instead of sharing those of the default project.
+/// Returns the routes. A restricted client is one that has rights only in some projects. `Access::Projects` admits all
+/// trusted clients. `Access::ProjectWithOwn` admits a restricted client only if its project has its own networks,
+/// instead of sharing those of the default project. `Access::Admin` admits only unrestricted clients, and
+/// `Need::Inspect` is the right to read objects that belong to no project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-acls", Access::Projects, Need::View, list, "Access control lists.")

@@ -24,6 +24,8 @@ use crate::reply::Reply;
 use crate::route::{Access, Need, Parameter, Route};
 use crate::stream::socket::PING_INTERVAL;
 
+/// Returns the route. `Access::Projects` admits all trusted clients. `served_while_joining` also serves the route on
+/// the unix socket before this host is in a cluster.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/events", Access::Projects, Need::View, listen, "Events, as a stream.")
@@ -65,7 +67,8 @@ impl EventFilter {
         if !source.starts_with("/1.0/network") {
             return false;
         }
-        // Only events of the network itself: the URLs of its forwards and other parts name objects of other projects.
+        // A project that uses a network of the default project sees only the events of the network itself. The URLs of
+        // the network's forwards and other parts may name objects of other projects.
         let name = source.strip_prefix("/1.0/networks/").and_then(|name| NetworkName::new(name).ok());
         let network = name.and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
         projects.any(|project| {
@@ -80,13 +83,13 @@ struct Listener {
     /// Version of the replicated state that was last sent to a member's relay; `None` for a client, which gets only
     /// events.
     reported_version: Option<Version>,
-    /// The stream ends with this lease on the caller's access rights.
+    /// Watches the caller's access rights. The lease ends, and the stream with it, when the caller loses them.
     rights_lease: RightsLease,
     caller: Identity,
 }
 
 impl Listener {
-    /// Sends an event. A relay first learns which version this member had applied by then.
+    /// Sends an event. A relay is first sent the version of the state that this member has applied, if it has changed.
     async fn notify(&mut self, api: &Api, event: &SerializedEvent) -> Result<(), axum::Error> {
         if let Some(reported) = &mut self.reported_version {
             let applied = api.latest_view().version;
@@ -99,7 +102,8 @@ impl Listener {
     }
 }
 
-/// Returns the text of an event. A tenant learns neither the names and addresses of other callers, nor the load of members.
+/// Returns the text of an event. For a tenant, the names and addresses of other callers are removed, and so are
+/// the figures about the load of members in the error of an operation.
 fn redacted_text(event: &SerializedEvent, caller: &Identity) -> String {
     if caller.has_full_access() {
         return event.json.to_string();
@@ -134,7 +138,8 @@ async fn listen(call: HttpCall) -> Reply {
     let events = call.tasks.events.subscribe(from_all_members);
     // While the guard exists, this member receives the events of the other members.
     let relay_guard = if from_all_members { Some(call.api.event_relay.listen().await) } else { None };
-    // A member that was cut off asks for the final events of recent operations, for which its clients may still wait.
+    // A member whose relay was disconnected asks for the final events of recent operations, because its clients may
+    // still be waiting for them.
     let missed_events =
         if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
     let api = call.api.clone();

@@ -1,4 +1,5 @@
-//! `/1.0/metrics`: metrics of this member's guests and of this program.
+//! `/1.0/metrics`: metrics of this member's guests and of the agent itself. They include verdicts, which rate the
+//! health of backup targets, and how well failover, standby copies and backups protect each instance.
 
 use basalt_service::server::warning;
 
@@ -9,7 +10,8 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
 /// Returns the route. `Access::Metrics` admits trusted clients and metrics certificates, or all callers if
-/// `core.metrics_authentication` is off.
+/// `core.metrics_authentication` is off. `in_project` and `with_target` declare the query parameters `project` and
+/// `target`; the latter names the member that answers.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/metrics", Access::Metrics, Need::View, get, "Metrics of this member, for Prometheus.")
@@ -27,6 +29,7 @@ const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 async fn get(call: HttpCall) -> Reply {
     call.forward_to_target()?;
     let naming = match call.query("format") {
+        // The dialect is the kind of client, as its `User-Agent` header shows.
         None => call.dialect.metric_naming(),
         Some(word) => {
             NamingScheme::parse(word).ok_or_else(|| Error::invalid("format", "is not lxd, incus or basalt"))?
@@ -52,7 +55,7 @@ async fn get(call: HttpCall) -> Reply {
             })
         })
         .collect();
-    // Metrics of the program are not for callers that see only some projects.
+    // Callers that see only some projects do not get the metrics of the agent itself.
     let is_unrestricted = allowed_projects.is_none();
     let daemon = is_unrestricted.then(|| DaemonSample {
         uptime_secs: call.api.started_at.elapsed().as_secs_f64(),

@@ -1,5 +1,7 @@
 //! The task that keeps the live table of instances current while there is a listener. It renders the rows from the
 //! replicated state and from the members' samples, and publishes each version of the table as a frame.
+//!
+//! Each row includes verdicts, which rate how well failover, standby copies and backups protect the instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,8 +30,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const STARTUP_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after the start of a guest for which `STARTUP_SAMPLE_INTERVAL` applies.
 const STARTUP_PERIOD: Duration = Duration::from_secs(30);
-/// The shorter interval is at least this factor times the time that gathering the last samples took, which limits the
-/// load in a large cluster.
+/// `STARTUP_SAMPLE_INTERVAL` is extended to this multiple of the time that it took to gather the last samples, if that
+/// is longer. This limits the load in a large cluster.
 const STARTUP_BACKOFF_FACTOR: u32 = 50;
 /// Interval at which the contact with the leader is checked. Polling is needed because losing contact does not change
 /// the state.
@@ -40,6 +42,7 @@ const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Frame {
     /// A row that has not changed keeps its allocation.
     pub(super) rows: Table<InstanceId, Arc<(ProjectName, Row)>>,
+    /// The resource usage of the instances that run or have a standby copy.
     pub(super) usage: Arc<Vec<(InstanceId, Usage)>>,
 }
 
@@ -110,7 +113,9 @@ struct Feed {
     has_unsent_samples: bool,
     /// Guests without an address, and when they were seen to start.
     starting_guests: BTreeMap<InstanceId, Instant>,
+    /// When the next regular samples are due. Only these update the resource usage in `frame`.
     usage_due_at: Instant,
+    /// When the next additional samples are due, which look for the addresses of `starting_guests`.
     startup_sample_due_at: Instant,
 }
 
@@ -157,8 +162,8 @@ impl Feed {
         self.startup_sample_due_at =
             now + STARTUP_SAMPLE_INTERVAL.max(gather_time.saturating_mul(STARTUP_BACKOFF_FACTOR));
         if now >= self.usage_due_at {
-            // Verdicts (how well failover, standby copies and backups protect an instance) also change with the time,
-            // and with the ages of standby copies.
+            // Verdicts depend on the current time and on the ages of standby copies, so they can change although the
+            // state has not.
             let is_protected =
                 |row: &Row| row.protection.verdicts().iter().any(|(_, verdict)| verdict.level != Level::Off);
             self.outdated_rows
@@ -216,7 +221,7 @@ fn affected_instances(old_view: &StateView, new_view: &StateView) -> BTreeSet<In
     let Some(mut ids) = changed_ids else {
         return old_view.instances.keys().chain(new_view.instances.keys()).copied().collect();
     };
-    // The list of changed instances does not cover these tables.
+    // A row also shows the instance's standby copies and backups, whose changes `changed_since` does not report.
     ids.extend(difference::changed_keys(&old_view.standby_members, &new_view.standby_members, PartialEq::eq));
     let changed_backup_series =
         difference::changed_keys(&old_view.backup_series, &new_view.backup_series, PartialEq::eq);

@@ -1,17 +1,22 @@
 //! Files in the guest that are rendered from its image's templates before it starts.
 //!
+//! For each path in the guest, the image's `metadata.yaml` names a template and the triggers (`when`) at which it is
+//! rendered. These triggers are due at a start:
+//!
 //! ```text
-//!   metadata.yaml: path -> template, when      first start: create, start     first start of a copy: copy, start
-//!        |                                      later: start; after a rename: rename, start
-//!        '--> template + instance --render--> file in the guest, written as its root user
+//!   first start of a new instance   create, start
+//!   first start of a copy           copy, start
+//!   first start after a rename      rename, start
+//!   any other start                 start
 //! ```
 //! With `volatile.apply_template`, a client requests the templates of another trigger once.
 //!
-//! A file in the volume's own directory identifies a first start: it holds the ID of the instance that last completed
-//! its first start on this volume. It is written last, so that interrupted rendering is repeated.
+//! Side files are small files in the directory of the root volume, next to the guest's own data. One of them identifies
+//! a first start: it holds the ID of the instance that last completed its first start on this volume. It is written
+//! last, so that interrupted rendering is repeated.
 //!
-//! For a virtual machine, the agent in the guest writes the files: it finds them, and the image's metadata, in the
-//! directory `rendered`.
+//! For a virtual machine, the guest agent writes the files: it finds them, and the image's metadata, in the directory
+//! `rendered`.
 //!
 //! Templates come with images, which are not trusted. A template sees only the instance's own configuration, its steps
 //! and output size are limited, and its output is written with the rights of the guest's own root user.
@@ -86,7 +91,8 @@ pub(super) async fn render(
             continue;
         };
         let template_error = |reason: String| format!("template {:?} for {path}: {reason}", template.template);
-        // The host cannot look into a virtual machine; the agent there checks.
+        // A `create_only` template does not replace an existing file. The host cannot read the files of a virtual
+        // machine, so there the guest agent checks whether the file exists.
         let can_inspect_files = instance.spec.kind == Kind::Container;
         if can_inspect_files
             && template.create_only
@@ -101,13 +107,15 @@ pub(super) async fn render(
         let output = input.render(&source).map_err(template_error)?;
         match instance.spec.kind {
             Kind::Container => {
-                // Only the files of `start` are rendered again after a power failure.
+                // A file that is rendered at every start needs no sync, because the next start repairs it after a power
+                // failure. All other files are written only once.
                 let needs_sync = *trigger != "start" || template.create_only;
                 match write(&files, guest_tree, Path::new(path), output.clone(), needs_sync).await {
                     Ok(()) => {}
                     // The user has made the file immutable to keep it across restarts.
                     Err(FileError::Permission) if *trigger == "start" => {}
-                    // A copy or a renamed container would otherwise run with the identity of another.
+                    // For the other triggers, an immutable file with other content is an error: a copy or a renamed
+                    // container would run with the identity, such as the host name, of another container.
                     Err(FileError::Permission) => {
                         if !has_content(&files, guest_tree, Path::new(path), &output).await {
                             return Err(template_error(format!(
@@ -133,7 +141,7 @@ pub(super) async fn render(
             Ok(())
         }
         Kind::Container => record_delivery(ctx, instance).await,
-        // The agent in the guest takes the files once it has started.
+        // The delivery is recorded later: the guest agent takes the files only once the VM has started.
         Kind::VirtualMachine => Ok(()),
     }
 }
@@ -245,7 +253,8 @@ impl Write for BoundedBuffer {
 }
 
 async fn exists_in_guest(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, String> {
-    match files.stat(guest, path, false).await {
+    let follow_symlinks = false;
+    match files.stat(guest, path, follow_symlinks).await {
         Ok(_) => Ok(true),
         Err(FileError::NotFound | FileError::NotDir) => Ok(false),
         Err(error) => Err(error.to_string()),
@@ -278,7 +287,7 @@ async fn write(
     if needs_sync { file.sync().await } else { Ok(()) }
 }
 
-/// Access to the side files: the small files in the volume's directory that only [`render`] needs.
+/// Access to the side file that identifies a first start.
 impl NodeMetadata {
     /// Returns the instance that last completed its first start on this volume.
     async fn read_first_started_instance(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
@@ -296,7 +305,8 @@ const FIRST_START_FILE: &str = "templated";
 /// Holds the name of the instance at its last start.
 const LAST_NAME_FILE: &str = "named";
 
-/// Returns the directory with the files for a virtual machine's agent, next to its `state_directory`.
+/// Returns the directory with the files for a virtual machine's guest agent. It is next to `state_directory`, the
+/// directory on the root volume that holds the VM's firmware variables.
 pub(super) fn rendered_directory(state_directory: &Path) -> PathBuf {
     state_directory.parent().unwrap_or(state_directory).join(RENDERED_DIRECTORY)
 }

@@ -1,5 +1,6 @@
 //! Synchronizes OVN's northbound database with the replicated state during one leadership, and reports the problems
-//! that it finds.
+//! that it finds. The problems (`Findings`) are warning messages, indexed by their `Cause`: the kind of the problem and
+//! the API path of the affected object, which is `/1.0` for the cluster as a whole.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +26,8 @@ const PAUSE_FACTOR: u32 = 10;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Pause after a conflict with another writer.
 const CONFLICT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A shorter outage of the database raises no warning, and responses to clients wait for it to end.
+/// An outage of the database that is shorter than this raises no warning. For this time, the responses to requests that
+/// change networks wait for the outage to end.
 const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -73,7 +75,8 @@ impl NorthboundSynchronizer {
     }
 
     /// Runs one pass. Returns the minimum delay before the next one. `term` is the Raft term of this leadership. The
-    /// outcome goes to `written_version`, through which responses to clients wait for the database.
+    /// outcome is recorded in `dependencies.written_version`, which API requests watch to learn when their changes have
+    /// reached the database.
     pub(super) async fn synchronize(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
         let started_at = Instant::now();
         let mut problems = Findings::new();
@@ -162,7 +165,7 @@ impl NorthboundSynchronizer {
         let open_database = match self.open_database.take() {
             Some(open_database) if open_database.connection_settings == connection => open_database,
             Some(_) | None => {
-                // Rows written to another database say nothing about this one.
+                // The reconciler remembers the rows that it has written, which the new database may not have.
                 self.reconciler = Reconciler::new(self.cluster_id);
                 let northbound = dependencies.connector.open(&connection)?;
                 OpenDatabase { connection_settings: connection, northbound, snapshot_version: None }
@@ -180,8 +183,9 @@ impl NorthboundSynchronizer {
                 self.retry_now = true;
                 self.outage_since = None;
             }
-            // For `Superseded`, either this member's state is behind, which resolves itself, or another writer has used
-            // this cluster's identity in the database, which an administrator must be told.
+            // `Superseded` means that a leader of a later term has written to the database. Either this member has not
+            // yet learned of that leader, which resolves itself, or another writer has used this cluster's identity in
+            // the database, which must be reported to an administrator.
             PassError::Superseded { .. } | PassError::Plan(_) | PassError::Northbound(_) => {
                 let outage_since = *self.outage_since.get_or_insert_with(|| {
                     tracing::warn!(error = basalt_runtime::error_chain(error), "cannot reconcile OVN networks");

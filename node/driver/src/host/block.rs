@@ -11,8 +11,8 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 /// Major and minor number of a block device.
 pub type BlockDevice = (u32, u32);
 
-/// Returns the disks that hold `path` or, if it is a block device, that it belongs to. The kernel applies I/O limits to
-/// whole disks, not to partitions.
+/// Returns the disks that store the file `path`. If `path` is a block device, returns the disk that contains this
+/// device. A partition is replaced by its disk, because the kernel applies I/O limits only to whole disks.
 ///
 /// # Errors
 /// There is no such disk: the file system is remote, in memory, or ZFS.
@@ -29,7 +29,7 @@ fn whole_disk((major, minor): BlockDevice) -> io::Result<BlockDevice> {
     if !fs::exists(Path::new(&directory).join("partition")) {
         return Ok((major, minor));
     }
-    // The directory of a partition is in that of its disk.
+    // In sysfs, the directory of a partition is a subdirectory of its disk's directory.
     let disk = fs::read_to_string(format!("{directory}/../dev"))?;
     parse_device_number(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
 }
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(found, BTreeSet::from([(8, 16), (8, 32)]));
     }
 
-    /// Whatever this host has.
+    /// Checks all block devices of the host that runs the test.
     #[test]
     fn a_partition_belongs_to_a_disk() {
         for entry in std::fs::read_dir("/sys/class/block").into_iter().flatten() {

@@ -1,10 +1,14 @@
 //! The process that serves one proxy device: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`. `INIT` is the guest's init
-//! process and `SETTINGS` the parsed device, both as JSON. It receives its listening sockets on stdin.
+//! process and `SETTINGS` the parsed device, both as JSON. The process writes a record that identifies it to
+//! `DIRECTORY`, and receives its listening sockets on stdin.
 //!
-//! To connect in the guest, it enters the guest's network namespace. That keeps the guest's interfaces alive, so it
-//! must exit as soon as the guest does. It has at most the rights of the guest's root, so an attacker who takes it over
-//! gains nothing on the host. To connect on the host, it runs as `nobody` or, because Unix socket servers check their
-//! peer, as the user that its device names.
+//! A proxy that listens on the host connects to an address in the guest, so the process enters the guest's network
+//! namespace. A process in that namespace keeps the guest's interfaces alive, so it must exit as soon as the guest
+//! does. The process has at most the rights of the guest's root, so an attacker who takes it over gains nothing on the
+//! host.
+//!
+//! A proxy that listens in the guest connects to an address on the host. The process then runs as `nobody` or, because
+//! Unix socket servers check the user of their peer, as the user that the device names.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -33,7 +37,7 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     let [directory, device, init, settings] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "proxy: only the agent starts this command"));
     };
-    // The agent starts it through a link whose name, `exe`, would be meaningless to administrators in `ss` and `ps`.
+    // The agent starts this process through a link named `exe`. That name would tell nothing in `ss` and `ps`.
     rustix::thread::set_name(c"basalt-proxy")?;
     let (guest, proxy) = match enter_and_drop_privileges(Path::new(directory), device, init, settings) {
         Ok(guest_and_proxy) => guest_and_proxy,
@@ -44,7 +48,8 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     };
     let sockets = hand_over::receive(io::stdin())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Fails if the agent no longer waits for this process; the next agent starts a new one.
+    // The write fails if the agent has stopped waiting for this process. The process then exits, and the agent starts
+    // a new one after its restart.
     writeln!(io::stdout(), "{READY_LINE}")?;
     runtime.block_on(async {
         tokio::select! {
@@ -85,8 +90,8 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
     if enters_user_namespace {
         setns(&user_namespace, CloneFlags::CLONE_NEWUSER)?;
     }
-    // Unix socket servers may accept only root. In all other cases without a user namespace, root would be the host's
-    // root, so `nobody` is used.
+    // The default user is root in the guest's user namespace, and also for a Unix socket, whose server may accept only
+    // root. In all other cases it is `nobody`, because root would be the host's root.
     let default_id = if enters_user_namespace || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
     let uid = proxy.connect_uid_gid.0.unwrap_or(default_id);
     let gid = proxy.connect_uid_gid.1.unwrap_or(default_id);

@@ -1,6 +1,6 @@
 //! Gives a fork its own identity. A fork is a copy of a VM that resumes with the memory of its source. Its monitor
-//! gives it a new generation ID, and keeps its links down until its drivers have read their new MAC addresses. A script
-//! in the guest changes the host name, the machine ID and the NIC addresses.
+//! gives it a new VM generation ID, and keeps its network links down until the guest's drivers have read the new MAC
+//! addresses. A script in the guest changes the host name, the machine ID and the NIC addresses.
 //!
 //! A file in the runtime directory holds the script's arguments until the script has run, so that `basaltd` can finish
 //! after a restart. A fork that cannot get its own identity must not keep running with that of its source: it is
@@ -26,8 +26,8 @@ const FAILURE_FILE: &str = "identity.failed";
 const SCRIPT: &str = include_str!("identity.sh");
 /// How long a fork may run without its own identity. The script waits for the guest's own programs and DHCP clients.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a start waits for the identity. It expires only if the fork was paused meanwhile, for example by a full
-/// pool.
+/// How long a start waits for the identity. This is longer than `RENEWAL_TIMEOUT`, which does not run while the fork is
+/// paused. It therefore expires only if the fork was paused meanwhile, for example because its storage pool is full.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(200);
 /// Shortest and longest delay between attempts.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -46,7 +46,7 @@ pub(super) fn is_pending(directory: &Directory) -> bool {
     fs::exists(directory.file(PENDING_FILE))
 }
 
-/// Why the last run was stopped, if the cause was a missing identity.
+/// Returns the recorded reason if the VM was last stopped because it could not get its own identity.
 pub(super) fn read_failure(directory: &Directory) -> Option<String> {
     fs::read_to_string(directory.file(FAILURE_FILE)).ok()
 }
@@ -73,7 +73,8 @@ pub(super) async fn renew_or_kill(host: &Host, id: InstanceId, process: Process)
     }
 }
 
-/// Returns the exit code of the script, or `None` if the guest has run for too long without one.
+/// Returns the exit code of the script, or `None` if the script has not finished after the guest has run for
+/// `RENEWAL_TIMEOUT` without a pause.
 async fn run_script_with_retries(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
     let mut started_at = Instant::now();
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
@@ -92,8 +93,8 @@ async fn run_script_with_retries(host: &Host, id: InstanceId, arguments: &str) -
     }
 }
 
-/// Waits until a running guest has its own identity, or has exited. This blocks other operations, hence the
-/// `time_limit`.
+/// Waits until a running guest has its own identity, or has exited. The wait has a `time_limit`, because it
+/// blocks other operations.
 pub(super) async fn wait_until_renewed(
     directory: &Directory,
     process: Process,

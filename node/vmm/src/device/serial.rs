@@ -28,11 +28,12 @@ use crate::jail::{self, Role};
 use crate::layout::SERIAL_LINE;
 use crate::sys;
 
-/// Bytes that may wait for the log, and for a client.
+/// Maximum number of output bytes that are buffered for the log. The same limit applies to the client's buffer.
 const MAX_PENDING_BYTES: usize = 256 << 10;
 /// Size in bytes above which the log is rotated.
 const MAX_LOG_BYTES: u64 = 1 << 20;
-/// How long output is collected, and how long input waits while the guest's FIFO is full.
+/// The pause of the port's thread between two transfers. Output is collected for this time, and input waits at least
+/// as long while the guest's FIFO is full.
 const BATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Clone)]
@@ -85,8 +86,8 @@ impl OutputSinks {
         }
         self.log.write_all(bytes)?;
         if self.log.seek(SeekFrom::End(0))? > MAX_LOG_BYTES {
-            // Copy the log, because files cannot be renamed in the jail (the monitor's sandbox). Empty it even if the
-            // disk is full.
+            // Copy the log, because files cannot be renamed in the jail (the monitor's sandbox). Truncate the log
+            // even if the copy fails because the disk is full.
             let mut buffer = vec![0; 64 << 10];
             let mut offset = 0;
             self.old_log.set_len(0)?;
@@ -200,6 +201,7 @@ impl Serial {
         let mut port = lock(&self.port);
         let mut input = vec![0; if self.is_halted.load(SeqCst) { 0 } else { port.fifo_capacity() }];
         let (next_poll, has_disconnected) = if input.is_empty() {
+            // The guest cannot take input, because it is halted or its FIFO is full. Try again after a timeout.
             (
                 ((client.as_raw_fd(), events), Some(10 * BATCH_INTERVAL)),
                 // A poll for no events reports only a hang-up or an error.

@@ -11,7 +11,9 @@ use crate::instance::Placement;
 use crate::member::{Duty, PlannedMembers};
 use crate::{ClusterState, InstanceId, NodeId, Rejected, Timestamp};
 
-/// Records an order to evacuate or restore a member. It replaces any unfinished order.
+/// Records an order to evacuate or restore a member. It replaces any unfinished order. `planned_members` holds the
+/// destination of each instance, if the user has confirmed a plan. The member's `duty` determines whether it may
+/// receive new instances.
 pub(super) fn set_order(
     state: &mut ClusterState,
     id: NodeId,
@@ -60,9 +62,10 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
     if new_evacuation.is_some_and(|evacuation| !is_current_order(evacuation.ordered_at)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
-    // `set_run` can refuse, so it must precede all other changes.
-    if let Some((intent, stop)) = step.run_request {
-        set_run(state, id, intent, false, stop, step.at)?;
+    // `set_run` can reject the command, and a rejected command must change nothing, so it precedes all other changes.
+    if let Some((intent, stop_mode)) = step.run_request {
+        let restart = false;
+        set_run(state, id, intent, restart, stop_mode, step.at)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     if step

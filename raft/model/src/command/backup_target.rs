@@ -9,6 +9,7 @@ use crate::{BackupTargetName, SnapshotId, Timestamp, VolumeId};
 /// Commands for backup targets. They need feature level 9, unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupTargetCommand {
+    /// Creates or replaces a backup target. `expect` says whether it must be absent or present.
     Put {
         #[serde(rename = "vault")]
         backup_target: Box<BackupTarget>,
@@ -16,8 +17,9 @@ pub enum BackupTargetCommand {
     },
     /// Removes the target's record. The backups that are stored in the target remain.
     Remove(BackupTargetName),
-    /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id, which is also
-    /// that of the snapshot. From level 10, the backup of an instance includes its storage volumes.
+    /// Requests a backup of the volume as it is when this command is applied. The proposer generates the backup's id,
+    /// which is also the id of the snapshot that is taken for it. From feature level 10, the backup of an instance
+    /// includes its storage volumes.
     Begin {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
@@ -36,7 +38,7 @@ pub enum BackupTargetCommand {
         #[serde(rename = "failed")]
         failure: Option<String>,
     },
-    /// Records the result of a trial restore.
+    /// Records the result of a trial restore, which tests a backup by restoring it into a temporary instance or volume.
     #[serde(rename = "Verified")]
     RecordTrialRestore {
         #[serde(rename = "vault")]
@@ -47,8 +49,9 @@ pub enum BackupTargetCommand {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         series: Option<VolumeId>,
     },
-    /// From feature level 11: records what the volume's owner found when it checked its series in the target. `None`
-    /// for `contents` means that the series has changed in the target, and makes the owner check it again.
+    /// From feature level 11: records the state of the volume's series as its owner found it in the backup target, such
+    /// as the number of damaged backups. `None` for `contents` means that the series has changed in the backup target,
+    /// and makes the owner check it again.
     #[serde(rename = "Checked")]
     RecordContents {
         #[serde(rename = "vault")]

@@ -1,4 +1,4 @@
-//! I/O rate limits of a disk, for all kinds of sources.
+//! I/O rate limits of a disk device, whether it is a root disk, a storage volume or a path of the host.
 
 use basalt_schema::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, TYPE};
 use basalt_schema::limit::DiskRate;
@@ -22,9 +22,11 @@ pub struct DiskLimits {
 impl DiskLimits {
     /// Reads the limits of a device. Only disks have any.
     pub fn of(device_config: &Properties) -> Self {
+        // `TYPE` accepts only the value `disk`, so it yields `None` for any other device.
         if TYPE.of(device_config).is_none() {
             return DiskLimits::default();
         }
+        // `limits.max` sets both limits, and takes precedence over `limits.read` and `limits.write`.
         let max_rate = LIMITS_MAX.of(device_config);
         let (read_bytes, reads) = split(max_rate.or(LIMITS_READ.of(device_config)));
         let (written_bytes, writes) = split(max_rate.or(LIMITS_WRITE.of(device_config)));
@@ -52,14 +54,14 @@ mod tests {
     use crate::device::tests::map;
 
     #[test]
-    fn one_limit_for_both_ways_takes_precedence() {
+    fn limits_max_overrides_the_read_and_write_limits() {
         let read = |pairs: &[(&str, &str)]| DiskLimits::of(&map(&[&[("type", "disk")][..], pairs].concat()));
         let slow = Some(1_000_000);
         let none = DiskLimits::default();
-        let apart = [("limits.read", "1MB"), ("limits.write", "500iops")];
-        assert_eq!(read(&apart), DiskLimits { read_bytes: slow, write_requests: Some(500), ..none });
+        let separate_limits = [("limits.read", "1MB"), ("limits.write", "500iops")];
+        assert_eq!(read(&separate_limits), DiskLimits { read_bytes: slow, write_requests: Some(500), ..none });
         let both = DiskLimits { read_bytes: slow, written_bytes: slow, ..none };
-        assert_eq!(read(&[&apart[..], &[("limits.max", "1MB")]].concat()), both);
+        assert_eq!(read(&[&separate_limits[..], &[("limits.max", "1MB")]].concat()), both);
         assert!(read(&[]).is_unlimited());
         assert!(
             DiskLimits::of(&map(&[("type", "nic"), ("limits.max", "8192")])).is_unlimited(),

@@ -1,5 +1,5 @@
 //! The instances of a cluster, indexed by member, by whether a controller may have to act on them, and by the addresses
-//! that are fixed for their interfaces.
+//! that are statically assigned to their network interfaces.
 //!
 //! After every commit, each member looks up its own instances, and each controller the instances that it must act on;
 //! apply looks up which instance has an address. The indexes keep the cost of these lookups independent of the size of
@@ -50,8 +50,8 @@ impl Entries {
         let owner = instance.placement.owner().map(|(node, _)| node);
         let target = instance.placement.current_move().and_then(|m| m.to).filter(|to| Some(*to) != owner);
         let is_placed = matches!(instance.placement, Placement::On { .. });
-        let unsettled = !is_placed || instance.pending.evacuation.is_some();
-        Entries { owner, target, needs_controller: unsettled, addresses: in_spec(&instance.spec) }
+        let needs_controller = !is_placed || instance.pending.evacuation.is_some();
+        Entries { owner, target, needs_controller, addresses: in_spec(&instance.spec) }
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -120,8 +120,8 @@ impl Instances {
         self.changes.add(id);
     }
 
-    /// Returns the instances that have changed since `earlier`, an older version of this table; `None` if that is
-    /// unknown.
+    /// Returns the instances that have changed since `earlier`, an older version of this table. Returns `None` if
+    /// the list of recent changes cannot tell.
     pub fn changed_since(&self, earlier: &Instances) -> Option<BTreeSet<InstanceId>> {
         self.changes.ids_changed_since(&earlier.changes)
     }
@@ -137,12 +137,12 @@ impl Instances {
         self.index.needing_controller.keys().filter_map(|id| self.rows.get(id))
     }
 
-    /// Whether an instance has this hardware address, fixed in its own spec or generated.
+    /// Whether an instance has this MAC address, either generated or set in its own spec (not in a profile).
     pub fn has_mac(&self, mac: Mac) -> bool {
         self.with_address(Address::Mac(mac)).next().is_some()
     }
 
-    /// Returns the instances in whose own spec the address is fixed, on whichever network.
+    /// Returns the instances whose own spec assigns this address to an interface, on any network.
     pub(crate) fn with_address(&self, address: Address) -> impl Iterator<Item = &Instance> {
         let key_range = (address, InstanceId(Uuid::nil()))..=(address, InstanceId(Uuid::max()));
         self.index.by_address.range(key_range).filter_map(|((_, id), ())| self.rows.get(id))

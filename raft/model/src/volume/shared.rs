@@ -1,8 +1,9 @@
 //! Access to volumes in shared pools. The owner of such a volume is called its holder. A change of holder raises the
 //! epoch, and copies no data.
 //!
-//! Every member can reach the data, so finding a volume gives no right to it. The driver asks for the [`Custody`]
-//! before it destroys a volume or claims it, that is, marks it in the pool as held by this member.
+//! Every member can reach the data, so the presence of a volume in the pool does not entitle a member to use it. The
+//! storage driver asks for the member's [`Custody`] before it destroys a volume or claims it, that is, marks it in the
+//! pool as held by this member.
 
 use super::{Content, CustomVolume, InstanceGroup, Record, Stage, Volume};
 use crate::instance::{Instance, LiveStage, Move};
@@ -15,11 +16,12 @@ pub enum Custody {
     Hold(Epoch),
     /// Open the volume while its holder still has it, for a live migration to this epoch.
     OpenForMigration(Epoch),
-    /// Destroy any data up to this epoch: the volume is being created, or has left the pool.
+    /// Destroy any data that was claimed under this epoch or an earlier one: the volume is being created, or has left
+    /// the pool.
     Discard(Epoch),
     /// Destroy the volume: the user is deleting it.
     Delete,
-    /// Only release the volume.
+    /// No access: the member may only give up its claim on the volume.
     None,
 }
 
@@ -42,7 +44,7 @@ impl ClusterState {
         self.is_shared_volume(instance.id) && self.planned_pool(instance_move) == self.pool_of(instance.id.into())
     }
 
-    /// Whether any member could take over an instance with its group, because all their volumes are shared.
+    /// Whether all volumes of the instance's instance group are in shared pools, so that any member could take it over.
     pub fn has_only_shared_volumes(&self, instance: &Instance) -> bool {
         self.is_shared_volume(instance.id)
             && self.instance_group_of(instance).volume_ids().all(|id| self.is_shared_volume(id))
@@ -78,7 +80,8 @@ impl ClusterState {
             .instance()
             .or_else(|| self.instance_moving_volume(id))
             .and_then(|moving_instance| moving_instance.placement.current_move());
-        // Attached volumes keep their pools.
+        // The move of a root volume counts only if the volume ends up in `pool`. Attached storage volumes need no such
+        // check, because a move never changes their pool.
         let instance_move =
             instance_move.filter(|m| volume.instance().is_none() || self.planned_pool(m).as_ref() == Some(pool));
         let incoming_move = instance_move.filter(|instance_move| instance_move.to == Some(node));
@@ -107,8 +110,8 @@ impl ClusterState {
 }
 
 /// Returns the access of the member that holds the volume under `epoch`. A rebuild can leave the root volume with an
-/// older epoch: `former_root` is the root that a rebuild in progress will replace, and `kept_root_epoch` is the epoch of the
-/// root after a failed rebuild.
+/// older epoch: `former_root` is the root volume that a rebuild in progress will replace, and `kept_root_epoch` is the
+/// epoch of the root volume after a failed rebuild.
 fn holder_custody(volume: Volume<'_>, epoch: Epoch) -> Custody {
     let pending = volume.instance().map(|instance| &instance.pending);
     match (volume.stage(), pending.and_then(|pending| pending.former_root.as_ref())) {

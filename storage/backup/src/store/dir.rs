@@ -1,4 +1,4 @@
-//! Objects as files in a directory of this host.
+//! An object store for backups that keeps each object as a file in a directory of this host.
 
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -27,6 +27,8 @@ impl Directory {
         Directory { path: path.into() }
     }
 
+    /// Runs `work` on a blocking thread, with the opened directory and the relative path `name`. `step` names the
+    /// action in error messages.
     async fn run_blocking<T: Send + 'static>(
         &self,
         step: &'static str,
@@ -65,7 +67,7 @@ fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the entry of a file or directory durable.
+/// Makes the directory entry of `name` durable, by syncing its parent directory.
 fn sync(tree: &Tree, name: &Path) -> io::Result<()> {
     match name.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         Some(parent) => tree.subtree(parent)?.sync(),

@@ -1,4 +1,4 @@
-//! Compresses a new image and passes it to the image store.
+//! Compresses the archive of a new image or backup on a blocking thread, and passes it on through a channel.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -7,10 +7,13 @@ use basalt_model::image::Compression;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 
-/// Size of the chunks that are passed to the image store; at most eight are queued.
+/// Size of the chunks that are sent through the channel. The channel to the image store queues at most eight.
 const CHUNK_BYTES: usize = 256 << 10;
+/// The compression levels, which are the defaults of the programs `zstd` and `xz`.
+const ZSTD_LEVEL: i32 = 3;
+const XZ_LEVEL: u32 = 6;
 
-/// Passes data from the blocking thread to the image store, in chunks.
+/// Passes data from a blocking thread to an asynchronous receiver, such as the image store, in chunks.
 #[derive(Debug)]
 pub struct ChunkWriter {
     chunks: mpsc::Sender<Bytes>,
@@ -69,8 +72,8 @@ impl Compressor {
             Compression::None => Compressor::None(out),
             Compression::Gzip => Compressor::Gzip(flate2::write::GzEncoder::new(out, flate2::Compression::default())),
             Compression::Bzip2 => Compressor::Bzip2(bzip2::write::BzEncoder::new(out, bzip2::Compression::default())),
-            Compression::Zstd => Compressor::Zstd(zstd::stream::write::Encoder::new(out, 3)?),
-            Compression::Xz => Compressor::Xz(liblzma::write::XzEncoder::new(out, 6)),
+            Compression::Zstd => Compressor::Zstd(zstd::stream::write::Encoder::new(out, ZSTD_LEVEL)?),
+            Compression::Xz => Compressor::Xz(liblzma::write::XzEncoder::new(out, XZ_LEVEL)),
         })
     }
 

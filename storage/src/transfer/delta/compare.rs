@@ -1,6 +1,11 @@
 //! Compares a directory tree with the receiver's content, and writes the changes as records. The writer holds its
 //! output back until the first difference is found and `release` is called, so equal trees produce no stream. All
 //! functions do blocking I/O.
+//!
+//! A `State` is a snapshot or the current content of a volume; it is live if its files may change while they are read.
+//! A `Node` is an entry of a directory tree here, such as a file. The receiver's content (`ReceiverState`) is either
+//! `Nothing`, or a `Tree` that the sender has too, or it is `Described` by a stream in which the receiver lists its
+//! files. `Record::Keep` tells the receiver to keep an entry, and `Record::Patch` precedes the changed parts of a file.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -35,7 +40,6 @@ pub(super) fn write_changes(
     own_checksums: Option<ChecksumCache>,
     blocks: mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> io::Result<()> {
-    // The receiver has nothing, or a state that the sender also has as a tree, or content that it describes.
     let mut out = match receiver {
         ReceiverState::Nothing => Writer::new(blocks),
         ReceiverState::Tree(_) | ReceiverState::Described(_) => Writer::new_held_back(blocks),
@@ -135,6 +139,8 @@ impl Comparison<'_> {
             (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
+        // When a restored volume is compared with its original, their pools and hosts may differ, so only the basic
+        // extended attributes are compared.
         if matches!(&self.receiver, ReceiverState::Described(description) if description.describes_restore_original) {
             old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
@@ -149,7 +155,7 @@ impl Comparison<'_> {
                 let has_same_metadata = (&meta, size) == (&old_meta, old_size);
                 self.compare_file(path, meta, size, has_same_metadata, node, old_node.as_ref())
             }
-            // If the old entry has other hard links, they may now be separate files, so it cannot simply be kept.
+            // An old entry with several hard links is not kept, because its names may have become separate files.
             (new_record, Some(old_record))
                 if new_record == old_record
                     && old_node.as_ref().is_none_or(|old_node| old_node.attributes().link_count < 2) =>
@@ -164,7 +170,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Whether the receiver has the same two names for one file.
+    /// Whether the receiver also has the hard link `link` at `path`.
     fn has_link(&mut self, path: &Path, link: &Record) -> io::Result<bool> {
         match (&mut self.receiver, link) {
             (ReceiverState::Tree(base_tree), Record::HardLink { existing_path: existing, .. }) => {
@@ -194,8 +200,7 @@ impl Comparison<'_> {
         }
         let Comparison { packer, receiver, checksum_cache, .. } = self;
         let receiver_file = match (old_node, receiver) {
-            // The file is opened for reading only.
-            (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
+            (Some(old_node), _) => ReceiverFile::file(open_for_reading(old_node)?),
             (None, ReceiverState::Described(description)) if description.has_checksums => {
                 ReceiverFile::Checksums(description, checksum_cache.find(path, attributes))
             }
@@ -205,8 +210,7 @@ impl Comparison<'_> {
                 return packer.write_data(node);
             }
         };
-        let mut differences =
-            Differences::new(node.reopen(true, false, false)?, size, receiver_file, packer.must_be_complete);
+        let mut differences = Differences::new(open_for_reading(node)?, size, receiver_file, packer.must_be_complete);
         // Equal timestamps do not show equal content: any user can set them, and tools that copy or unpack files do.
         if has_same_metadata && differences.is_empty()? {
             drop(differences);
@@ -236,7 +240,7 @@ impl Comparison<'_> {
         Record::UnchangedBytes(std::mem::take(&mut self.unreported_bytes)).write(self.packer.out)
     }
 
-    /// Compares the disk or ISO image, which has no entry in the tree.
+    /// Compares the volume's disk image or ISO image, which is sent separately from the directory tree.
     fn compare_disk(&mut self, view: &TreeView) -> io::Result<()> {
         let Comparison { packer, receiver, checksum_cache, .. } = self;
         let local_disk = disk::path_and_length(view)?;
@@ -286,6 +290,11 @@ impl Comparison<'_> {
         Record::UnchangedBytes(unreported_bytes).write(packer.out)?;
         Ok(packer.entry_count)
     }
+}
+
+fn open_for_reading(node: &Node) -> io::Result<File> {
+    let (read, write, append) = (true, false, false);
+    node.reopen(read, write, append)
 }
 
 /// Removes the extended attributes that depend on the pool, the host or the release.

@@ -1,7 +1,8 @@
 //! An extent map stores the checksum of each piece (fixed-size block) of a disk, with a hash of the file system extents
-//! that hold the piece. A piece that is still in the same extents need not be read again. Where the pool reports
-//! [`ChangedBlocks`] instead of extents, the hash identifies the snapshot. The map is only a cache: any earlier map can
-//! be used, and a damaged map is ignored.
+//! that hold the piece. A piece that is still in the same extents need not be read again. Some pools report
+//! [`ChangedBlocks`], the blocks that have changed between two snapshots, instead of extents. For these pools, the
+//! stored hash identifies the snapshot from which the piece was read. The map is only a cache: any earlier map can be
+//! used, and a damaged map is ignored.
 //!
 //! ```text
 //!   (number of the piece, from 1: u64 | hash of its extents | checksum, or zeros for a piece of zeros)*  0: u64
@@ -36,7 +37,8 @@ pub(super) struct ExtentMap<'a> {
 }
 
 impl<'a> ExtentMap<'a> {
-    /// `None` if the pool cannot tell which parts of this disk change.
+    /// Starts a new map of `disk`, which belongs to the opened volume or snapshot `view`. Returns `None` if the pool
+    /// cannot tell which parts of this disk change.
     pub(super) fn open(
         view: &'a TreeView,
         disk: &Path,
@@ -65,6 +67,7 @@ impl<'a> ExtentMap<'a> {
         let number = piece.start / PIECE_BYTES as u64 + 1;
         let extents_hash = match &mut self.change_detection {
             ChangeDetection::Extents(extents) => {
+                // `content_identity` returns bytes that are equal only for equal content, or `None` if it cannot tell.
                 extents.content_identity(piece.clone())?.map(|identity| piece_checksum(&identity))
             }
             // `state_hash` is a hash that identifies the content of the snapshot's disk.
@@ -77,7 +80,8 @@ impl<'a> ExtentMap<'a> {
         let is_still_valid = |old_hash: Checksum, checksum: Checksum| match &self.change_detection {
             ChangeDetection::Extents(_) => old_hash == extents_hash,
             ChangeDetection::Changes(changes) => {
-                changes.is_unchanged(piece.start, old_hash, checksum == Checksum::default())
+                let was_zeros = checksum == Checksum::default();
+                changes.is_unchanged(piece.start, old_hash, was_zeros)
             }
         };
         let checksum = match self.next_entry {

@@ -78,7 +78,8 @@ pub(super) async fn apply_options(
         None => None,
     };
     if let Some(installer) = &installer {
-        // At equal priority the root disk comes first: while it is empty, the firmware falls back to the CD.
+        // At equal boot priority, the root disk comes before the CD. The firmware thus boots the CD only while the root
+        // disk is still empty.
         add_cd_drive(request, "setup", installer, is_windows)
             .entry("boot.priority".to_owned())
             .or_insert_with(|| "0".to_owned());
@@ -86,7 +87,7 @@ pub(super) async fn apply_options(
     if let Some(os_name) = windows_os {
         configure_for_windows(request, &merged_profiles, os_name);
         match isos.find_windows_drivers(installer.as_ref()) {
-            Some(drivers) => _ = add_cd_drive(request, "drivers", drivers, true),
+            Some(drivers) => _ = add_cd_drive(request, "drivers", drivers, is_windows),
             None => warnings.drivers_advice = Some(isos.missing_drivers_advice(&pool, installer.as_ref())),
         }
     }
@@ -130,8 +131,8 @@ fn configure_for_windows(request: &mut Post, merged_profiles: &Profile, os_name:
         set_defaults(&mut request.config, &[*limit]);
     }
     let devices = expanded_devices(request, merged_profiles);
-    // The buses are changed only for new installations: an image has the virtio drivers, and boots only from the bus
-    // that it was installed on.
+    // A new installation (the source `none`) gets devices for which Windows Setup has drivers. A VM from an image keeps
+    // its buses: an image has the virtio drivers, and boots only from the bus that it was installed on.
     if request.source.kind == "none" {
         let nics = devices.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
         let nics = nics.map(|nic| (nic, &[("io.bus", "e1000e")][..]));
@@ -152,37 +153,40 @@ mod tests {
 
     use super::*;
 
-    fn suited(wanted: Value, config: &Value) -> Post {
+    fn configured_request(request: Value, config: &Value) -> Post {
         let profile = json!({"config": config, "devices": {"disk": {"type": "disk", "path": "/", "pool": "p"}}});
-        let mut wanted = serde_json::from_value(wanted).unwrap();
-        configure_for_windows(&mut wanted, &serde_json::from_value(profile).unwrap(), "Windows");
-        wanted
+        let mut request = serde_json::from_value(request).unwrap();
+        configure_for_windows(&mut request, &serde_json::from_value(profile).unwrap(), "Windows");
+        request
     }
 
     #[test]
     fn windows_gets_what_its_setup_asks_for() {
-        let wanted = suited(json!({"source": {"type": "none"}}), &json!({}));
-        assert_eq!(json!(wanted.config), json!({"image.os": "Windows", "limits.cpu": "2", "limits.memory": "4GiB"}));
+        let request = configured_request(json!({"source": {"type": "none"}}), &json!({}));
+        assert_eq!(json!(request.config), json!({"image.os": "Windows", "limits.cpu": "2", "limits.memory": "4GiB"}));
         let root = json!({"type": "disk", "path": "/", "pool": "p", "io.bus": "sata", "size": "64GiB"});
-        assert_eq!(json!(wanted.devices), json!({"disk": root, "tpm": {"type": "tpm"}}));
+        assert_eq!(json!(request.devices), json!({"disk": root, "tpm": {"type": "tpm"}}));
     }
 
     #[test]
-    fn what_is_given_stays() {
+    fn settings_of_the_user_and_the_profile_take_precedence() {
         let root = json!({"type": "disk", "path": "/", "pool": "q", "io.bus": "virtio-scsi"});
         let devices = json!({"disk": root, "tpm": {"type": "none"}});
         let given = json!({"source": {"type": "image"}, "config": {"limits.cpu": "8"}, "devices": devices});
-        let wanted = suited(given, &json!({"limits.memory": "16GiB"}));
-        assert_eq!(json!(wanted.config), json!({"image.os": "Windows", "limits.cpu": "8"}));
-        assert_eq!(json!(wanted.devices), devices);
-        assert_eq!(json!(suited(json!({"instance_type": "c4-m8"}), &json!({})).config), json!({"image.os": "Windows"}));
+        let request = configured_request(given, &json!({"limits.memory": "16GiB"}));
+        assert_eq!(json!(request.config), json!({"image.os": "Windows", "limits.cpu": "8"}));
+        assert_eq!(json!(request.devices), devices);
+        assert_eq!(
+            json!(configured_request(json!({"instance_type": "c4-m8"}), &json!({})).config),
+            json!({"image.os": "Windows"})
+        );
     }
 
     #[test]
-    fn notes_depend_on_whether_there_is_a_vm() {
-        let notes =
+    fn warnings_depend_on_whether_there_is_a_vm() {
+        let warnings =
             || PendingWarnings { uploaded_volume: Some("u".into()), drivers_advice: Some("add NAME drivers".into()) };
-        assert_eq!(notes().warning(Some("win")).unwrap(), "add win drivers");
-        assert!(notes().warning(None).unwrap().ends_with("try again with --iso u"));
+        assert_eq!(warnings().warning(Some("win")).unwrap(), "add win drivers");
+        assert!(warnings().warning(None).unwrap().ends_with("try again with --iso u"));
     }
 }

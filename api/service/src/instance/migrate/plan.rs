@@ -23,12 +23,14 @@ use crate::load;
 use crate::outcome::{self, ObjectResult};
 use crate::render::{self, LiveStates};
 
-/// Time limit for the estimates of one request. It must end well before the 60 seconds that a client waits for the response.
+/// Time limit for the size estimates of one request. It must be well below the 60 seconds that a client waits for the
+/// response.
 const ESTIMATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of instances that are measured at the same time.
 const MAX_CONCURRENT_ESTIMATES: usize = 4;
 
-/// Handles a request to preview the move of the instance `name`, and returns the plan with a size estimate.
+/// Handles a request to preview the move of the instance `name`, and returns the plan with a size estimate. `Rename` is
+/// the body of every request to rename or move an instance.
 pub async fn post(call: Call, name: String, body: Rename) -> ObjectResult<wire::Plan> {
     call.forward_to_leader()?;
     let instance = call.find_instance(&name)?;
@@ -131,7 +133,7 @@ async fn add_size_estimate(
         if call.view.pool_of(root).as_ref() == Some(&pool) {
             return wire::Plan { size: None, ..plan };
         }
-        // Attached volumes keep their pools.
+        // A move within one member changes only the pool of the root volume, so no attached volume is copied.
         volumes.clear();
     }
     // A volume that stays in a shared pool is not sent.
@@ -146,14 +148,15 @@ async fn add_size_estimate(
         }
         Some(bytes)
     };
-    // An expired timeout still polls once, which would start the scan.
+    // `timeout_at` polls its future once even after the deadline, which would start to measure a volume.
     let size = if Instant::now() < deadline { timeout_at(deadline, estimate).await.ok().flatten() } else { None };
     let memory = if plan.guest == wire::Guest::Runs { vm_memory_bytes(&call.view, instance, source_member) } else { 0 };
     let size_is_fallback = size.is_none() && plan.size.is_some();
     wire::Plan { size: size.or(plan.size).map(|disks| disks.saturating_add(memory)), size_is_fallback, ..plan }
 }
 
-/// Returns the size of a VM's memory. All of it counts, since a guest soon fills what is free with its page cache.
+/// Returns the size of a VM's memory. A live migration is assumed to send all of it, since a guest soon fills its
+/// free memory with its page cache.
 fn vm_memory_bytes(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
     let limit = LIMITS_MEMORY.read(state.config_value(&instance.project, &instance.spec, LIMITS_MEMORY.name()));
     let host_memory = state.members.get(&owner).map_or(0, |member| member.announced.memory_bytes);

@@ -29,12 +29,15 @@ pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcom
             return Err(Error::Refused(why.into()));
         }
     }
+    // `container_only` is the older name of `instance_only`.
     let without_snapshots = body.instance_only || body.container_only;
-    migration::send(&call, Volume::root(&call.view, &instance), None, without_snapshots, body.target)
+    let snapshot = None;
+    migration::send(&call, Volume::root(&call.view, &instance), snapshot, without_snapshots, body.target)
 }
 
 /// Sends an instance as it was when one of its snapshots was taken.
 pub(crate) async fn snapshot(mut call: Call, name: &str, snapshot: &str, body: Rename) -> Outcome {
     let instance = call.find_instance_or_forward(name).await?;
-    migration::send(&call, Volume::root(&call.view, &instance), Some(snapshot), true, body.target)
+    let without_snapshots = true;
+    migration::send(&call, Volume::root(&call.view, &instance), Some(snapshot), without_snapshots, body.target)
 }

@@ -6,7 +6,8 @@ use basalt_types::zone as wire;
 use crate::route::{Access, Need, Parameter, Route};
 
 /// Returns the routes. All trusted clients may read the records of their projects (`Access::Projects`). Only
-/// unrestricted clients may change them (`Access::Admin`).
+/// unrestricted clients, whose rights are not limited to some projects, may change them (`Access::Admin`). They need
+/// the right to change the cluster's own objects (`Need::Cluster`).
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-zones/{zone}/records", Access::Projects, Need::View, list, "Records of a zone.")

@@ -1,4 +1,6 @@
-// Actions that migrate or rename an instance.
+// Actions that migrate or rename an instance. In an action, `command` gives the arguments of the equivalent `basalt`
+// command, `done` the notification after success, and `next` the page to open afterwards. `example` is test data, in
+// which `target` is the instance that is acted on. In the form's values, `target` is the migration target.
 import { ArrowRightLeft, Pencil, X } from "lucide-react";
 import { actionsOn, flag, href, list, optionsFrom, request, type Schema } from "../define.ts";
 import { exampleRunningInstance, exampleStoppedInstance, hasGuest, type InstanceTarget } from "./instance.ts";

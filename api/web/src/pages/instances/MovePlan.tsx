@@ -27,12 +27,17 @@ function sizeOf({ size, size_is_fallback }: Plan): string {
   return size_is_fallback ? `At least ${bytes(size)} (root disk only)` : `About ${bytes(size)}`;
 }
 
-/** Shows what the migration would do. The dialog cannot be submitted until the plan is displayed. */
-export function MovePlan({ target, input, onBlock, onPlan }: PreviewProps<MovableInstance, MoveInput>) {
-  const params = { name: target.name, project: target.project, target: input.target };
+/**
+ * Shows what the migration would do. The dialog cannot be submitted until the plan is displayed. `input` holds the
+ * form's values, in which `target` is the migration target. `onBlock` tells the dialog why it cannot be submitted.
+ * `onPlan` gives it the member that the plan has chosen, and a function that reads the plan again after a failure.
+ */
+export function MovePlan({ target: instance, input, onBlock, onPlan }: PreviewProps<MovableInstance, MoveInput>) {
+  const params = { name: instance.name, project: instance.project, target: input.target };
   const enabled = Boolean(input.target || input.pool);
-  const query = useRequest(request("post", "/1.0/instances/{name}/plan", params, moveBody(target, input)), {
+  const query = useRequest(request("post", "/1.0/instances/{name}/plan", params, moveBody(instance, input)), {
     enabled,
+    // Do not repeat the request periodically.
     every: false,
   });
   const { data: plan, error } = query;

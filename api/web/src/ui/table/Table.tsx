@@ -17,7 +17,10 @@ export interface TableProps<T> {
   /** The plural noun for the rows, such as "networks". */
   label: string;
   rows: readonly T[] | Loadable<readonly T[]>;
-  /** With thousands of rows, keep this array and `rowKey` identical between renders. */
+  /**
+   * Falsy entries are left out. With thousands of rows, pass the same array and the same `rowKey` function in each
+   * render, so that the work on the rows is not repeated.
+   */
   columns: readonly Maybe<Column<T>>[];
   rowKey: (row: T) => string;
   /** Returns the path of a row's page. The first column links to that page, and a click or Enter opens it. */
@@ -28,17 +31,17 @@ export interface TableProps<T> {
   menu?: (row: T) => ReactNode;
   /** Enables selection, and renders the buttons for the selected rows. */
   bulk?: ((rows: T[]) => ReactNode) | undefined;
-  /** The default order: a column's id, or `-id`. Without it, rows keep the given order. */
+  /** The default order: a column's id, or `-id` for descending order. Without it, rows keep the given order. */
   sort?: string;
   /** Whether to show the filter field. By default, it is shown with `fill`, or for more than ten rows. */
   filter?: boolean;
   /** Controls that are shown beside the filter field. */
   toolbar?: ReactNode;
-  /** Shown if there are no rows: an `Empty`. */
+  /** The placeholder that is shown if there are no rows, normally an `Empty` element. */
   empty?: ReactNode;
-  /** Takes the remaining height of the page. */
+  /** Whether the table takes the remaining height of the page. */
   fill?: boolean;
-  /** Prefix of the search parameters `q` and `sort`, if a page has several tables. */
+  /** Prefix of the URL parameters `q` (the filter) and `sort`, if a page has several tables. */
   id?: string;
 }
 

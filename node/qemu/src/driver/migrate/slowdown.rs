@@ -22,7 +22,8 @@ impl ThrottleTracker {
     }
 
     /// Records the current throttle and number of dirty bitmap syncs. Returns whether the throttle has reached its
-    /// final value. Until then, it is too early to allow a longer pause, or to give up.
+    /// final value. Until then, more throttling may still let the migration converge, so the caller should neither
+    /// raise the allowed downtime nor abort the migration.
     pub(super) fn update_and_check_stable(&mut self, percentage: Option<u64>, syncs: u64, now: Instant) -> bool {
         if self.percentage != percentage {
             *self = ThrottleTracker { percentage, last_change: (syncs, now) };
@@ -37,17 +38,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_gets_its_time() {
+    fn the_throttle_is_stable_only_after_enough_syncs_and_time() {
         let begun = Instant::now();
         let mut slowdown = ThrottleTracker::new(begun);
-        let mut at = |syncs, seconds, percentage| {
+        let mut is_stable = |syncs, seconds, percentage| {
             slowdown.update_and_check_stable(percentage, syncs, begun + Duration::from_secs(seconds))
         };
-        assert!(!at(3, 9, None), "QEMU has hardly looked");
-        assert!(!at(50, 3, None), "nor had it the time");
-        // Over a slow link, much time lies between two looks.
-        assert!(!at(52, 40, Some(20)) && !at(54, 80, Some(30)) && !at(57, 140, Some(30)));
-        assert!(at(58, 160, Some(30)));
-        assert!(!at(59, 180, Some(40)));
+        // First there are too few syncs, and then too little time has passed.
+        assert!(!is_stable(3, 9, None), "QEMU has hardly looked");
+        assert!(!is_stable(50, 3, None), "nor had it the time");
+        // Over a slow link, the dirty bitmap syncs are far apart.
+        assert!(!is_stable(52, 40, Some(20)) && !is_stable(54, 80, Some(30)) && !is_stable(57, 140, Some(30)));
+        assert!(is_stable(58, 160, Some(30)));
+        assert!(!is_stable(59, 180, Some(40)));
     }
 }

@@ -1,14 +1,18 @@
-//! The header of a packet (VIRTIO 1.2, section 5.10.6).
+//! The header of a vsock packet (VIRTIO 1.2, section 5.10.6). Its fields are little-endian, at these byte offsets:
+//!
+//! ```text
+//!  0 src_cid  8 dst_cid  16 src_port  20 dst_port  24 len  28 type  30 op  32 flags  36 buf_alloc  40 fwd_cnt
+//! ```
 
 use serde::{Deserialize, Serialize};
 
 use crate::device::virtio::little_endian_number;
 
 pub(super) const HEADER_BYTES: usize = 44;
-/// Bytes of each connection that are kept here until the host reads them.
+/// Maximum number of bytes from the guest that the monitor buffers for each connection until the host reads them.
 pub(super) const WINDOW_BYTES: u32 = 256 << 10;
-/// All guests have the same address, because the host distinguishes them by their sockets. A copy therefore needs no
-/// new one.
+/// All guests have the same vsock address (CID), because the host distinguishes them by the Unix sockets of their
+/// monitors. A copy of a VM therefore needs no new address.
 pub(super) const GUEST_CID: u64 = 3;
 const HOST_CID: u64 = 2;
 const TYPE_STREAM: u64 = 1;
