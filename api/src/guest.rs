@@ -2,9 +2,8 @@
 //! and report that it is ready.
 //!
 //! ```text
-//!   program in a container --------.                  .--> plain answers
-//!   agent in a virtual machine -----+--> serve --> Guest
-//!     (for programs there)                            '--> envelopes, as everywhere else in this API
+//!   program in a container ---------------------> serve --> Guest --> the bare value
+//!   program in a VM --> the VM's guest agent ---> serve --> Guest --> the value in the JSON envelope of the main API
 //! ```
 //! **Invariants.** A guest sees only its own instance, and only the configuration keys that are meant for guests. It is
 //! not trusted: the size of its requests is limited, the driver limits its connections, and it cannot overload the
@@ -75,7 +74,7 @@ async fn handle_request(
 ) -> Response {
     let view = api.latest_view();
     let Some(instance) = view.instances.get(&id) else {
-        // After a start, this member may not have the current state yet.
+        // Just after `basaltd` has started, this member may not have the current state yet.
         return reply::error(Error::Unavailable("the host does not know this instance".into()));
     };
     let config = view.expanded_config(&instance.project, &instance.spec);
@@ -91,6 +90,7 @@ enum GuestResponse {
     Stream(Response),
 }
 
+/// The body of `PATCH /1.0`, with which a guest reports whether it is ready.
 #[derive(Deserialize)]
 struct Status {
     #[serde(default)]
@@ -178,10 +178,11 @@ impl Guest<'_> {
         export::download(self.api, image).await.map(GuestResponse::Stream)
     }
 
-    /// Formats an answer as the programs or the agent in the guest expect it.
+    /// Formats a response as its recipient expects it: bare for a program in a container, and in a JSON envelope for
+    /// the guest agent of a VM.
     fn format_response(&self, result: Result<GuestResponse, Error>) -> Response {
         let result = result.map_err(|error| match error.status_code().is_server_error() {
-            // The reason may reveal things that do not belong to the guest.
+            // The text of a server error may contain information that the guest must not see, so it is only logged.
             true => {
                 tracing::warn!(instance = %self.instance.name, %error, "a guest request failed");
                 Error::Unavailable("the host cannot respond right now".into())

@@ -118,7 +118,8 @@ impl Render for AcceptedChange {
     }
 }
 
-// An object, with its ETag if it has one.
+// An object, with its ETag if it has one. `reply::sync` returns a synchronous response in the sense of the LXD API: one
+// that contains the result instead of an operation.
 impl<T: Serialize> Render for (T, Option<String>) {
     fn render(self, _: u8) -> Reply {
         let (object, etag) = self;
@@ -166,9 +167,11 @@ macro_rules! handlers {
     )*};
 }
 
+// Handlers take the call and up to three further arguments. `C` is skipped, because it is the type of the call.
 handlers!(() (a A) (a A, b B) (a A, b B, d D));
 
-/// A type-erased handler. Axum generates several kilobytes of code for each type of handler that it is given.
+/// A type-erased handler. Using this one type for all routes keeps the program small, because Axum generates several
+/// kilobytes of code for each type of handler that it is given.
 #[derive(Clone)]
 pub(crate) struct ErasedHandler {
     run_handler: Arc<dyn Fn(Input) -> StartedHandler + Send + Sync>,

@@ -18,6 +18,7 @@ pub mod live;
 pub mod standbys;
 // Connections for volume transfers.
 pub mod streams;
+// The monthly network traffic of projects.
 pub mod traffic;
 // The progress of volume transfers.
 pub mod transfers;
@@ -30,19 +31,22 @@ use std::fmt::Display;
 
 // Routes of the cluster port, in addition to those of Raft and the API. Members of the previous release call them too.
 
+/// Gives access to a backup target that is a directory on one member.
 const BACKUP_TARGET: &str = "/internal/vaults/{target}";
 const HEARTBEAT: &str = "/internal/heartbeat";
 const HISTORY: &str = "/internal/history/{id}";
 const IMAGE_FILE: &str = "/internal/images/{fingerprint}/{part}";
 /// The live states, such as resource usage, of a member's guests.
 const LIVE: &str = "/internal/live";
-/// The number of precopy passes of each volume that a member sends.
+/// The number of precopy rounds of each volume that a member sends.
 const ROUNDS: &str = "/internal/rounds";
+/// The ages of the standby copies that a member keeps.
 const STANDBYS: &str = "/internal/standbys";
 /// Takes the snapshots of an instance group for the next update of its standby copies.
 const STANDBY_STATES: &str = "/internal/standbys/states";
 /// Opens a connection for a volume transfer.
 const STREAMS: &str = "/internal/streams";
+/// The network traffic of a member's guests in one month, by project.
 const TRAFFIC: &str = "/internal/traffic/{month}";
 /// The progress of volume transfers.
 const TRANSFERS: &str = "/internal/transfers";

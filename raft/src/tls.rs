@@ -18,8 +18,8 @@ pub use self::handshakes::{Handshake, Handshakes};
 use crate::identity::NodeIdentity;
 use crate::pki::{Error, fingerprint_of_der, parse_certificate};
 
-/// ALPN name of the protocol for entries and heartbeats. The listener passes a connection that chose it to
-/// [`crate::RaftCluster::serve_frames`].
+/// ALPN name of the framed protocol that carries Raft log entries and heartbeats. The listener passes a connection that
+/// has negotiated this protocol to [`crate::RaftCluster::serve_frames`].
 pub const FRAMES_PROTOCOL: &[u8] = b"basalt-raft/1";
 const PROTOCOLS: [&[u8]; 3] = [FRAMES_PROTOCOL, b"h2", b"http/1.1"];
 
@@ -40,8 +40,9 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
     Ok(Arc::new(config))
 }
 
-/// Settings with which a member connects to other members, under the name from [`crate::pki::node_server_name`]. No ALPN is
-/// set: HTTP clients that negotiate set their own in a clone.
+/// Settings with which a member connects to other members. The TLS server name of a member is that from
+/// [`crate::pki::node_server_name`]. No ALPN protocols are set: a client that needs them clones these settings and sets
+/// its own.
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error> {
     let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { subject, why: e.to_string() };
     let (chain, key) = chain_and_key(identity)?;
@@ -61,6 +62,7 @@ pub fn peer_fingerprint(chain: Option<&[CertificateDer<'_>]>) -> Option<Fingerpr
 
 fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
+    // An error's `subject` is a description of what the error is about, not the subject of a certificate.
     let subject = "the cluster's CA";
     for authority in CertificateDer::pem_slice_iter(identity.ca_certificate.as_bytes()) {
         let authority = authority.map_err(|_| Error::Pem { subject })?;

@@ -1,10 +1,10 @@
 //! Builds volumes whose content comes from outside: another member, a backup, or an upload.
 //!
 //! ```text
-//!  Streams::build --> state --the caller fills it--> snapshot --> state --> ... --> finish: it is the volume, at once
-//!                        |                              |           |
-//!                        +---- dropped, or killed: nothing of it was ever visible, and its space comes back
+//!  Streams::build --> begin_state --> the caller fills the state --> snapshot --> begin_state --> ... --> finish
 //! ```
+//! `finish` turns the build into the volume atomically. If the build is dropped or the process is killed before that,
+//! no part of the build has been visible, and its space is freed.
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -17,7 +17,8 @@ use crate::{Attached, Error, Guid};
 /// The result of starting to build a volume.
 #[derive(Debug)]
 pub enum BuildStart {
-    /// The volume is already complete, and nothing has to be read.
+    /// The volume is already complete, so the caller need not supply its content. [`Attached`] is the volume's mounted
+    /// directory or its device.
     AlreadyComplete(Attached),
     /// The volume has to be built.
     New(Box<dyn Build>),
@@ -30,10 +31,12 @@ pub enum BuildStart {
 /// measures the pool or needs space; after `kill -9`, when the pool is opened.
 #[async_trait]
 pub trait Build: Send + Debug {
-    /// Begins the next state, for the caller to fill. With `keeps_content` it has the content of the previous state,
-    /// otherwise it is empty. Owner ids in it are unshifted. `size` is the size of the state's disk or ISO image and
-    /// may be smaller than before; it is ignored for files. Without `size`, a kept disk keeps its size, and a new one
-    /// grows as it is written. The returned paths are valid until the next call.
+    /// Begins the next state, for the caller to fill. With `keeps_content`, the state starts with the content of the
+    /// previous state; otherwise it is empty. The uids and gids of its files are not shifted.
+    ///
+    /// `size` is the size of the state's disk or ISO image, and may be smaller than before. It is ignored for a volume
+    /// of files. Without `size`, a disk whose content is kept also keeps its size, and an empty disk grows as it is
+    /// written. The returned paths are valid until the next call.
     async fn begin_state(&mut self, keeps_content: bool, size: Option<u64>) -> Result<Attached, Error>;
 
     /// Makes the current state the volume's newest snapshot. `guid` identifies the state across pools. Returns
@@ -46,8 +49,8 @@ pub trait Build: Send + Debug {
         None
     }
 
-    /// Makes the current state the content of the volume, with the volume's size, and attaches it. Atomic: until this
-    /// has succeeded, a volume that is replaced or refreshed stays unchanged, even after a crash. That volume's guest
-    /// must be stopped.
+    /// Makes the current state the content of the volume, gives the volume its requested size, and returns its mounted
+    /// directory or its device. The change is atomic: until this call has succeeded, a volume that is replaced or
+    /// refreshed stays unchanged, even after a crash. That volume's guest must be stopped.
     async fn finish(self: Box<Self>) -> Result<Attached, Error>;
 }

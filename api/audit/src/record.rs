@@ -1,8 +1,8 @@
-//! The sources of records: requests, operations, and what the cluster does by itself.
+//! The sources of audit records: API requests, operations, and actions that the cluster takes without a request.
 
-// Records from the events of this member.
+// Creates audit records from the events of this member.
 pub(crate) mod events;
-// Joins the end of an operation with the request that started it.
+// Matches the result of an operation with the request that started the operation.
 pub(crate) mod operations;
 // Records that a project has reached a limit.
 pub(crate) mod quota;

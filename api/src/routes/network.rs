@@ -1,4 +1,7 @@
 //! Routes for managed networks and for the objects that belong to them.
+//!
+//! `Access` says which kinds of clients may call a route. `Access::Projects` admits all trusted clients, including
+//! restricted ones.
 
 mod acl;
 mod address_set;
@@ -64,7 +67,8 @@ pub(crate) fn routes() -> Vec<Route> {
     .chain(trace::routes())
     .chain(zone::routes())
     .map(Route::in_project)
-    // The route with which members ask each other what they have applied.
+    // With this route, a member waits until another member has applied a version of the state to its host. The route
+    // takes no `project` parameter.
     .chain(state::applied_version_routes())
     .collect()
 }

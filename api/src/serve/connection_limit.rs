@@ -1,8 +1,8 @@
 //! Connection limit of a listener, and the eviction of idle connections in favour of new ones.
 //!
 //! ```text
-//!  accept --> enter --> idle --request--> busy --answer sent--> idle ... --> gone
-//!                        '--- the longest idle connection is evicted when all slots are taken
+//!  accept --> acquire a slot --> idle --request--> busy --response sent--> idle ... --> closed
+//!                                 '--- the longest idle connection is evicted when all slots are taken
 //! ```
 //! Clients that hold idle connections open cannot block other clients: a new connection is refused only when every slot
 //! is busy. The number of slots bounds memory.
@@ -177,12 +177,12 @@ mod tests {
         let second = slots.acquire().await.unwrap();
         // The first was used after the second arrived, so the second has been idle longer.
         drop(first.mark_busy());
-        let leaving = async {
+        let close_evicted_connection = async {
             tokio::time::timeout(Duration::from_secs(5), second.wait_for_eviction()).await.unwrap();
             assert!(!first.inner.eviction_token.is_cancelled());
             drop(second);
         };
-        let (newcomer, ()) = tokio::join!(slots.acquire(), leaving);
+        let (newcomer, ()) = tokio::join!(slots.acquire(), close_evicted_connection);
         assert!(newcomer.is_some());
     }
 
@@ -190,11 +190,11 @@ mod tests {
     async fn the_busy_do_not() {
         let slots = ConnectionSlots::new(1);
         let slot = slots.acquire().await.unwrap();
-        let one = slot.mark_busy();
-        let two = slot.mark_busy();
-        drop(one);
+        let first_request = slot.mark_busy();
+        let second_request = slot.mark_busy();
+        drop(first_request);
         assert!(slots.acquire().await.is_none(), "one of its requests runs still");
-        let body = two.attach_to(Body::from("x"));
+        let body = second_request.attach_to(Body::from("x"));
         drop(slot);
         assert!(slots.acquire().await.is_none(), "its answer is being sent");
         drop(body);

@@ -5,7 +5,9 @@
 //!        control socket: window-resize, signal; losing it, or stdout, kills the program
 //! ```
 //!
-//! A pump is a task that copies one stream. A barrier is the empty text frame that marks the end of a stream.
+//! A pump is a task that copies one stream. A barrier is the empty text frame that marks the end of a stream. To
+//! drain is to send the output that remains after the program has exited. Cancellation tokens serve as one-time signals
+//! in this file: cancelling a token announces the event that it is named after. pylxd is LXD's Python client.
 
 // Runs programs without websockets, and records their output for later download.
 mod record;
@@ -34,7 +36,7 @@ use crate::error::Error;
 
 /// Time that the client has to attach its sockets. LXD and Incus allow 5 s, which is too short on slow links.
 pub(crate) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
-/// Exit code when the client has disconnected.
+/// Exit code when the client has disconnected: 128 plus the number of `SIGHUP`.
 const DISCONNECTED_EXIT_CODE: i32 = 129;
 /// Time that a killed program may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
@@ -167,7 +169,7 @@ async fn supervise(
 /// Tasks that copy a program's streams.
 struct Streams {
     spawner: Spawner,
-    /// Ends all tasks, and with them the sockets.
+    /// Cancelled when the client loses its permission. This ends all tasks, and with them the sockets.
     access_revoked: CancellationToken,
     /// Cancelled when the client has disconnected.
     client_gone: CancellationToken,
@@ -220,7 +222,7 @@ impl Streams {
         let input = terminal.clone();
         self.spawn("exec terminal in", async move {
             let mut client_stream = stream;
-            // In a terminal, the end of input has no meaning; only the end of the socket has.
+            // A terminal has no end of input, so a barrier from the client is ignored. Input ends with the socket.
             if forward_terminal(&mut client_stream, &input).await == CopyOutcome::Disconnected
                 && !output_complete_for_input.is_cancelled()
             {
@@ -257,7 +259,7 @@ impl Streams {
             }
             let _ = socket::send_barrier_and_close(&mut sink).await;
             let _ = end_sender.send(());
-            // Read and discard what the client still sends, so that the close reaches it.
+            // Read and discard what the client still sends, so that the client receives the close frame.
             if is_input_open {
                 let _ = tokio::time::timeout(Duration::from_secs(3), pump).await;
             }
@@ -400,8 +402,8 @@ mod tests {
         let resize = r#"{"command":"window-resize","args":{"width":"120","height":"40"}}"#;
         assert!(matches!(parse_command(resize), Some(ControlCommand::Resize(120, 40))));
         assert!(matches!(parse_command(r#"{"command":"signal","signal":15}"#), Some(ControlCommand::Signal(15))));
-        let stock = r#"{"command":"signal","args":null,"signal":15}"#;
-        assert!(matches!(parse_command(stock), Some(ControlCommand::Signal(15))));
+        let from_go_client = r#"{"command":"signal","args":null,"signal":15}"#;
+        assert!(matches!(parse_command(from_go_client), Some(ControlCommand::Signal(15))));
         assert!(parse_command(r#"{"command":"dance"}"#).is_none());
         assert!(parse_command("x").is_none());
     }

@@ -50,7 +50,7 @@ const KILL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the guard keeps killing guests after the agent is gone: a guest that was starting may appear late.
 const ORPHAN_KILL_PERIOD: Duration = Duration::from_secs(60);
 
-/// What the process needs to find the guests.
+/// The settings that the guard process needs to find the guests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Settings {
     pub state_dir: PathBuf,
@@ -73,8 +73,8 @@ struct Order {
     locked_volumes: LockedSharedVolumes,
 }
 
-/// The guests' volumes in shared directories. The processes that export them outlive the guests, and their locks would
-/// prevent a failover.
+/// The guests' volumes in shared pools that are directories. Each volume is exported as a local device by a process
+/// that holds a file lock on it. These processes outlive the guests, and their locks would prevent a failover.
 pub(crate) type LockedSharedVolumes = BTreeSet<(PoolName, VolumeId)>;
 
 /// The agent's handle to the guard process.
@@ -86,7 +86,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// The process is not started until there is a guest to guard.
+    /// Creates the handle. The guard process is not started until there is a guest to guard.
     pub fn new(settings: Settings, runner: Arc<dyn CommandRunner>) -> Self {
         Guard { settings, runner, orders: tokio::sync::Mutex::default() }
     }
@@ -130,7 +130,7 @@ impl Guard {
         let log = tokio::fs::File::options().create(true).append(true).open(log).await?.into_std().await;
         let (reader, writer) = io::pipe()?;
         let (stdout_reader, stdout_writer) = io::pipe()?;
-        // The program that runs now, even if an upgrade has replaced its file.
+        // This path leads to the running executable, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, COMMAND, &serde_json::to_string(&self.settings)?])
@@ -170,7 +170,8 @@ pub async fn process_state(state_dir: &Path) -> Presence {
     lookup.await.unwrap_or(Presence::Dead)
 }
 
-/// Kills the guard process, which would otherwise kill guests that no member takes over any more.
+/// Kills the guard process. Used when no other member may take over this member's instances any more, so that there is
+/// no reason to kill their guests.
 pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
     let record = state_dir.join(PROCESS_RECORD_FILE);
     let kill_task = spawn_blocking("end the guard", move || {
@@ -208,6 +209,7 @@ pub async fn run_guard(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
 
 /// Kills the guests of the latest order once its deadline has passed. Returns when no guests are left to guard.
 async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_dir: &Path) -> io::Result<()> {
+    // The guard is orphaned once the agent is gone, so that no further orders can arrive.
     let mut is_orphaned = false;
     // Once the deadline has passed: when the killing began, and which guests it covers.
     let mut killing: Option<(Instant, BTreeSet<InstanceId>)> = None;
@@ -248,6 +250,7 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
         if next_attempt <= Instant::now() {
             kill(drivers, &order.guests, KILL_TIMEOUT).await;
             end_exports(state_dir, &order.locked_volumes).await;
+            // The interval is a tenth of the time since the first attempt, within fixed bounds.
             next_attempt =
                 Instant::now() + (killing_started_at.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
         }
@@ -258,8 +261,8 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
 /// Kills the guests concurrently, whether they run or not, and waits for at most `time_limit`. Each guest gets its own
 /// thread, because a driver may block if the disk of the state directory hangs.
 async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>, time_limit: Duration) {
-    let targets = drivers.all().flat_map(|driver| guests.iter().map(move |id| (Arc::clone(driver), *id)));
-    let kill_attempts = targets.map(|(driver, id)| async move {
+    let driver_guest_pairs = drivers.all().flat_map(|driver| guests.iter().map(move |id| (Arc::clone(driver), *id)));
+    let kill_attempts = driver_guest_pairs.map(|(driver, id)| async move {
         let runtime = tokio::runtime::Handle::current();
         let kill_task = spawn_blocking("kill a guest", move || {
             runtime.block_on(async {

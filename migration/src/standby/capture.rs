@@ -17,11 +17,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Takes the requested snapshots. Must not be cancelled, because the guests would stay paused.
 pub async fn take_round_snapshots(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
     let ctx = agent.migration_context();
-    // Readers such as backups may hold the volumes for hours, so they are not excluded.
+    // `prepare_round` takes only read locks on the volumes. A write lock would have to wait for other readers, such as
+    // backups, which may hold their locks for hours.
     let lock_result = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfer_context, request)).await;
     let (stores, _locks) = lock_result.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    // The keeper is the member that keeps the standby copies.
+    // Check that `standby_member` is still assigned a standby copy of the instance, that the instance's disk is not
+    // being moved or replaced, and that this member owns the instance in the requested epoch.
     let instance_and_owner = copyable_instance(&view, request.standby_member, request.instance)
         .filter(|(_, owner)| *owner == (ctx.local_member, request.epoch));
     let (instance, _) = instance_and_owner.ok_or("the instance is being moved, or its disk is being replaced")?;

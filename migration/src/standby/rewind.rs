@@ -1,8 +1,9 @@
 //! Records when a standby copy on ZFS is rolled back before it is updated.
 //!
-//! An incremental transfer starts from a snapshot that both members have. If the owner has not kept the latest one,
-//! because this member was offline for a long time, an older snapshot is used. The copy then loses all later snapshots
-//! before the changes arrive. From then on it is as old as that snapshot, whether or not the transfer succeeds.
+//! An incremental transfer starts from a base snapshot that both members have. If the owner has not kept the copy's
+//! latest snapshot, because this member was offline for a long time, an older snapshot is the base. The copy is then
+//! rolled back (rewound) to that base before the changes arrive, and loses all later snapshots. Its recorded age must
+//! become that of the base at once, because the transfer may fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ struct RewindRecorder {
     native: Arc<dyn Native>,
     pools: Arc<Pools>,
     instance: InstanceId,
-    /// For each snapshot of the instance: the generation of the disk that it belongs to, and when it was taken.
+    /// For each snapshot of the instance: the generation of the disk that it belongs to, and when it was taken. Each
+    /// rebuild, refresh or restore of a disk starts a new generation.
     snapshot_times: BTreeMap<SnapshotId, (DiskGeneration, Moment)>,
 }
 
@@ -121,19 +123,19 @@ mod tests {
         let now = Moment::now(&Clock::default());
         let instance = web.id;
         let disk = DiskGeneration::of_root_disk(&web);
-        let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
+        let [instance_snapshot, temporary_snapshot] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let taken = now.at_earlier_time(Timestamp(7));
         pools.standby_copies.record_rollback(instance, disk, now).await;
         let native = RewindRecorder {
             native: Arc::new(Broken),
             pools: pools.clone(),
             instance,
-            snapshot_times: [(old, (disk, taken))].into(),
+            snapshot_times: [(instance_snapshot, (disk, taken))].into(),
         };
         let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);
-        for (base, at) in [(last, now.wall_time), (old, taken.wall_time)] {
+        for (base, recovery_point) in [(temporary_snapshot, now.wall_time), (instance_snapshot, taken.wall_time)] {
             assert!(native.build(&to, Some(base)).await.is_err());
-            assert_eq!(pools.standby_copies.recovery_point(&web), Some(at));
+            assert_eq!(pools.standby_copies.recovery_point(&web), Some(recovery_point));
         }
     }
 }

@@ -8,17 +8,20 @@
 //!                 |                      devices/, proxies/, made                 see `device_file`, `proxy`, `mount_points`
 //!                 |--- cgroup files: limits, usage, freezer                               see `host::cgroup`
 //!                 |--- ip, and a thread in the guest's mount namespace: hot-plugging      see `driver::change`
-//!                 |--- a socket for each guest, to call its host                          see `driver::guest_api`
+//!                 |--- a socket for each guest, for the guest API                         see `driver::guest_api`
 //!                 |--- a process for each proxy, which ends with the guest                see `proxy`
 //!                 |--- mounts on the host, for disks with options of their own            see `staged`
 //!                 |--- LXC's post-stop hook: restarts a guest that reboots from inside    see `reboot`
 //!                 '--- pidfd of the monitor: its exit means that the guest has ended      see `host::watch`
 //! ```
 //!
+//! `STATE` is the agent's state directory, and `STATE/lxc/<id>` is the runtime directory of one guest. The file `made`
+//! lists the mount points that the driver has created in the guest. A proxy is a device of the type `proxy`.
+//!
 //! **Invariants.** No state exists only in this process: a new driver finds every guest by its runtime directory, and
 //! the guest's processes by pid and start time. A guest counts as stopped when its init is gone; it is started again
-//! only after its old monitor, cgroups and network interfaces are gone too. Only short transitions of the kernel that
-//! have no event are polled, each with a deadline.
+//! only after its old monitor, cgroups and network interfaces are gone too. The driver polls only for short state
+//! changes for which the kernel sends no notification, and always with a deadline.
 //!
 //! **Failure.** A start that fails or is interrupted leaves either a running guest or only the runtime directory; the
 //! driver finds out which. Killing a monitor also ends its guest, and the driver then does the monitor's cleanup.
@@ -43,6 +46,7 @@ mod modules;
 mod mount;
 mod mount_attributes;
 mod mount_points;
+// Checks the host for everything that containers need.
 mod probe;
 mod process;
 mod programs;

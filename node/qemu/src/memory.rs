@@ -1,7 +1,7 @@
 //! Files of saved VM memory: a header line, then QEMU's migration stream, all compressed.
 //!
-//! A file is renamed to its final name once it is complete. The directory may have been imported, so only regular files
-//! are accepted. All functions do blocking I/O.
+//! A file is renamed to its final name once it is complete. Only regular files are accepted: the directory may come
+//! from an imported instance, and contain symbolic links to files of the host. All functions do blocking I/O.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -15,7 +15,7 @@ use zstd::stream::write::Encoder;
 const MEMORY_FILE: &str = "memory.zst";
 /// The name of an incomplete file.
 const PARTIAL_FILE: &str = "memory.next";
-/// The fastest compression level, because the VM may be paused meanwhile.
+/// The fastest compression level, because the VM may be paused while its memory is written.
 const COMPRESSION_LEVEL: i32 = 1;
 /// Size of the pieces that are compressed.
 const CHUNK_BYTES: usize = 256 << 10;

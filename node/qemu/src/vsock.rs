@@ -2,12 +2,12 @@
 //! each QEMU.
 //!
 //! ```text
-//!   <id>/vsock/        belongs to the guest's user
+//!   <id>/vsock/        the helper's unix sockets; the directory belongs to the user that runs this guest's QEMU
 //!     control          QEMU connects here
-//!     guest            agent --> guest: "CONNECT port"
-//!     guest_<port>     guest --> agent, if anything listens here
+//!     guest            basaltd connects here, and sends "CONNECT port" to reach a vsock port of the guest
+//!     guest_<port>     receives the guest's connections to this vsock port of the host, if basaltd listens here
 //! ```
-//! The program runs in the guest's control group, and ends with it.
+//! The helper runs in the guest's control group, and ends with the guest.
 
 mod listener;
 
@@ -49,22 +49,22 @@ pub(crate) fn uses_helper(directory: &Path) -> bool {
     fs::exists(directory.join(SOCKET_DIRECTORY))
 }
 
-/// Socket on which QEMU connects to the program.
+/// Socket on which QEMU connects to the helper.
 pub(crate) fn control_socket(directory: &Path) -> PathBuf {
     directory.join(SOCKET_DIRECTORY).join("control")
 }
 
-/// Socket through which the agent inside the guest is reached.
+/// Socket through which the host connects to the guest agent.
 pub(crate) fn guest_socket(directory: &Path) -> PathBuf {
     directory.join(SOCKET_DIRECTORY).join("guest")
 }
 
-/// Socket to which the guest's connections to this port of its host go.
+/// Socket to which the helper forwards the guest's connections to this vsock port of the host.
 pub(crate) fn host_port_socket(directory: &Path, port: u32) -> PathBuf {
     directory.join(SOCKET_DIRECTORY).join(format!("guest_{port}"))
 }
 
-/// The vsock program of one guest.
+/// The vsock helper of one guest.
 #[derive(Debug)]
 pub(crate) struct VsockHelper<'a> {
     pub(crate) program: &'a Path,
@@ -126,8 +126,9 @@ mod tests {
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["setsid"], Answer::ok(""));
         std::fs::create_dir(directory.join(SOCKET_DIRECTORY)).unwrap();
-        for left in [control_socket(directory), host_port_socket(directory, 8445)] {
-            std::fs::write(left, "").unwrap();
+        let host_port = 8445;
+        for leftover_socket in [control_socket(directory), host_port_socket(directory, host_port)] {
+            std::fs::write(leftover_socket, "").unwrap();
         }
         let listen = async {
             while control_socket(directory).exists() {
@@ -136,16 +137,16 @@ mod tests {
             std::fs::write(control_socket(directory), "").unwrap();
         };
         let user = nix::unistd::getuid().as_raw();
-        let backend = VsockHelper {
+        let helper = VsockHelper {
             program: Path::new("/vsock"),
             runtime_directory: directory,
             cgroup_procs_files: &[],
             qemu_uid: user,
             guest_cid: 5,
         };
-        let both = async { tokio::join!(backend.start(&runner), listen).0 };
-        tokio::time::timeout(Duration::from_secs(60), both).await.unwrap().unwrap();
+        let start_and_listen = async { tokio::join!(helper.start(&runner), listen).0 };
+        tokio::time::timeout(Duration::from_secs(60), start_and_listen).await.unwrap().unwrap();
         assert!(runner.argvs()[0].contains(&"--guest-cid=5".to_owned()));
-        assert!(host_port_socket(directory, 8445).exists(), "the guest's calls arrive there");
+        assert!(host_port_socket(directory, host_port).exists(), "the guest's calls arrive there");
     }
 }

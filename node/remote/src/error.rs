@@ -9,7 +9,7 @@ pub enum Error {
     /// The URL, or the address behind it, is not allowed.
     #[error("{url}: {why}")]
     Refused { url: String, why: String },
-    /// The server does not have the object that the text names.
+    /// The server does not have the requested object. The string describes that object.
     #[error("{0}")]
     Missing(String),
     /// No connection, no answer, or a timeout.
@@ -21,6 +21,7 @@ pub enum Error {
     /// A problem on this host.
     #[error("{0}")]
     Host(String),
+    /// An error of this member's storage.
     #[error(transparent)]
     Store(basalt_storage::Error),
 }

@@ -41,8 +41,8 @@ impl ConnectionPool {
         let (status, mut response) =
             connection.request(url, request).await.inspect_err(|_| self.idle_connections.lock().clear())?;
         let body = response.read_to_end(limit).await?;
-        // After an error status, the server may not have read the whole request, and a new connection may reach a
-        // healthier backend.
+        // The connection is not reused after an error status: the server may not have read the whole request, and
+        // behind a load balancer a new connection may reach a healthier server.
         if status.is_success() {
             self.idle_connections.lock().push((Instant::now(), response.connection));
         }

@@ -29,13 +29,13 @@ pub struct Estimates {
 
 /// Serves the estimates for this member's volumes, and the descriptions of its standby copies.
 pub fn routes(estimates: Estimates) -> Router {
-    async fn estimate(
+    async fn serve_bytes_to_move(
         State(estimates): State<Estimates>,
         Path((id, target, pool)): Path<(VolumeId, NodeId, PoolName)>,
     ) -> Json<Option<u64>> {
         Json(estimates.local_bytes_to_move(id, target, &pool).await)
     }
-    async fn copy(
+    async fn serve_standby_copy(
         State(Estimates { sender, clock, .. }): State<Estimates>,
         Path((id, pool)): Path<(VolumeId, PoolName)>,
     ) -> Json<Option<StandbyCopy>> {
@@ -48,8 +48,8 @@ pub fn routes(estimates: Estimates) -> Router {
     }
     Router::new()
         .route(VOLUME_LEAST_SIZE, get(serve_minimum_size))
-        .route(VOLUME_ESTIMATE, get(estimate))
-        .route(VOLUME_COPY, get(copy))
+        .route(VOLUME_ESTIMATE, get(serve_bytes_to_move))
+        .route(VOLUME_COPY, get(serve_standby_copy))
         .with_state(estimates)
 }
 
@@ -80,6 +80,7 @@ impl Estimates {
         let view = self.sender.cluster.view();
         let pool = view.pool_of(id)?;
         let store = self.sender.pools.get(&pool).ok()?;
+        // The pool's accounting rules say, for example, whether snapshots count towards the size of a root disk.
         let result = store.min_size(id, basalt_pools::layout::root_size_accounting(&view, &pool)).await;
         result.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
     }

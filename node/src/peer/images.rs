@@ -23,9 +23,15 @@ use super::{IMAGE_FILE, path_of};
 /// tried.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Size of the buffer through which a served file is read.
+const READ_BUFFER_BYTES: usize = 256 << 10;
+
 /// Serves this member's image files.
 pub fn routes(store: ImageStore) -> Router {
-    async fn part(State(store): State<ImageStore>, Path((fingerprint, part)): Path<(String, String)>) -> Response {
+    async fn serve_part(
+        State(store): State<ImageStore>,
+        Path((fingerprint, part)): Path<(String, String)>,
+    ) -> Response {
         let Ok(fingerprint) = Fingerprint::new(fingerprint) else { return StatusCode::BAD_REQUEST.into_response() };
         let files = match store.get(&fingerprint).await {
             Ok(Some(files)) => files,
@@ -42,11 +48,11 @@ pub fn routes(store: ImageStore) -> Router {
         };
         let Some(path) = path else { return StatusCode::NOT_FOUND.into_response() };
         match tokio::fs::File::open(&path).await {
-            Ok(file) => Body::from_stream(ReaderStream::with_capacity(file, 256 << 10)).into_response(),
+            Ok(file) => Body::from_stream(ReaderStream::with_capacity(file, READ_BUFFER_BYTES)).into_response(),
             Err(_) => StatusCode::NOT_FOUND.into_response(),
         }
     }
-    Router::new().route(IMAGE_FILE, get(part)).with_state(store)
+    Router::new().route(IMAGE_FILE, get(serve_part)).with_state(store)
 }
 
 #[async_trait]

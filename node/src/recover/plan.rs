@@ -1,10 +1,12 @@
-//! Plans the commands that recover unknown volumes. Pure: each command is tried on a copy of the state, so the plan can
-//! report what is missing before anything is changed.
+//! Plans the commands that recover unknown volumes: volumes that exist in a pool, but not in the replicated state. The
+//! planner is pure. It tries each command on a copy of the state, so the plan can report what is missing before
+//! anything is changed.
 //!
 //! ```text
 //!  volumes found by all members --newest copy of each--> projects, networks, pools, volumes, profiles, instances
-//!                                                                 | refused: named, or missing
 //! ```
+//! If a command is refused, the plan lists the object that is missing, or else gives the reason in a note.
+//!
 //! Recovery records come from disks that anybody may have written. They are checked like requests: names by their
 //! types, configuration keys by the tables of valid keys, and everything else by applying the commands.
 
@@ -35,7 +37,7 @@ pub(super) struct Plan {
     pub(super) notes: Vec<String>,
 }
 
-/// One step.
+/// One action of a plan.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
     Propose(Box<Command>),
@@ -74,6 +76,7 @@ pub(super) fn plan(view: &ClusterState, search_results: &BTreeMap<NodeId, Search
         waiting_profiles: BTreeSet::new(),
         plan: Plan::default(),
     };
+    // `refusals` are the reasons why pools could not be searched.
     planner.plan.notes.extend(search_results.values().flat_map(|result| result.refusals.iter().cloned()));
     let chosen_copies = planner.choose_newest_copies(search_results);
     let records = || chosen_copies.iter().map(|copy| copy.record);
@@ -130,7 +133,8 @@ impl Planner {
         let mut copies_by_volume: BTreeMap<VolumeId, Vec<ChosenCopy<'a>>> = BTreeMap::new();
         let unknown_volumes =
             search_results.iter().flat_map(|(node, result)| result.volumes.iter().map(move |volume| (*node, volume)));
-        // A member may have searched before it learned that another member owns the volume.
+        // Skip the copies that the state identifies as obsolete. A member reports such a copy if it has searched before
+        // it learned that another member owns the volume.
         for (node, volume) in
             unknown_volumes.filter(|(_, volume)| !self.state.may_remove_volume_data(volume.id, volume.epoch))
         {
@@ -213,15 +217,15 @@ impl Planner {
 
     /// Adds the command that recovers a volume. Returns whether it is planned.
     fn plan_recovery(&mut self, copy: ChosenCopy<'_>, command: Command) -> bool {
-        let verdict = self.plan_object(&describe_subject(&copy.record.subject), copy.record.subject.project(), command);
-        if verdict != Verdict::Refused {
+        let outcome = self.plan_object(&describe_subject(&copy.record.subject), copy.record.subject.project(), command);
+        if outcome != Verdict::Refused {
             let volume = self.to_wire(copy);
             self.plan.volumes.push(volume);
         }
         let addresses = copy.record.addresses.clone();
-        // Allocate the recorded IP addresses at once. That frees the addresses that the recovery has just assigned,
-        // which other recorded instances may have had.
-        if verdict == Verdict::Planned
+        // The command above has assigned new IP addresses to the instance. Replace them with the recorded ones at once,
+        // because the new addresses may be the recorded addresses of instances that are recovered later.
+        if outcome == Verdict::Planned
             && !addresses.is_empty()
             && let Err(why) = self.try_add_command(Command::Network(NetworkCommand::Allocate { addresses }))
         {
@@ -229,7 +233,7 @@ impl Planner {
                 .notes
                 .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&copy.record.subject)));
         }
-        verdict == Verdict::Planned
+        outcome == Verdict::Planned
     }
 
     fn record_missing(&mut self, kind: &str, name: &str, project: &ProjectName) {

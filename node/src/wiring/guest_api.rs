@@ -52,8 +52,8 @@ async fn serve_call(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, s
     }
 }
 
-/// Notifies this member's VMs when their configuration keys or devices change. Only the guest agent inside a VM knows
-/// which programs listen for events.
+/// Notifies this member's VMs when their configuration keys or devices change. The events are sent to the guest agent
+/// unconditionally, because only the guest agent knows which programs in the VM listen for them.
 async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, pause_locks: Arc<PauseLocks>, spawner: Spawner) {
     let mut view = cluster.view();
     let mut previous_states = BTreeMap::<InstanceId, guest::VisibleState>::new();
@@ -89,6 +89,7 @@ async fn deliver_events(
 ) {
     let Some(guest_calls) = driver.guest_calls() else { return };
     for event in events {
+        // If this member has paused the guest, for example for a snapshot, the delivery is repeated after the pause.
         if let Err(error) = pause_locks.retry_after_pause(id, || guest_calls.notify(id, event.clone())).await {
             tracing::debug!(instance = %id, %error, "cannot deliver events to the guest");
             return;

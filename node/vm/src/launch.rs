@@ -11,20 +11,21 @@ use basalt_driver::Error;
 use basalt_model::InstanceId;
 use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, error_chain, fs};
 
-/// Enters the control groups before the program runs, so that all its memory is counted there. Standard input becomes
-/// descriptor 3.
+/// Enters the control groups before it executes the program, so that all the program's memory is charged to them. The
+/// arguments are the `cgroup.procs` files, `--`, and the command. The script's standard input, which is the socket of a
+/// [`Launch`], becomes descriptor 3.
 const ENTER_CGROUPS_SCRIPT: &str = r#"umask 077; exec 3<&0 </dev/null; while [ "$1" != -- ]; do echo 0 >"$1" || exit 1; shift; done; shift; exec "$@""#;
 
-/// Runs a program and writes its exit status to a file. Only the program keeps descriptor 3, so that its socket closes
-/// when it exits.
+/// Runs a program and writes its exit status to a file. The shell closes its own copy of descriptor 3, so that the
+/// socket closes as soon as the program exits.
 const WRITE_STATUS_SCRIPT: &str = r#"file=$1; shift; "$@" & exec 3<&-; wait $!; echo $? >"$file""#;
-/// How long a program may take to listen.
+/// How long a program may take to listen on its socket.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How many lines of a program's log are shown when it fails.
 const LOG_LINES: usize = 8;
 
-/// Wraps `command` in a shell that writes its exit status to `file`, and ends right after it.
+/// Wraps `command` in a shell that writes the command's exit status to `file`, and then exits.
 pub fn with_status_file(file: &Path, command: Vec<String>) -> Vec<String> {
     let shell = ["/bin/sh", "-c", WRITE_STATUS_SCRIPT, "sh"].map(str::to_owned);
     shell.into_iter().chain([file.to_string_lossy().into_owned()]).chain(command).collect()
@@ -33,6 +34,7 @@ pub fn with_status_file(file: &Path, command: Vec<String>) -> Vec<String> {
 /// Why a program failed, from its exit status file; `None` if it did not fail, or if its status is unknown.
 pub fn failure_reason(program: &str, status: &Path, log: &Path) -> Option<String> {
     let status: u8 = fs::read_to_string(status).ok()?.trim().parse().ok()?;
+    // The shell reports a program that was killed as 128 plus the number of the signal.
     let reason = match status {
         0 => return None,
         137 => format!("{program} was killed (signal 9); check the kernel log for an out-of-memory kill"),
@@ -82,7 +84,8 @@ pub struct Launch<'a> {
 }
 
 impl Launch<'_> {
-    /// Returns once the program has been started. Whether it works shows on its socket and in its log.
+    /// Returns once the program has been started. A later failure of the program is not reported: the caller has to
+    /// detect it through the socket, and finds the reason in the log.
     pub async fn run(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let to_error = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
         let log = block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log_path))

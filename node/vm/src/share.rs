@@ -1,4 +1,4 @@
-//! Prepares the share, the directory from which a VM starts its guest agent, before each start.
+//! Prepares the configuration share, the directory from which a VM starts its guest agent, before each start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,8 @@ pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<
     write_cd(runner, guest).await
 }
 
-/// Copies the directory to the CD with the agent, if the guest has one.
+/// Writes the share to a CD image, if the VM has a CD device for the guest agent. The CD is for guests whose kernels
+/// cannot mount the share.
 pub async fn write_cd(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
     let vm = guest.vm()?;
     match vm.agent_cd_device {
@@ -49,6 +50,7 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     // The TLS keys for the connection between the host and the guest agent.
     let keys = Keys::load_or_make(&vm.state_directory)?;
     let mut rendered_templates = read_rendered_templates(&vm.rendered_templates_directory)?;
+    // The file `METADATA` is not a template: it says where in the guest each template belongs.
     let metadata = rendered_templates.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered_templates });
     let interfaces: Vec<NamedInterface> =
@@ -67,13 +69,14 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     Ok(share.write(&directory)?)
 }
 
+/// Describes an interface that the guest agent renames when it starts. An MTU of 0 leaves the MTU unchanged.
 fn named_interface(nic: &Nic) -> NamedInterface {
     let device_name = nic.device.clone();
     let nic_name = nic.name.clone();
     NamedInterface { device_name, nic_name, mac_address: nic.mac.to_string(), mtu: nic.mtu.unwrap_or(0) }
 }
 
-/// Rendered templates by name.
+/// Reads the rendered file templates of the VM's image. Returns their contents by file name.
 fn read_rendered_templates(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),

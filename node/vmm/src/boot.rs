@@ -1,4 +1,4 @@
-//! Direct boot: what firmware and a boot loader would put into the guest's memory.
+//! Boots a guest directly: puts into its memory what firmware and a boot loader would put there.
 
 mod acpi;
 // Reads the file systems of the root disk.
@@ -64,8 +64,8 @@ impl Loader {
     /// Loads the ACPI tables, the kernel and its RAM disks into the guest's memory. Returns the kernel's entry address.
     pub(crate) fn load(&self, memory: &Memory) -> Result<u64> {
         acpi::write(memory, self.processor_count, self.interface_count)?;
-        // Without UEFI, Linux reboots such a VM by jumping into its BIOS. The code is: mov dx, port; mov al, 1; out dx,
-        // al; hlt.
+        // Without UEFI, Linux reboots the VM by jumping to the reset vector of the BIOS. There is no BIOS, so put
+        // machine code there that asks the monitor for a reset: `mov dx, RESET_PORT; mov al, 1; out dx, al; hlt`.
         let [low, high] = RESET_PORT.to_le_bytes();
         memory.write_slice(&[0xba, low, high, 0xb0, 1, 0xee, 0xf4], GuestAddress(RESET_VECTOR))?;
         let guest_file_systems = self.root_disk.as_ref().map(disk::open_file_systems).transpose()?.unwrap_or_default();

@@ -236,13 +236,14 @@ pub fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     if let Some(table) = kind.keys
         && let Some(key) = device_config.keys().find(|key| kind.entry(key).is_none())
     {
-        let suggestion = keys::suggestion_suffix(table, key, u32::MAX);
+        let any_feature_level = u32::MAX;
+        let suggestion = keys::suggestion_suffix(table, key, any_feature_level);
         return Err(key_error(key, format!("is not a key of this kind of device{suggestion}")));
     }
     (kind.parse)(device_config)
 }
 
-/// Parses a device that a user has just written, and checks that all members know it at this feature level.
+/// Parses a device that a user has just written, and checks that it is supported at the feature level `level`.
 /// `old_config` is the device that it replaces, if any. Unchanged values are not validated, because an earlier release
 /// may have accepted values that are invalid in this one.
 pub fn validate(device_config: &Properties, old_config: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
@@ -296,9 +297,9 @@ pub fn boot_priority(device_config: &Properties) -> Option<u32> {
 
 /// Returns the lowest feature level at which all members know the bus of a disk or an interface.
 fn bus_since(device_config: &Properties) -> u32 {
-    let is_for_old_systems = DiskIo::of(device_config).bus == DiskBus::Sata
+    let is_legacy_bus = DiskIo::of(device_config).bus == DiskBus::Sata
         || matches!(NicBus::of(device_config), NicBus::E1000 | NicBus::E1000e);
-    if is_for_old_systems { LEVEL_9 } else { 0 }
+    if is_legacy_bus { LEVEL_9 } else { 0 }
 }
 
 /// Returns the lowest feature level at which all members accept these devices.

@@ -8,8 +8,8 @@ use crate::id::InvalidName;
 use crate::{AclName, AliasName, Fingerprint, NetworkName, ProjectName};
 
 /// A name and the project that it belongs to. The text form is the bare name in the default project and `project/name`
-/// in others. No name contains a `/`, so the two forms cannot be confused, and names stored when all of them belonged
-/// to the default project keep their meaning.
+/// in others. No name contains a `/`, so the two forms cannot be confused. A bare name that was stored by an earlier
+/// release, in which all such objects belonged to the default project, keeps its meaning.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(
     try_from = "String",
@@ -64,8 +64,8 @@ impl<N: TryFrom<String, Error = InvalidName>> TryFrom<String> for InProject<N> {
     }
 }
 
-/// Key of an image alias. Aliases may contain a `/`, so the project comes last here, as it does in URLs: no alias
-/// contains a `?`.
+/// Key of an image alias. Aliases may contain a `/`, so outside the default project the text form is
+/// `name?project=project`, as in URLs. This is unambiguous, because no alias contains a `?`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct AliasKey {

@@ -4,7 +4,11 @@
 //! proposal (no leader, no connection, or a refusal), it is retried for up to `leader_wait`. If the leader's answer is
 //! lost, this member looks for the proposal in the entries that it applies ([`crate::store::proposals`]), and resends
 //! it only once the first attempt cannot be committed any more. If that search times out, or below feature level 11,
-//! the proposal fails with `Unknown`. No time limit runs while the leader is merely slow: see [`ContactTimeout`].
+//! the proposal fails with `Unknown`.
+//!
+//! The option `leader_wait` limits the search for a leader, and `commit_wait` the wait for a commit. Both are measured
+//! from the last contact with a working leader, up to an overall limit ([`ContactTimeout`]), so that a leader that is
+//! merely slow gets more time. [`Core`] is this member's running Raft instance, with its log and connections.
 
 use std::error::Error as _;
 use std::future::pending;
@@ -104,7 +108,8 @@ impl RaftCluster {
         }
     }
 
-    /// Writes a request to the log of this member, which believes that it is the leader `leader`.
+    /// Writes a request to the log of this member, which believes that it is the leader. `leader` holds this member's
+    /// id and the term for which the request is meant.
     async fn write(&self, core: &Core, request: Request, leader: LeaderId) -> AttemptOutcome {
         match core.check_admission(&request) {
             Ok(()) => {}
@@ -175,12 +180,13 @@ impl RaftCluster {
     async fn wait_until_applied(&self, core: &Core, version: Version) -> Result<StateView, String> {
         let mut applied_version = self.status_channels.state.applied_version.subscribe();
         let fetch = async {
-            // The future is boxed, because it is large and only spare members use it.
+            // A spare member fetches the missing entries from the leader instead of waiting for its relay. The future
+            // is boxed, because it is large and other members do not need it.
             Box::pin(core.fetch_from_leader(version)).await;
             pending().await
         };
         let version_reached = async {
-            // The fetch may be dropped: its entries also arrive through the member that relays the log.
+            // It is safe to cancel the fetch, because the same entries also arrive through the relay.
             tokio::select! {
                 biased;
                 result = async { applied_version.wait_for(|applied_version| *applied_version >= version).await.map(drop) } => result,
@@ -213,6 +219,7 @@ impl RaftCluster {
             (Ok(()), _) => AttemptOutcome::NotExecuted("this member is not the leader".into()),
         };
         let leader = leader.map(|leader| leader.node_id);
+        // In the reply, 0 stands for no log index, and for an unknown leader.
         let (index, outcome) = match attempt {
             AttemptOutcome::Answered(index, Ok(())) => (index, Answer::Applied(true)),
             AttemptOutcome::Answered(index, Err(rejection)) => {

@@ -1,6 +1,7 @@
-//! Deals with file systems on which the log's zero-filled segments do not reserve space. Such a segment reserves space
-//! only if a write replaces the file's blocks in place. On a copy-on-write file system a write needs new blocks, so a
-//! full disk would stop even votes.
+//! Reserves space for the Raft log on copy-on-write file systems. The log fills its segment files with zeros in
+//! advance, so that it can still be written when the disk is full. This works only if a write replaces a file's blocks
+//! in place. On a copy-on-write file system a write needs new blocks, so a member with a full disk could not even store
+//! its vote in an election.
 
 use std::fs::File;
 use std::io;
@@ -77,7 +78,8 @@ mod tests {
         }
         let mounted = Mounted(&directory);
         let log = mounted.0.join("raft");
-        Log::create(&log, 1 << 20).unwrap();
+        let segment_bytes = 1 << 20;
+        Log::create(&log, segment_bytes).unwrap();
         let flags = std::fs::read_dir(&log).unwrap().map(|file| {
             let file = File::open(file.unwrap().path()).unwrap();
             ioctl_getflags(&file).unwrap()

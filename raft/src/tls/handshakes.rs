@@ -6,18 +6,20 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The handshakes of one client.
+/// The handshakes of one client. Each handshake holds a receiver of the channel, so the sender can wait until all of
+/// them have ended. No values are sent.
 #[derive(Debug, Default)]
 pub struct Handshakes(Mutex<watch::Sender<()>>);
 
-/// Counts as a handshake until it is dropped.
+/// A guard that registers a handshake as under way until the guard is dropped.
 #[derive(Debug)]
 pub struct Handshake {
     _receiver: watch::Receiver<()>,
 }
 
 impl Handshakes {
-    /// Registers a handshake. Must be called before the TLS settings are read.
+    /// Registers a handshake. Must be called before the TLS settings are read, so that every handshake with the old
+    /// certificate is registered by the time that the certificate is replaced.
     pub fn begin(&self) -> Handshake {
         Handshake { _receiver: self.0.lock().subscribe() }
     }

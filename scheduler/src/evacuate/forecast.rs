@@ -1,4 +1,4 @@
-//! Predicts what an evacuation or a restore would do in the current state.
+//! Predicts what the evacuation of a member, or its restore after an evacuation, would do in the current state.
 
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::{Instance, Intent, Kind, Phase};
@@ -16,6 +16,7 @@ const MAY_RESTART: &str = "it is shut down and restarted if live migration is no
 /// Note for a paused guest that is shut down: its memory is lost, so it cannot stay paused.
 const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is started again";
 
+/// Note for a paused guest that is moved with its memory.
 const STAYS_PAUSED: &str = "it stays paused, and keeps its memory";
 
 /// Note for an instance group: the final copy of a volume needs all instances that use it to be stopped.
@@ -46,10 +47,11 @@ pub struct Forecast {
     pub why: Option<String>,
 }
 
-/// Returns what an evacuation of `node` would do to its instances. Each destination takes the earlier ones into
-/// account. Instances that are already being moved are left out.
+/// Returns what an evacuation of `node` would do to its instances. The choice of each instance's target member
+/// takes into account the instances that were placed before it. Instances that are already being moved are left out.
 pub fn forecast(view: &ClusterState, liveness: &dyn Liveness, node: NodeId, mode: Mode) -> Vec<Forecast> {
-    // Mark the member as evacuated, because the spread over failure domains depends on which members accept instances.
+    // Mark the member as evacuated in a copy of the state. The scheduler spreads instances over failure domains, and
+    // the result depends on which members accept instances.
     let mut state = view.clone();
     if let Some(member) = state.members.get_mut(&node) {
         member.duty = Duty::Evacuated;
@@ -90,14 +92,15 @@ fn target_obstacle(view: &ClusterState, instance: &Instance, instance_action: &A
         return None;
     }
     let target = view.members.get(to)?;
-    let reason =
-        filter::check_vm_can_resume(target, &Request::of(view, instance).for_live_migration(view, instance, true))
-            .err()?;
+    let may_restart = true;
+    let placement_request = Request::of(view, instance).for_live_migration(view, instance, may_restart);
+    let reason = filter::check_vm_can_resume(target, &placement_request).err()?;
     Some(format!("{}: {reason}", target.name))
 }
 
 fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Action<NodeId>) -> Forecast {
     let find_volume_blocker = || view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
+    // `blocker` is the reason, if any, why the guest cannot keep running while it is moved.
     let blocker = if runs_or_will_run(instance) {
         view.live_migration_blocker(instance).or_else(find_volume_blocker)
     } else {

@@ -1,14 +1,19 @@
-//! A locked volume, and changes of its manifest (the list of its images and snapshots).
+//! A locked volume, and changes of its manifest (the list of its images and snapshots). An image in this file is a
+//! block image (an RBD image or a file) that holds the volume's data in the shared pool.
 //!
 //! The manifest is stored in the volume's register, a key-value store in the shared storage. The record is this
 //! member's local copy. A member claims the volume by adding a key with its epoch to the register.
 //!
-//! ```text
-//!   record: in doubt --> register: add the manifest --> list: has anybody claimed it? --> record: the new manifest
-//! ```
-//! A claim adds its key before it reads the manifest. So if the listing shows no newer claim, every later holder reads
-//! this manifest or a newer one. Images that the manifest does not name can then be removed, however long this member
-//! is suspended in between.
+//! A commit, which replaces the manifest, has four steps:
+//!
+//! 1. Mark the record as "in doubt": the register may or may not have the new manifest.
+//! 2. Add the new manifest to the register.
+//! 3. List the register, and fail if another member has claimed the volume.
+//! 4. Store the new manifest in the record, and clear the mark.
+//!
+//! A member that claims the volume adds its key before it reads the manifest. So if the listing shows no newer claim,
+//! every later holder reads this manifest or a newer one. Images that the manifest does not name can then be removed,
+//! however long this member is suspended between the listing and the removal.
 
 use std::sync::Arc;
 
@@ -102,8 +107,8 @@ impl LockedVolume<'_> {
         let key = Key { epoch, entry: Entry::Manifest(sequence) };
         register.put(&key, &json).await?;
         let keys = self.check_claim(epoch).await?;
-        // A state is the volume's current content or a snapshot. The archive of a disk holds its small files, such as
-        // the firmware state, under a key of the register.
+        // Each state of a disk can have an archive of small files, such as the firmware state, which is stored under a
+        // key of the register. The keys of the archives that the new manifest refers to must not be removed below.
         let states = new_record.manifest.iter().flat_map(Manifest::states);
         let archives: Vec<Key> = states.filter_map(|state| Some(state.small_files_archive.as_ref()?.key())).collect();
         self.set_record(Some(Record { epoch, commit_sequence: sequence, is_commit_in_doubt: false, ..new_record }))
@@ -138,6 +143,7 @@ impl LockedVolume<'_> {
 
     /// Removes the volume's images up to an epoch, except those for which `is_kept` is true and those being built.
     pub(crate) async fn remove_images(&self, max_epoch: Epoch, is_kept: impl Fn(&str) -> bool) -> Result<(), Error> {
+        // `scratch` tracks the temporary local devices of images that are being built or read. Close the unused ones.
         self.pool.sweep_scratch().await;
         let register_name = self.volume_register().name;
         for image in self.pool.backend.list_images().await? {

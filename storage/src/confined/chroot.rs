@@ -1,8 +1,9 @@
-//! A tree as its guest sees it: symbolic links are followed, and resolved within the tree.
+//! Gives access to a guest's file tree as the guest sees it: symbolic links are followed, and resolved within the tree.
 //!
 //! The kernel resolves each path in one call (`openat2` with `RESOLVE_IN_ROOT`): absolute links and `..` stay inside,
-//! however the guest moves files meanwhile, and the magic links of `/proc` are never followed. An entry is held by an
-//! `O_PATH` descriptor, and checked before it is opened for I/O. All calls block.
+//! however the guest moves files meanwhile, and the magic links of `/proc` are never followed. A [`Node`] is one entry
+//! of the tree, such as a file, directory or symbolic link. It is held by an `O_PATH` descriptor, and its type is
+//! checked before it is opened for I/O. All calls block.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -99,7 +100,7 @@ impl Directory {
         let mut flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         flags.set(OFlags::APPEND, append);
         let fd = fs::openat(self.node.fd(), name, flags, Mode::from_raw_mode(mode & 0o777))?;
-        // The umask must not apply.
+        // Set the mode again, because `openat` has applied the umask.
         fs::fchmod(&fd, Mode::from_raw_mode(mode & 0o7777))?;
         Ok(File::from(fd))
     }
@@ -154,7 +155,8 @@ impl Node {
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
 
-    /// Opens exactly this regular file.
+    /// Opens this regular file for I/O. It is opened through its descriptor in `/proc/self/fd`, so the result is the
+    /// same file even if the guest has replaced its path meanwhile.
     pub fn reopen(&self, read: bool, write: bool, append: bool) -> io::Result<File> {
         if self.attributes().kind != NodeKind::File {
             return Err(invalid_path_error("does not refer to a regular file"));

@@ -1,5 +1,6 @@
 //! Checks each member (entry) of an image's tar archives, and decides how to unpack it. Scanning and unpacking apply
-//! the same rules. This module does no I/O.
+//! the same rules. This module does no I/O. The trees of an image are its top-level directories `rootfs` and
+//! `templates`.
 //!
 //! These are refused: `..` in a path, a path below a non-directory (so that no path passes through a link), a root that
 //! is not a directory, a hard link to anything but an earlier file of the same tree, and too many or too large members.
@@ -26,6 +27,8 @@ pub const TEMPLATES: &str = "templates";
 pub(crate) const ROOTFS: &str = "rootfs";
 /// The disk of a virtual machine inside a unified image.
 pub(crate) const PACKED_DISK: &str = "rootfs.img";
+/// The longest file name that Linux allows (`NAME_MAX`).
+const MAX_FILE_NAME_BYTES: usize = 255;
 
 /// An archive of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,8 +117,8 @@ pub(crate) struct Rules {
     allowed_bytes: u64,
     entry_count: u64,
     counted_bytes: u64,
-    /// Type of each path, by a keyed hash of the path, because the uploader controls the number and length of the
-    /// names.
+    /// The type of the file at each path. The key is a hash of the path, which bounds the memory per entry: the
+    /// uploader controls the number and length of the paths. The hash is keyed, so that collisions cannot be prepared.
     path_classes: HashMap<u64, PathClass>,
     hasher: RandomState,
 }
@@ -141,7 +144,8 @@ impl Rules {
 
     /// The refusal for a stream that exceeds [`Rules::allowed_bytes`].
     pub(crate) fn size_refusal(&self) -> Refusal {
-        // A pool lowers `limits.max_bytes` to its free space minus the reserve.
+        // A pool lowers `limits.max_bytes` to its free space minus the reserve, so reaching that limit means that space
+        // is short. Otherwise the limit that follows from the size of the archives was reached.
         if self.allowed_bytes == self.limits.max_bytes {
             Refusal::NoSpace(self.allowed_bytes)
         } else {
@@ -302,7 +306,7 @@ impl Rules {
         if parts.contains(&&b".."[..]) {
             return Err("contains ..");
         }
-        if parts.iter().any(|part| part.len() > 255 || part.contains(&0)) {
+        if parts.iter().any(|part| part.len() > MAX_FILE_NAME_BYTES || part.contains(&0)) {
             return Err("contains an invalid name");
         }
         if parts.len() > self.limits.max_depth {

@@ -2,7 +2,9 @@
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
 //! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
-//! new volume id.
+//! new volume id. `root_of` unwraps the root directory of a volume from a result. `send` returns one stream for each
+//! selected state of a volume, `receive` builds a volume from these streams, and `truncated` cuts off the end of the
+//! stream with the given index. A `Subject` is the store under test, with the features that it is expected to have.
 
 use std::path::Path;
 
@@ -16,12 +18,15 @@ use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Sto
 /// What `read_marker` returns for the current content of a volume from `create_origin`.
 pub(super) const CURRENT_MARKER: &str = "now: only-a only-b only-now";
 
-/// Creates a volume with two snapshots, marked `a` and `b`, and a later change. Returns the ids of the volume and the
-/// snapshots.
+/// The `size` argument for a volume without a size limit.
+const NO_SIZE_LIMIT: Option<u64> = None;
+
+/// Creates the source volume of a test, with two snapshots, marked `a` and `b`, and a later change. Returns the ids of
+/// the volume and the snapshots.
 pub(super) async fn create_origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
     let id = id();
     let source_snapshots = [new_snapshot(), new_snapshot()];
-    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, NO_SIZE_LIMIT).await);
     for (snapshot, text) in source_snapshots.iter().zip(["a", "b"]) {
         write_marker(&root, text);
         ok(store.snapshots.take(id, *snapshot).await);
@@ -30,8 +35,9 @@ pub(super) async fn create_origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) 
     (id, source_snapshots)
 }
 
+/// Describes the destination volume of a copy or transfer, without creating it.
 fn new_target(epoch: u64) -> NewVolume {
-    new_container_volume(id(), Epoch(epoch), None)
+    new_container_volume(id(), Epoch(epoch), NO_SIZE_LIMIT)
 }
 
 pub(super) async fn suite(subject: &Subject) {
@@ -56,7 +62,7 @@ async fn copies(subject: &Subject) {
         let root = root_of(streams.copy(from, &Selection::without_snapshots(point), &to, &Progress::new()).await);
         assert_eq!(read_marker(&root.path), expected);
         write_marker(&root, "changed");
-        // A repeated copy keeps the complete volume, even if it selects other content.
+        // A copy to a volume that is already complete leaves that volume unchanged, even with another selection.
         let repeated_root =
             root_of(streams.copy(from, &Selection::without_snapshots(Point::Now), &to, &Progress::new()).await);
         assert_eq!(repeated_root, root);
@@ -135,7 +141,7 @@ async fn copies_outlive_their_source(subject: &Subject) {
         assert_eq!(read_marker(&root.path), expected);
     }
     // The id of a removed volume can be used again.
-    ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
+    ok(make_container_volume(store, from, Epoch(1), Origin::Empty, NO_SIZE_LIMIT).await);
     ok(store.volumes.destroy(from).await);
     for to in copies {
         ok(store.volumes.destroy(to.id).await);
@@ -161,7 +167,7 @@ async fn refusals(subject: &Subject) {
         assert_eq!(error_kind(send(store, from, &selection).await), ErrorKind::NotFound);
         assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.is_complete));
     }
-    ok(make_container_volume(store, to.id, to.epoch, Origin::Empty, None).await);
+    ok(make_container_volume(store, to.id, to.epoch, Origin::Empty, NO_SIZE_LIMIT).await);
     assert!(ok(store.snapshots.list(to.id).await).is_empty(), "nothing is left of a rejected copy");
     ok(store.volumes.destroy(to.id).await);
     if !subject.supports_quotas {
@@ -209,9 +215,9 @@ async fn broken_streams(subject: &Subject) {
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     assert_eq!(ok(store.snapshots.list(to.id).await).len(), 1);
     ok(store.volumes.destroy(to.id).await);
-    // A broken stream, then an empty volume with the same id.
+    // After a truncated stream, a new empty volume with the same id contains none of the stream's data.
     assert_eq!(error_kind(receive(store, &to, &truncated(&states, 0)).await), ErrorKind::Invalid);
-    let root = ok(make_container_volume(store, to.id, Epoch(2), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, to.id, Epoch(2), Origin::Empty, NO_SIZE_LIMIT).await);
     assert!(is_empty(&root.path), "nothing is left of it");
     ok(store.volumes.destroy(to.id).await);
     ok(store.volumes.destroy(from).await);

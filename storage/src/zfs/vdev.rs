@@ -62,7 +62,8 @@ pub(super) fn read_storage(
         (Source::File { path, is_default_path: true, .. }, None) => {
             let existing_name =
                 zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
-            // A new zpool is named after the member and the pool; the label of an existing file has priority.
+            // If the file already has a ZFS label, use the name in the label. A new zpool is named after the member and
+            // the pool.
             existing_name.unwrap_or_else(|| default_name(&host.member_name, pool))
         }
         (Source::File { .. } | Source::Device(_), None) => default_name(&host.member_name, pool),
@@ -165,8 +166,9 @@ impl PoolStorage {
         zpool::name_on(disk).is_ok_and(|name| name.as_ref() == Some(&self.zpool))
     }
 
-    /// The link that [`Self::remember_disk`] has chosen, if it still leads to the pool's zpool. Disks are not searched
-    /// by their ZFS labels, because clones of a disk have the same label, and guests can write labels.
+    /// The udev link that [`Self::remember_disk`] has recorded, if it still leads to the pool's zpool. The disk is not
+    /// found by a search for its ZFS label, because clones of a disk have the same label, and guests can write labels
+    /// to their own disks.
     pub(super) fn remembered_disk(&self) -> Option<PathBuf> {
         let link = PathBuf::from(fs::read_to_string(self.stable_link_file()).ok()?);
         self.is_on(&link).then_some(link)

@@ -27,12 +27,13 @@ const MAX_TOKEN_BYTES: usize = 32 << 10;
 pub(super) struct TokenCache {
     /// Maps the hash of each token to its subject and the time of its next check.
     accepted_tokens: Mutex<BTreeMap<Fingerprint, (String, Instant)>>,
-    /// Limits the provider requests for invalid tokens that are not JWTs.
+    /// Limits the rate of failed checks of opaque tokens. An opaque token is one that is not a JWT, so that each check
+    /// takes a request to the provider.
     opaque_token_budget: FailureBudget,
 }
 
 impl TokenCache {
-    /// Returns the subject of a token that needs no check yet.
+    /// Returns the subject (the claim `sub`) of an accepted token, unless the token is due for its next check.
     pub(super) fn cached_subject(&self, token: &str) -> Option<String> {
         let entry = self.accepted_tokens.lock().get(&sha256(token.as_bytes())).cloned();
         entry.filter(|(_, recheck_at)| Instant::now() < *recheck_at).map(|(subject, _)| subject)
@@ -76,8 +77,8 @@ impl TokenCache {
         let request_userinfo = async {
             provider.fetch_userinfo(token).await?.ok_or_else(|| token_refused_error("the provider does not accept it"))
         };
-        // A previously valid token is exempt from the budget once, so that invalid tokens cannot lock out users who are
-        // logged in.
+        // The next check of a previously accepted token does not count against `opaque_token_budget`. Otherwise a flood
+        // of invalid tokens could use up the budget, and lock out users who are logged in.
         let was_valid = self.accepted_tokens.lock().remove(&hash).is_some();
         let claims = if was_valid {
             request_userinfo.await

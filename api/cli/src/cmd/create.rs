@@ -90,11 +90,13 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     let is_windows = args.windows;
     let is_plan_only = args.plan;
     let mut request_body = build_request(&client, args, source, start).await?;
-    // Users who set `image.os` themselves also choose the virtual hardware.
+    // A Windows image implies `--windows`, unless the request sets `image.os` (`OS_KEY`): a user who sets that key is
+    // expected to configure the virtual hardware too.
     let windows_from_image =
         image_os.filter(|os| os.to_lowercase().contains("windows") && !request_body.config.contains_key(OS_KEY));
     let windows_os = windows_from_image.or_else(|| is_windows.then(|| "Windows".to_owned()));
-    // Which of the pending warnings is printed depends on whether the VM is created.
+    // One of the pending warnings is printed after the request: advice about missing Windows drivers if the VM was
+    // created, or a note that the uploaded ISO volume is kept if the creation failed.
     let pending_warnings = if iso.is_some() || windows_os.is_some() {
         Box::pin(vm::apply_options(
             context,
@@ -129,7 +131,8 @@ async fn add_other_errors(client: &Client, args: Create, error: anyhow::Error) -
         return error;
     }
     let empty_source = Source { kind: "none".to_owned(), ..Source::default() };
-    let Ok(request_body) = build_request(client, args, empty_source, false).await else { return error };
+    let start = false;
+    let Ok(request_body) = build_request(client, args, empty_source, start).await else { return error };
     match client.plan_instance(&request_body).await {
         Err(plan_error) if plan_error.code() == Some(400) => {
             anyhow!("{error}\nAlso: {}", flags::reword_error(&plan_error.to_string()))
@@ -139,6 +142,7 @@ async fn add_other_errors(client: &Client, args: Create, error: anyhow::Error) -
 }
 
 async fn build_request(client: &Client, args: Create, source: Source, start: bool) -> Result<Post> {
+    // With `--empty`, the only positional argument is the name, which clap has stored in `image`.
     let name = if args.empty { args.image } else { args.name };
     let mut config = pairs::parse(&args.config)?;
     let stdin_fields: Put = edit::read_optional_object(&Instance::default())?;

@@ -26,11 +26,11 @@ pub async fn post(call: Call, post: Post) -> Outcome {
         return Err(Error::invalid("source", "is missing: upload the image's files as the body, or specify a source"));
     };
     match source.kind.as_str() {
-        // Old clients push without a type.
+        // Old clients omit `source.type` when they push an image.
         "image" | "" => match source.mode.as_str() {
-            // Automatic updates will need the server's address, so with `auto_update` the image is always downloaded,
-            // which checks the address.
-            // `here` handles a source server that is this cluster itself.
+            // If the source server is this cluster itself, the module `here` copies the image without a download. With
+            // `auto_update`, the image is downloaded even then: later updates will use the server's address, and the
+            // download verifies that the address works.
             "pull" | "" => match here::find_local_source(&call, source) {
                 Some(image) if !post.auto_update => here::copy_to_project(call, &post, &source.secret, image),
                 Some(_) | None => {
@@ -69,8 +69,9 @@ pub(crate) fn parse_instance_source(call: &Call, source: &Source, kind: &str) ->
     parse_server_source(call, &source).map(Some)
 }
 
-/// Returns the options of an image that is downloaded for an instance, or for a caller that may only cache images
-/// because its project shares those of the default project.
+/// Returns the options of a cached image: an unmodified download from an image server. An image is cached when it is
+/// downloaded for a new instance, or for a caller that may not add images of its own. That is the case if the caller's
+/// project shares the images of the default project, and the caller lacks the necessary right there.
 pub(crate) fn cached_image_options(call: &Call, remote_image: &RemoteImage) -> Result<ImageOptions, Error> {
     let updates_cached = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
     Ok(ImageOptions {

@@ -5,10 +5,13 @@ use basalt_types::Map;
 
 use crate::error::Error;
 
-/// Adds the limits that an instance type stands for, except for those that `config` has.
+/// The accepted values for both the number of CPUs and the memory in GiB.
+const VALID_AMOUNTS: std::ops::RangeInclusive<f64> = 0.01..=100_000.0;
+
+/// Adds the limits that an instance type stands for, except for those that `config` already sets.
 ///
 /// # Errors
-/// `instance_type` is not of this form. The type names of public clouds are not supported.
+/// `instance_type` is not of the form `c2-m4`. The type names of public clouds are not supported.
 pub(crate) fn add_type_limits(config: &mut Map, instance_type: &str) -> Result<(), Error> {
     if instance_type.is_empty() {
         return Ok(());
@@ -28,7 +31,7 @@ fn parse_limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
     let mut memory_gib = None;
     for part in instance_type.split('-') {
         let (unit, number) = part.split_at_checked(1)?;
-        let number = number.parse::<f64>().ok().filter(|number| (0.01..=100_000.0).contains(number))?;
+        let number = number.parse::<f64>().ok().filter(|number| VALID_AMOUNTS.contains(number))?;
         let previous = match unit {
             "c" => cpus.replace(number),
             "m" => memory_gib.replace(number),

@@ -14,10 +14,11 @@ use crate::call::Call;
 use crate::error::Error;
 
 /// Makes a bridge span the cluster if its configuration names no scope, unless it has its own connection to other
-/// hosts. An existing bridge (`existing_network`) that does not span the cluster is not converted.
+/// hosts: external interfaces, tunnels, or address ranges for OVN routers. An existing bridge (`existing_network`) that
+/// does not span the cluster is not converted.
 ///
 /// # Errors
-/// A bridge that spans the cluster would get a second path between members.
+/// The bridge would both span the cluster and have such a connection, which would be a second path between members.
 pub(super) fn with_default_scope(
     kind: NetworkKind,
     mut config: Map,

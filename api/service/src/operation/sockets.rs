@@ -75,18 +75,18 @@ mod tests {
     #[tokio::test]
     async fn a_secret_works_once_or_any_number_of_times() {
         let sockets = Sockets::default();
-        let (once, one) = sockets.expect_one::<u8>();
-        let (often, mut many) = sockets.expect_many::<u8>();
-        sockets.redeem(&once).unwrap().send(1u8).await;
-        assert_eq!(one.await, Ok(1));
-        assert!(sockets.redeem::<u8>(&once).is_none() && !sockets.has_secret(&once));
+        let (single_use_secret, single_receiver) = sockets.expect_one::<u8>();
+        let (reusable_secret, mut queue_receiver) = sockets.expect_many::<u8>();
+        sockets.redeem(&single_use_secret).unwrap().send(1u8).await;
+        assert_eq!(single_receiver.await, Ok(1));
+        assert!(sockets.redeem::<u8>(&single_use_secret).is_none() && !sockets.has_secret(&single_use_secret));
         for socket in [2u8, 3] {
-            sockets.redeem(&often).unwrap().send(socket).await;
-            assert_eq!(many.recv().await, Some(socket));
+            sockets.redeem(&reusable_secret).unwrap().send(socket).await;
+            assert_eq!(queue_receiver.recv().await, Some(socket));
         }
-        // The work has ended: who comes late is not kept waiting.
-        drop(many);
-        sockets.redeem(&often).unwrap().send(4u8).await;
-        assert!(sockets.has_secret(&often) && sockets.redeem::<u8>("unknown").is_none());
+        // After the operation's task has dropped its receiver, the secret stays valid, and `send` does not block.
+        drop(queue_receiver);
+        sockets.redeem(&reusable_secret).unwrap().send(4u8).await;
+        assert!(sockets.has_secret(&reusable_secret) && sockets.redeem::<u8>("unknown").is_none());
     }
 }

@@ -33,10 +33,11 @@ pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Re
         call.audit_instance_action(AUDIT_ACTION, instance);
     }
     for instance in project_instances {
-        let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
-        if let Err(error) = wait::gone(&call.tasks, instance.id, request).await {
-            // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
-            // is repeated.
+        // The number identifies the deletion request in the owner's reports. It is unused if the instance is gone.
+        let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
+        if let Err(error) = wait::gone(&call.tasks, instance.id, request_number).await {
+            // If the owner is offline, it deletes the instance when it is back online. The rest of the project is
+            // deleted only if the client repeats its request.
             let view = call.latest_view();
             let offline_error =
                 view.instances.get(&instance.id).and_then(|instance| wait::owner_offline_error(&view, instance.id));
@@ -79,8 +80,9 @@ async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Err
     }
     for acl in view.acls.values().filter(|acl| acl.project == *project) {
         let acl_without_rules = Acl { ingress: Vec::new(), egress: Vec::new(), ..acl.clone() };
-        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl_without_rules), expect: Expect::Present(None) }))
-            .await?;
+        let expected_generation = None;
+        let expect = Expect::Present(expected_generation);
+        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl_without_rules), expect })).await?;
     }
     for network in view.networks.values().filter(|network| network.project == *project) {
         for peer in network.peers.keys() {

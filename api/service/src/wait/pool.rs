@@ -11,8 +11,8 @@ use crate::context::TaskContext;
 /// started during the outage must first open the pool, which takes several calls to the storage.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Gives the members time for another check if they have reported the shared pool of a volume as failed, so that a request
-/// is not refused for an outage that is over.
+/// If members have reported the shared pool of a volume as failed, gives them time to check the pool again, so that a
+/// request is not refused for an outage that is over.
 pub(crate) async fn await_pool_recovery(tasks: &TaskContext, volume: VolumeId) {
     let recovered = async {
         let mut view = tasks.view();
@@ -20,7 +20,7 @@ pub(crate) async fn await_pool_recovery(tasks: &TaskContext, volume: VolumeId) {
             view = tasks.cluster.changed_since(view.version).await;
         }
     };
-    // If the outage lasts, the request is refused with its reason.
+    // A timeout is not an error here. If the outage lasts, the request fails later, with the reason for the outage.
     let _ = tokio::time::timeout(RECOVERY_TIMEOUT, recovered).await;
 }
 

@@ -16,6 +16,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(call: HttpCall) -> Reply {
+    // If the parameter `target` names another member, this returns an error that makes the API forward the request.
     call.forward_to_target()?;
     let host = call.ports.membership.host_facts();
     let load = call.ports.telemetry.load(call.local_member_id()).unwrap_or_default();

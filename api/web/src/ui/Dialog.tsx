@@ -12,7 +12,7 @@ interface DialogProps {
   /** Makes the dialog a form. */
   onSubmit?: () => void;
   buttons?: ReactNode;
-  /** Shown above the buttons: usually a `Command`. */
+  /** Shown above the buttons: usually the `basalt` command that has the same effect as the dialog. */
   foot?: ReactNode;
   wide?: boolean | undefined;
 }
@@ -55,7 +55,7 @@ export function Dialog({ title, children, onClose, onSubmit, buttons, foot, wide
 }
 
 /**
- * A form that calls `onSubmit` instead of being submitted by the browser, which the content security policy forbids.
+ * A form that calls `onSubmit`. It prevents the browser's own submission, which the content security policy forbids.
  */
 export function Form({
   onSubmit,

@@ -1,3 +1,5 @@
+// The colour theme as state that components can subscribe to. `applyTheme` reads the user's choice from local storage,
+// applies it to the document, and returns the choice and whether the resulting theme is dark.
 import { createStore } from "../store";
 import { applyTheme, systemIsDark, THEME_KEY, type ThemeChoice } from "./stored-theme";
 

@@ -1,8 +1,8 @@
 //! The messages on the control socket of the LXD and Incus migration protocol. Each binary websocket message holds one
 //! protobuf message.
 //!
-//! Fields that the other servers need are always sent, even if they have no meaning here. Any field may be missing from
-//! their messages.
+//! Fields that LXD and Incus need are always sent, even if they have no meaning in Basalt. Any field may be missing
+//! from the messages of those servers.
 
 use std::io;
 
@@ -12,7 +12,8 @@ use prost::Message as _;
 
 use super::socket::{Message, Socket, closed_error};
 
-/// Value of [`Header::memory`] for a running container that is copied without its memory: its files are sent twice.
+/// Value of [`Header::memory`] for a running container that is copied without its memory. Its files are sent a second
+/// time at the end, because they may have changed meanwhile.
 const CONTAINER_RUNNING: i32 = 2;
 /// Version of the index, the JSON description of the instance or volume that follows the headers.
 const INDEX_VERSION: u32 = 1;
@@ -48,7 +49,7 @@ pub struct Header {
     /// The ID mapping by which file owners are shifted on the source's disk.
     #[prost(message, repeated, tag = "3")]
     pub owners: Vec<IdMapRange>,
-    /// Names of the snapshots, oldest first: those available in an offer, those requested in an answer.
+    /// Names of snapshots, oldest first. An offer lists the available snapshots, and an answer the requested ones.
     #[prost(string, repeated, tag = "4")]
     pub names: Vec<String>,
     /// Details of the snapshots in `names`.
@@ -124,7 +125,7 @@ pub struct Snapshot {
     /// Time of the last use of the instance, in seconds since 1970.
     #[prost(int64, optional, tag = "9")]
     pub used: Option<i64>,
-    /// Expiry time, in seconds for instances. Unused for volumes.
+    /// Expiry time of an instance's snapshot, in seconds since 1970. Unused for volumes.
     #[prost(int64, optional, tag = "10")]
     pub expires: Option<i64>,
     /// Basalt only: the exact time of an instance's snapshot, in microseconds since 1970. It distinguishes two
@@ -210,7 +211,7 @@ impl Features {
     /// Features for file trees: all but compression, which costs more time than it saves in most networks.
     const FILES: Features =
         Features { xattrs: Some(true), delete: Some(true), compress: Some(false), answers: Some(true) };
-    /// Features for a VM's metadata files: LXD and Incus use none there, whatever their header announces.
+    /// No features. LXD and Incus send a VM's metadata files without any, whatever their header announces.
     const NONE: Features =
         Features { xattrs: Some(false), delete: Some(false), compress: Some(false), answers: Some(false) };
 
@@ -342,7 +343,7 @@ pub async fn receive(control: &mut Socket) -> io::Result<Header> {
     }
 }
 
-/// Waits for the other side's verdict. Returns `None` if it only closes the connection, as LXD does.
+/// Waits for the final result from the other side. Returns `None` if that side only closes the connection, as LXD does.
 pub async fn receive_verdict(control: &mut Socket) -> io::Result<Option<Verdict>> {
     match control.receive().await? {
         None => Ok(None),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  candidate --dnsmasq --test--> accepted --start--> applied
-//!                 |                 '-- the start fails --> failing: dnsmasq runs without them; retried later
+//!                 |                 '-- the start fails --> failing: dnsmasq runs without the lines; retried later
 //!                 '-- refused: the lines accepted earlier stay applied
 //! ```
 
@@ -20,7 +20,8 @@ const CANDIDATE_LINES: &str = "lines.given";
 pub(super) const ACCEPTED_LINES: &str = "lines.taken";
 /// The file with lines that pass `dnsmasq --test`, but keep dnsmasq from starting.
 const FAILING_LINES: &str = "lines.blamed";
-/// Time after which failing lines are tried again: an address of the host may only have been missing at its boot.
+/// Time after which failing lines are tried again. The cause may have been temporary: for example, the lines may name
+/// an address that the host did not have yet while it was booting.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Stores the `raw.dnsmasq` lines of the specification for the next start, if `dnsmasq --test` accepts them.
@@ -49,6 +50,7 @@ pub(crate) async fn store_user_lines(
     state.write(ACCEPTED_LINES, lines)
 }
 
+/// Returns the user's lines without a leading byte order mark.
 fn configured_lines(spec: &BridgeSpec) -> &str {
     spec.raw_dnsmasq.trim_start_matches('\u{feff}')
 }
@@ -67,14 +69,15 @@ pub(crate) async fn check_user_lines(
         write_tags(state, &candidate)
     };
     state.run_blocking(write_files).await?;
-    let args = argv::args(spec, &file_paths(state, Some(CANDIDATE_LINES)), "root");
+    let user = "root";
+    let args = argv::args(spec, &file_paths(state, Some(CANDIDATE_LINES)), user);
     let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await else { return Ok(None) };
     // The message of dnsmasq ends with the path of Basalt's file, which means nothing to the user.
     let reason = error.stderr().trim().split(" of /").next().filter(|reason| !reason.is_empty()).map(str::to_owned);
     Ok(Some(reason.unwrap_or_else(|| error.to_string())))
 }
 
-/// Records that dnsmasq started only without these lines.
+/// Records that dnsmasq failed to start with these lines, but started without them. Returns the error to report.
 pub(super) fn record_failing_lines(state: &StateDirectory, spec: &BridgeSpec, lines: &str) -> Error {
     match state.write(FAILING_LINES, lines) {
         Ok(()) => not_applied_error(spec, "dnsmasq does not start with it"),

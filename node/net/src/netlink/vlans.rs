@@ -1,4 +1,4 @@
-//! VLANs of a port, on a bridge that filters them.
+//! Sets the VLANs of a bridge port, on a bridge with VLAN filtering. The `u32` arguments are interface indexes.
 
 use std::io;
 

@@ -14,7 +14,8 @@ impl QemuDriver {
     /// Returns the NUMA nodes for a VM that is about to start; empty if it may use all.
     pub(super) fn choose_numa_nodes(&self, guest: &GuestSpec) -> Result<Vec<u32>, Error> {
         let Some(configured_nodes) = &guest.vm()?.numa_nodes else { return Ok(Vec::new()) };
-        // Count configured sizes, not the kernel's figures: a VM allocates its memory only gradually.
+        // Add up the memory of the running VMs on each NUMA node, from the records written at their start. The kernel's
+        // usage figures would be too low, because a VM allocates its memory only gradually.
         let mut bytes_by_node = BTreeMap::new();
         let running_ids = list_instance_ids(&self.host.engine_directory)?
             .into_iter()

@@ -59,7 +59,7 @@ impl Change for ProfileCommand {
     }
 
     /// Returns the projects whose limits the command could violate. `Scope::Profiles` stands for all projects that use
-    /// the profiles of one.
+    /// the profiles of the named project.
     fn scope(&self, _: &ClusterState) -> Scope {
         match self {
             ProfileCommand::Add(profile) => Scope::Project(profile.project.clone()),
@@ -102,7 +102,8 @@ impl Change for ProfileCommand {
     }
 }
 
-/// Stores `new_profile`, if all instances that use the profile remain valid: it may provide their root disk.
+/// Stores `new_profile`, if all instances that use the profile remain valid. A change of its devices can make an
+/// instance invalid, for example by removing its root disk.
 fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile: Profile) -> Outcome {
     let old_devices = state.profiles.get(&key).map(|existing| existing.devices.clone()).unwrap_or_default();
     let mut new_state = state.clone();
@@ -117,7 +118,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile
         let instances: Vec<_> = state.profile_users(project, name).cloned().collect();
         for instance in instances {
             if state.feature_level >= LEVEL_10 {
-                // A running microVM cannot lose a disk or an interface.
+                // A running microVM holds its disks and interfaces until it stops, so refuse a change that removes one.
                 held_device::check_profile_user(state, &new_state, &instance)?;
             }
             check_spec(&new_state, &instance.project, &instance.spec)?;
@@ -188,7 +189,8 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
         }
         state.instances.insert(instance.id, instance);
     }
-    // Members of older releases leave snapshots with the old name.
+    // Members of older releases do not rename the profile in snapshots. All members must reach the same state, so none
+    // does so below feature level 9.
     if state.feature_level >= LEVEL_9 {
         rename_in_snapshots(state, project, name, to);
     }

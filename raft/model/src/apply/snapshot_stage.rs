@@ -1,4 +1,8 @@
 //! The life cycle of snapshots, which is the same for root volumes and custom volumes.
+//!
+//! A snapshot is `Pending` until the volume's owner has taken it, and `Deleting` until the owner has removed it. It is
+//! `Receiving` while it arrives with a copy of another volume. A tombstone records the id of a recently removed
+//! snapshot.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +23,9 @@ pub(super) fn check_name_free(state: &ClusterState, volume: VolumeId, name: &Sna
     }
 }
 
-/// Records the owner's result for a requested snapshot or backup, unless it was marked for deletion meanwhile. `key`
-/// consists of the ids of the volume and the snapshot.
+/// Records the owner's result for a requested snapshot or backup, unless that was marked for deletion meanwhile. `key`
+/// consists of the ids of the volume and the snapshot. `backup::record_result` returns false if the key does not belong
+/// to a backup.
 pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: Stage, size: u64) {
     if !backup::record_result(state, key, &stage)
         && let Some(snapshot) = state.snapshot_mut(key).filter(|snapshot| snapshot.stage == Stage::Pending)
@@ -63,6 +68,8 @@ pub(super) fn remove_deleted(state: &mut ClusterState, key: Key) {
 
 fn remove(state: &mut ClusterState, key: Key) {
     let (volume, id) = key;
+    // The snapshots of root volumes are in `snapshots`, under the instance's id, which is also the root volume's id.
+    // Those of custom volumes are in `volume_snapshots`.
     if !state.snapshots.remove(&(InstanceId(volume.0), id)) {
         state.volume_snapshots.remove(&(volume, id));
     }
@@ -89,14 +96,16 @@ pub(super) fn update_stages(
     }
 }
 
-/// Marks the snapshots that a refresh removes if it succeeds, which frees their names. Their stage becomes `Obsolete`.
+/// Marks as `Obsolete` the snapshots that a refresh will remove if it succeeds. Their names become free at once.
 pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete_snapshots: &[SnapshotId]) {
     update_stages(state, volume, |id, stage| {
         Some(if stage == Stage::Ready && obsolete_snapshots.contains(&id) { Stage::Obsolete } else { stage })
     });
 }
 
-/// Resolves the incoming and the obsolete snapshots of a job that replaces the content of a volume.
+/// Updates the snapshots at the end of a job that replaces the content of a volume. After a success, the received
+/// snapshots become ready and the obsolete ones are deleted. After a failure, the received snapshots are dropped and
+/// the obsolete ones become ready again.
 pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded: bool) {
     update_stages(state, volume, |_, stage| match stage {
         Stage::Receiving => has_succeeded.then_some(Stage::Ready),

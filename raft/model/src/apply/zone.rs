@@ -19,8 +19,8 @@ impl Change for ZoneCommand {
             ZoneCommand::Put { zone, expect } => put(state, zone, *expect),
             ZoneCommand::Remove(name) => {
                 find(state, name)?;
-                if let Some(user) = state.zone_user_urls(name).into_iter().next() {
-                    return Err(Rejected::Taken(format!("network zone {name} is used by {user}")));
+                if let Some(network_url) = state.zone_user_urls(name).into_iter().next() {
+                    return Err(Rejected::Taken(format!("network zone {name} is used by {network_url}")));
                 }
                 state.zones.remove(name);
                 Ok(())
@@ -50,7 +50,8 @@ impl Change for ZoneCommand {
     /// Returns the project whose limits and restrictions the command could violate, if any.
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
-            // Members of earlier releases know no restrictions on zones.
+            // Below feature level 9, some members may not enforce restrictions on zones. All members must reach the
+            // same result, so none enforces them.
             ZoneCommand::Put { zone, .. } if state.feature_level >= LEVEL_9 => Scope::Project(zone.project.clone()),
             ZoneCommand::Put { .. }
             | ZoneCommand::Remove(_)
@@ -64,6 +65,7 @@ impl Change for ZoneCommand {
             // The category under which clients see the object in its project.
             section: Section::Zones,
             object_type: ZONE_TYPE,
+            // The part of the zone's URL between `/1.0/` and its name.
             collection: "network-zones",
             name: zone.name.to_string(),
             removal_command: Some(ZoneCommand::Remove(zone.name.clone())),
@@ -117,7 +119,6 @@ pub(super) fn check_feature_change(
     project: &ProjectName,
     config: &BTreeMap<String, String>,
 ) -> Outcome {
-    // `FEATURE` is the project key that enables a project's own zones.
     let has_own_zones = *project == ProjectName::default_project() || zone::FEATURE.of(config);
     match state.zones.values().find(|zone| zone.project == *project) {
         Some(zone) if !has_own_zones => Err(Rejected::Busy(format!(

@@ -1,4 +1,7 @@
-//! Keys of address sets.
+//! Configuration keys of address sets.
+//!
+//! A row of the table gives the key's name, its accepted values, its default and its help. A `Family` is all keys that
+//! match a pattern. `live` means that a change takes effect without a restart.
 
 use super::check::TEXT;
 use super::{Family, table};

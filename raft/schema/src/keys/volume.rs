@@ -1,4 +1,8 @@
-//! Keys of storage volumes.
+//! Configuration keys of storage volumes.
+//!
+//! A row of the table gives the key's name, its accepted values, its default and its help. `live` means that a change
+//! takes effect without a restart, and `since` gives the feature level from which the key is known. A `Family` is all
+//! keys that match a pattern. `TIMES` accepts a cron schedule without `@startup`, and `SPAN` a calendar duration.
 
 use super::check::{BOOL, MODE, SIZE as BYTES, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number, text};
 use super::parse::Span;

@@ -1,5 +1,7 @@
 //! Lists and shows the volumes of a pool: custom volumes, root volumes and unpacked images. Each snapshot is a separate
 //! list entry, named `volume/snapshot`.
+//!
+//! The module `notes` handles the description and the `user.*` keys of a root volume, which are stored in its instance.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +84,8 @@ pub(super) async fn get(call: HttpCall, volume_path: VolumeParams) -> Reply {
     let image_volume = match volume_path.kind()? {
         Kind::Custom => {
             let volume = find::custom_volume(&call, &volume_path)?;
-            return reply::sync_with_etag(render_custom_volume(&call, &volume, true), &compute_etag(&volume));
+            let with_used_by = true;
+            return reply::sync_with_etag(render_custom_volume(&call, &volume, with_used_by), &compute_etag(&volume));
         }
         Kind::Root(kind) => {
             let instance = find::instance_of_root(&call, &volume_path, kind)?;
@@ -131,7 +134,8 @@ fn render_snapshot(parent: &wire::Volume, name: &str, created_at: Timestamp) -> 
 fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
-    // A volume that holds its name is visible to users. The target of a move is hidden until it is complete.
+    // A move creates a new volume, the move target, which replaces the original volume. It is hidden until it is
+    // complete.
     let is_listed = |volume: &&CustomVolume| {
         volume.pool == pool.name
             && volume.is_not_being_deleted()
@@ -156,7 +160,6 @@ fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire:
 }
 
 fn render_root_volume(call: &HttpCall, instance: &Instance) -> wire::Volume {
-    // `notes` are the description and the `user.*` keys of a root volume, which its instance stores.
     let (description, config) = notes::description_and_config(instance);
     wire::Volume {
         description,

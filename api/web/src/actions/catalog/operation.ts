@@ -1,6 +1,8 @@
 import { X } from "lucide-react";
 import { actionsOn, request } from "../define.ts";
 
+// `blocked` returns why the action cannot run, and `done` the notification after success. A test uses `example` to
+// check that the `basalt` command sends the same request as the action. Its `target` is the operation to cancel.
 export const cancelOperation = actionsOn<{ id: string; may_cancel: boolean }>()({
   label: "Cancel operation",
   icon: X,

@@ -18,6 +18,7 @@ export default function AccountPage() {
         tabs={[
           { id: "summary", label: "Summary", content: <Summary identity={identity} /> },
           { id: "logins", label: "Logins", content: <Logins /> },
+          // A `bearer` identity is itself an API token. Other identities see the tokens that they have created.
           identity.authentication_method !== "bearer" && {
             id: "tokens",
             label: "API tokens",
@@ -51,6 +52,7 @@ function Summary({ identity }: { identity: Schema<"IdentityInfo"> }) {
   );
 }
 
+// The `target` of an action is the object that it acts on. It is empty for `changePassword`, which needs none.
 function Credentials() {
   const query = useGet("/1.0/auth/account", {});
   const [isEnrolling, setIsEnrolling] = useState(false);

@@ -11,6 +11,7 @@ export default function AuditPage() {
   const [project, setProject] = useSearchParam("in");
   const [since, setSince] = useSearchParam("since");
   const [until, setUntil] = useSearchParam("until");
+  // `identityText` follows each keystroke. The URL parameter, `identity`, follows after a short delay.
   const [identityText, setIdentity] = useFilter("identity");
   const [identity] = useSearchParam("identity");
   return (

@@ -4,5 +4,7 @@ import { pools } from "../../actions/catalog/storage";
 import { useKindEntries } from "../objects/palette";
 
 export default function useEntries() {
-  return useKindEntries(pools, {}, HardDrive);
+  // `pools` describes the kind of object. A pool belongs to no project and has no parent object, so its scope is empty.
+  const scope = {};
+  return useKindEntries(pools, scope, HardDrive);
 }

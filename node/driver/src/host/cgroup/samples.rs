@@ -1,4 +1,4 @@
-//! Cgroup layouts of typical hosts, for tests.
+//! Cgroup layouts of typical hosts, for tests. `Layout::parse` reads the format of `/proc/self/mountinfo`.
 
 use super::Layout;
 
@@ -11,7 +11,7 @@ pub fn unified() -> Layout {
     layout
 }
 
-/// All controllers on version 1, beside a unified hierarchy without any.
+/// A host with all controllers in cgroup v1 hierarchies, and with a unified hierarchy that has no controllers.
 pub fn hybrid() -> Layout {
     let mut text = String::new();
     for name in ["cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "pids"] {

@@ -53,16 +53,17 @@ pub(crate) struct Disk {
     config: protocol::Disk,
     file: Arc<File>,
     is_device: bool,
-    /// For writes to a block device. Its page cache would accept them even if the underlying pool is full.
+    /// A block device, opened a second time with `O_DIRECT` for writes. Buffered writes would succeed in the page cache
+    /// even if the storage pool below the device is full.
     direct_io_file: Option<File>,
     /// Whether a flush that the guest did not request has failed. The host reports each failure only once, so this
-    /// keeps it for the guest's next flush.
+    /// flag remembers the failure until the guest's next flush.
     has_lost_writes: AtomicBool,
     /// Size reported to the guest, in bytes.
     size: AtomicU64,
     limits: Mutex<Limits>,
     counters: Mutex<Counters>,
-    /// A bit for each granule that has changed, while they are tracked.
+    /// A bit for each granule, which is set if the granule has changed. `None` while changes are not tracked.
     dirty_bitmap: Mutex<Option<Vec<u64>>>,
 }
 
@@ -120,6 +121,7 @@ impl Disk {
         *lock(&self.limits)
     }
 
+    /// Returns the serial number, padded with zeros to the 20 bytes of a virtio-blk device id.
     pub(super) fn serial(&self) -> [u8; 20] {
         std::array::from_fn(|index| self.config.serial.as_bytes().get(index).copied().unwrap_or(0))
     }
@@ -128,7 +130,7 @@ impl Disk {
         (&*self.file).seek(SeekFrom::End(0))
     }
 
-    /// Sets the limits, and adopts the size of the file if it has grown. Returns whether it has.
+    /// Sets the limits, and adopts the size of the file if it has grown. Returns whether the file has grown.
     pub(crate) fn update_limits_and_size(&self, limits: Limits) -> Result<bool> {
         *lock(&self.limits) = limits;
         let size = self.size_on_host()?;
@@ -137,8 +139,8 @@ impl Disk {
 
     /// Checks that the guest may access a range. Returns its offset.
     pub(super) fn check_access(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
-        // Read the sizes in this order, as the disk may grow in between. A write to a shrunk file would extend it with
-        // zeros in place of the guest's data.
+        // Refuse access to a file that has shrunk: a write would extend it again, with zeros in place of the guest's
+        // data. Read the reported size first, so that a disk that grows between the two reads does not seem shrunk.
         let reported_size = self.size();
         let host_size = self.size_on_host()?;
         // Ignore read-only disks: the image of a CD is briefly shorter while it is rewritten.
@@ -168,7 +170,8 @@ impl Disk {
         let result = match self.direct_io_file.as_ref().map(|file| file.write_all_at(bytes, offset)) {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
-            // The device may have larger sectors than reported to the guest.
+            // Use a buffered write if there is no direct I/O, or if the direct write was refused as misaligned: the
+            // device may have larger sectors than reported to the guest.
             Some(Err(_)) | None => self.file.write_all_at(bytes, offset),
         };
         self.mark_dirty(offset, bytes.len() as u64);

@@ -20,12 +20,15 @@ use crate::profile::Profile;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, Mac, NetworkKey, ProjectName, Rejected};
 
+/// The device name for checks whose error messages, which would contain the name, are discarded.
+const UNNAMED_DEVICE: &str = "";
+
 /// An interface on a managed network, with its fixed addresses.
 struct Interface<'a> {
     device: String,
     network: &'a Network,
     mac: Option<Mac>,
-    /// Only on bridges.
+    /// The fixed IP addresses. Empty unless the network is a bridge.
     ips: Vec<IpAddr>,
 }
 
@@ -64,8 +67,8 @@ impl<'a> Interface<'a> {
         self.addresses().any(|interface_address| interface_address == address)
     }
 
-    /// Returns the EUI-64 address that is derived from a MAC address on a bridge, or the reverse. An interface that has
-    /// the MAC address uses both.
+    /// On a bridge, returns the EUI-64 IPv6 address that is derived from a MAC address, or the MAC address from which
+    /// an IPv6 address is derived. An interface that has the MAC address also uses the derived IPv6 address.
     fn eui64_counterpart(&self, address: Address) -> Option<Address> {
         if self.network.kind != NetworkKind::Bridge {
             return None;
@@ -75,6 +78,7 @@ impl<'a> Interface<'a> {
             Address::Mac(mac) => Some(Address::Ip(eui64(subnet, mac)?.into())),
             Address::Ip(IpAddr::V6(ip)) => {
                 let [.., a, b, c, _, _, d, e, f] = ip.octets();
+                // EUI-64 inverts the universal/local bit, and inserts two bytes in the middle of the MAC address.
                 let mac = Mac([a ^ 2, b, c, d, e, f]);
                 (eui64(subnet, mac) == Some(ip)).then_some(Address::Mac(mac))
             }
@@ -106,7 +110,7 @@ impl<'a> Interface<'a> {
 }
 
 /// Checks the fixed addresses that a change adds to an instance. Refuses an address that does not fit its network, or
-/// that another interface has. The error does not name the holder, which may be in another project.
+/// that another interface has. The error does not name the other instance, which may be in another project.
 pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance: &Instance) -> Outcome {
     if new_state.feature_level < LEVEL_9 {
         return Ok(());
@@ -124,7 +128,7 @@ pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance
             *use_counts.entry((interface.network.id(), address)).or_default() += 1;
         }
     }
-    let mut profiles = None;
+    let mut profiles_by_address = None;
     for interface in &new_interfaces {
         let Interface { device, network, .. } = interface;
         let old_interface = old_by_device.get(device.as_str()).filter(|i| i.network.is_same_network(network));
@@ -134,7 +138,7 @@ pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance
                 interface.check_not_reserved(ip)?;
             }
             let is_duplicate = use_counts.get(&(network.id(), address)).is_some_and(|count| *count > 1);
-            let profiles = profiles.get_or_insert_with(|| addresses_in_profiles(new_state));
+            let profiles = profiles_by_address.get_or_insert_with(|| addresses_in_profiles(new_state));
             let counterpart =
                 if new_state.feature_level >= LEVEL_10 { interface.eui64_counterpart(address) } else { None };
             let mut addresses_to_check = counterpart.into_iter().chain([address]);
@@ -159,22 +163,23 @@ impl ClusterState {
     pub fn can_keep_fixed_address(&self, project: &ProjectName, device_config: &Properties, key: &str) -> bool {
         let single_key_config: Properties =
             device_config.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
-        // `in_device` returns the addresses that are fixed in a device's configuration.
         let Some(address) = in_device(&single_key_config).next() else { return true };
         if addresses_in_profiles(self).contains_key(&address) {
             return false;
         }
-        let mut holders = self.instances.with_address(address);
-        let (Address::Ip(ip), Some(new_interface)) = (address, Interface::of_device(self, project, "", device_config))
+        let mut instances_with_address = self.instances.with_address(address);
+        let (Address::Ip(ip), Some(new_interface)) =
+            (address, Interface::of_device(self, project, UNNAMED_DEVICE, device_config))
         else {
-            return holders.next().is_none();
+            return instances_with_address.next().is_none();
         };
         let has_address = |other: &Instance| {
             Interface::all(self, other)
                 .iter()
                 .any(|i| i.network.is_same_network(new_interface.network) && i.has_address(address))
         };
-        let is_taken = self.nics_by_address.contains_key(&(new_interface.network.id(), ip)) || holders.any(has_address);
+        let is_taken = self.nics_by_address.contains_key(&(new_interface.network.id(), ip))
+            || instances_with_address.any(has_address);
         !is_taken && new_interface.check_in_subnet(ip).is_ok() && new_interface.check_not_reserved(ip).is_ok()
     }
 }
@@ -249,7 +254,7 @@ pub(crate) fn has_unusable_address(
     device: &Device,
     network: &NetworkKey,
 ) -> bool {
-    let interface = device.nic().and_then(|nic| Interface::new(state, project, "", nic));
+    let interface = device.nic().and_then(|nic| Interface::new(state, project, UNNAMED_DEVICE, nic));
     let interface = interface.filter(|interface| interface.network.has_id(network));
     interface.is_some_and(|interface| interface.ips.iter().any(|ip| interface.check_in_subnet(*ip).is_err()))
 }

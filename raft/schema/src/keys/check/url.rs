@@ -19,7 +19,7 @@ pub(super) fn check_origin(value: &str) -> Result<(), String> {
     }
 }
 
-/// Returns an accepted origin as browsers write it in the header `Origin`.
+/// Converts a URL that [`check_origin`] has accepted to the form that browsers send in the header `Origin`.
 pub(super) fn canonical_origin(origin: &str) -> String {
     let origin = origin.trim_end_matches('/');
     origin.trim_suffix(":443").to_ascii_lowercase()

@@ -1,4 +1,8 @@
 //! Translates the lines of a Proxmox VM configuration that describe drives and network interfaces.
+//!
+//! `key` is the name of a line, such as `scsi0` or `net0`. The `take` methods of `Options` remove an option from the
+//! parsed line, and the options that remain are reported to the user as not imported. The second argument of
+//! `Options::parse` names the option that may be written without its name.
 
 use basalt_types::Map;
 
@@ -17,7 +21,7 @@ const DEFAULT_DISK_OPTIONS: &[(&str, &str)] = &[
     ("snapshot", "0"),
     ("ssd", "0"),
 ];
-/// Models of interfaces, each with the `io.bus` that the same driver works with.
+/// Proxmox's interface models, each with the value of Basalt's `io.bus` for which the guest can use the same driver.
 const NIC_MODELS: [(&str, &str); 6] = [
     ("virtio", "virtio"),
     ("e1000", "e1000"),
@@ -28,6 +32,8 @@ const NIC_MODELS: [(&str, &str); 6] = [
 ];
 /// A megabyte in Proxmox is a mebibyte.
 const MEGABYTE: u32 = 1 << 20;
+/// The smallest MTU that Basalt accepts for an interface.
+const MIN_MTU: u16 = 576;
 
 /// Reads a disk or a CD drive: `VOLUME,size=32G`.
 pub(super) fn add_drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
@@ -108,9 +114,10 @@ pub(super) fn add_nic(vm: &mut Vm, key: &str, line: &str) {
     if options.take_flag("firewall") {
         vm.record_omitted(format!("the firewall of {key}"));
     }
-    // These values mean the MTU of the bridge, and no rate limit.
+    // In Proxmox, `mtu=1` means the MTU of the bridge, and `rate=0` means no rate limit.
     options.remove_defaults(&[("mtu", "1"), ("rate", "0")]);
-    let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= 576));
+    let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= MIN_MTU));
+    // Proxmox gives the rate in megabytes per second. Basalt accepts rates from 1 kbit/s to 100 Gbit/s.
     let parse_bit_rate =
         |rate| parse_scaled(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
     let rate = options.take_as("rate", parse_bit_rate).map(|bits| format!("{bits}bit"));

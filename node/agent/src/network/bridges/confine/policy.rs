@@ -1,5 +1,7 @@
 //! Builds the parts of this host's confinement policy, which isolates the guests of restricted projects. All functions
-//! are pure. A group holds the interfaces of one project on one bridge, and what they may reach.
+//! are pure. A group holds the interfaces of one project on one bridge, and what they may reach. Each interface is a
+//! `Port` of the bridge. A group can have its own DNS resolver, which answers the group's `dns_clients`, and knows no
+//! instance names except the group's `resolvable_names`. A group is active if one of its DNS clients may be running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,10 +20,10 @@ use crate::network::bridges::defined_bridges;
 
 pub(super) type GuestsByProject = BTreeMap<ProjectName, BTreeMap<InstanceId, Guest>>;
 
-/// The IPv4 addresses that this member has reserved, by bridge.
+/// The IPv4 addresses that this member has reserved in its DHCP servers, by bridge and MAC address.
 pub(super) type ReservedAddresses = BTreeMap<NetworkName, BTreeMap<HwAddr, Ipv4Addr>>;
 
-/// Returns the addresses of an interface that this member knows.
+/// Returns the IP addresses of an interface, as far as this member knows them.
 pub(super) fn known_addresses(interface: &Interface, reserved_addresses: &ReservedAddresses) -> Vec<IpAddr> {
     let ipv4 = match interface.ipv4 {
         Ipv4Assignment::None => None,
@@ -33,7 +35,7 @@ pub(super) fn known_addresses(interface: &Interface, reserved_addresses: &Reserv
     ipv4.map(IpAddr::V4).into_iter().chain(interface.ipv6.iter().copied()).collect()
 }
 
-/// Returns the groups of a project on this host; none if it is not confined.
+/// Returns the groups of a project on this host; none if the project is not confined.
 pub(super) fn build_groups(
     view: &StateView,
     project: &ProjectName,
@@ -56,7 +58,7 @@ pub(super) fn build_groups(
         .filter_map(|project| guests.get(project))
         .flat_map(BTreeMap::values)
         .collect();
-    // If names differ only in case, the oldest instance has the name.
+    // DNS ignores case, so several instances can have the same DNS name. The name goes to the oldest of them.
     reachable_guests.sort_by_key(|guest| guest.created_at);
     let mut finished_groups = Vec::new();
     for (bridge, mut group) in groups {
@@ -120,7 +122,8 @@ fn add_reachable(
     }
 }
 
-/// Hides the names of an uplink's guests from the logical networks that confined guests may use.
+/// Hides the names of an uplink's guests from the logical networks that confined guests may use. The routers of these
+/// networks become DNS clients of a group on the uplink that has an empty project name and no resolvable names.
 fn add_routers(policy: &mut Policy, view: &StateView) {
     let networks_by_uplink = view.networks.values().filter_map(|network| {
         let bridge = IfName::new(network.uplink()?.name.as_str()).ok()?;
@@ -149,11 +152,12 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
 /// Returns the policy without any guest.
 pub(super) fn without_guests(view: &StateView, local_member: NodeId) -> Policy {
     let mut services = confinement::published_services(view);
-    // These are the listen addresses of the forwards and load balancers of logical networks. Only a router answers
-    // there.
-    let routers = confinement::router_listeners(view);
-    services.retain(|service| !routers.contains(&service.address));
-    for address in routers {
+    // A service is a range of TCP or UDP ports that confined guests may reach even on a protected address. All ports
+    // are allowed on the listen addresses of the forwards and load balancers of logical networks, because only the
+    // network's router answers on those addresses, and never a host.
+    let router_addresses = confinement::router_listeners(view);
+    services.retain(|service| !router_addresses.contains(&service.address));
+    for address in router_addresses {
         let all_ports = |transport| Service { address, transport, first_port: 0, last_port: u16::MAX };
         services.extend([Transport::Tcp, Transport::Udp].map(all_ports));
     }
