@@ -16,7 +16,7 @@ const ROUND_BUCKETS: [f64; 6] = [1.0, 2.0, 3.0, 4.0, 8.0, 16.0];
 /// Metrics of this member.
 #[derive(Debug, Clone)]
 pub struct Metrics {
-    /// Failed steps of the agent, which include failed migrations.
+    /// The agent's counter of failed steps. Failed migrations are added to it.
     pub(crate) failures: IntCounter,
     pub(crate) move_rounds: Histogram,
     pub(crate) move_downtime: Histogram,

@@ -31,6 +31,8 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, curre
         // The cluster has declared this member lost. The guest was killed when the lease ended, or the operator has
         // powered the host off.
         Some(LiveStage::Lost) => return kill(ctx, instance).await,
+        // The source has nothing to do: the precopy still runs (`Copying`), the guest is already down (`Stopped`), or
+        // all of the VM's memory has arrived at the target (`Sent`).
         Some(LiveStage::Copying | LiveStage::Stopped | LiveStage::Sent) | None => return Pass::Done,
     }
     let command = match stop(ctx, view, instance).await {
@@ -70,7 +72,7 @@ async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result
         }
         result => result?,
     }
-    // Flush the volumes now: if this member is lost later, the target starts the instance without waiting for this
-    // member.
+    // Flush the volumes in shared pools now. If this member is lost later, the target starts the instance without
+    // waiting for it, and would miss the unflushed writes.
     Ok(ctx.pools.flush_shared_volumes(view, instance).await?)
 }

@@ -1,8 +1,8 @@
 //! The checks of one host for `basalt doctor` and `basaltd --doctor`.
 //!
 //! ```text
-//!   /proc, /sys, /etc, /lib/modules --> kernel, system --+
-//!   probes of the drivers ------------> software --------+--> findings, each with its remedy
+//!   /proc, /sys, /etc, /lib/modules ---> modules `kernel`, `system` --+
+//!   what the drivers have detected ----> module `software` -----------+--> findings, each with its remedy
 //! ```
 //!
 //! **Invariants.** No check changes the host. Files are read below a root directory, which tests replace. [`probe_link()`]
@@ -47,7 +47,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("service", system::privileges),
 ];
 
-/// Runs all checks of a host.
+/// Runs all checks of a host. The `Checkup` collects their results.
 pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
     // Without systemd, the clock's synchronisation cannot be queried.
     let has_systemd = host.has_path("run/systemd/system");

@@ -6,9 +6,10 @@ use crate::capacity::ClusterCapacity;
 use crate::score::Score;
 use crate::{Request, filter};
 
-/// Allocates the resources of all `requests` in `capacity`, on the member with the lowest rank that has room for them.
-/// `Score` breaks ties. A member for which `rank_member` returns `None` is not a candidate. The error lists why each
-/// candidate cannot take the requests.
+/// Chooses one member that has room for all `requests` (one per instance), and reserves their resources in `capacity`.
+/// The member with the lowest value of `rank_member` wins; a member for which it returns `None` is not a candidate.
+/// Ties are broken by `Score`, the scheduler's usual order of preference. The error lists why each candidate cannot
+/// take the requests.
 pub(crate) fn allocate(
     capacity: &mut ClusterCapacity<'_>,
     requests: &[Request],

@@ -1,6 +1,7 @@
 //! The conformance suite for the traits in a [`Store`]. It defines their behaviour by assertions, and panics at the
 //! first failure. Every test run checks the fake pool, and the real drivers wherever the host supports them.
 
+// Volumes under construction.
 mod build;
 // Storage volumes, as opposed to root volumes.
 mod custom;
@@ -86,6 +87,7 @@ async fn used(store: &Store, id: VolumeId) -> u64 {
     ok(store.volumes.usage(id).await)
 }
 
+/// Returns the root directory of a volume that was opened or created. Panics on an error, or if the volume is a disk.
 fn root_of(attached: Result<Attached, Error>) -> Root {
     expect_directory(ok(attached))
 }
@@ -95,6 +97,8 @@ fn id() -> VolumeId {
     VolumeId(Uuid::new_v4())
 }
 
+/// In this and the following checks, the last argument of `make_container_volume` is the size limit in bytes. "ensure"
+/// in the messages is `Volumes::ensure`, through which that function creates a volume unless it exists.
 async fn empty_volumes(subject: &Subject) {
     let store = &subject.store;
     let id = id();
@@ -222,10 +226,7 @@ async fn sizes(subject: &Subject) {
         let refused_id = self::id();
         let create_result =
             make_container_volume(store, refused_id, Epoch(1), Origin::Image(fingerprint), Some(4 << 10)).await;
-        assert!(
-            matches!(&create_result, Err(Error::Invalid { object: what, .. }) if what == "size"),
-            "{create_result:?}"
-        );
+        assert!(matches!(&create_result, Err(Error::Invalid { object, .. }) if object == "size"), "{create_result:?}");
         ok(store.volumes.destroy(refused_id).await);
         ok(store.images.destroy(fingerprint).await);
     }
@@ -234,7 +235,7 @@ async fn sizes(subject: &Subject) {
 
 async fn concurrency(subject: &Subject) {
     for _ in 0..3 {
-        // An emulated VM takes minutes.
+        // The timeout is long, because this check takes minutes in an emulated VM.
         let timed_run = tokio::time::timeout(Duration::from_secs(600), concurrent_volumes(subject));
         timed_run.await.expect("concurrent calls do not hang");
     }
@@ -242,7 +243,7 @@ async fn concurrency(subject: &Subject) {
 
 async fn concurrent_volumes(subject: &Subject) {
     let ids: Vec<_> = (0..16).map(|_| id()).collect();
-    // Sixteen file systems of the default size take long to format.
+    // Use a small size if each volume has a file system of its own: sixteen of the default size take long to format.
     let size = subject.store.volumes.has_file_system_per_volume().then_some(16 << 20);
     let creations = futures_util::future::join_all(
         ids.iter().map(|id| make_container_volume(&subject.store, *id, Epoch(3), Origin::Empty, size)),

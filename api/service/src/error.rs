@@ -11,7 +11,7 @@ pub enum Error {
     /// A field of the request is invalid.
     #[error("{field}: {why}")]
     Invalid { field: String, why: String },
-    /// The request makes no sense, or the object's state does not allow it.
+    /// The request is invalid as a whole, or the object's state does not allow it.
     #[error("{0}")]
     Refused(String),
     /// The request would exceed the project limit with this configuration key.
@@ -45,7 +45,7 @@ pub enum Error {
     TooManyRequests(String),
     #[error("not initialised: run `basalt init` or `incus admin init` first")]
     NotInitialised,
-    /// Only this other member can serve the request. Nothing was changed.
+    /// Only the member with this id can serve the request. Nothing was changed.
     #[error("the request must be sent to member {0}")]
     ForwardTo(NodeId),
     /// This member cannot reach a leader that has a quorum.
@@ -66,12 +66,13 @@ impl Error {
         Error::Invalid { field: field.into(), why: why.to_string() }
     }
 
-    /// Creates the refusal by the project limit with this configuration key.
+    /// Creates the error for a request that would exceed the project limit with the configuration key `key`.
     pub(crate) fn limit_reached(key: String, why: &str) -> Self {
         Error::LimitReached { message: format!("{key}: {why}"), key }
     }
 
-    /// Returns the refusal of a request of which one step has failed with this error. A reached limit remains its cause.
+    /// Converts the error of one part of a request into an error for the whole request, with the text `message`.
+    /// `LimitReached` keeps its variant and key, so that clients can recognise it. Any other error becomes `Refused`.
     pub(crate) fn to_refusal(&self, message: String) -> Self {
         match self {
             Error::LimitReached { key, .. } => Error::LimitReached { key: key.clone(), message },
@@ -79,7 +80,7 @@ impl Error {
         }
     }
 
-    /// Returns the cause that clients can act on, if the status code is not enough for that.
+    /// Returns a machine-readable cause for the errors that clients cannot identify by the HTTP status code alone.
     pub fn typed_cause(&self) -> Option<ErrorCause> {
         match self {
             Error::NotTrusted => Some(ErrorCause::NotTrusted),
@@ -104,16 +105,15 @@ impl Error {
     }
 }
 
-/// Returns the error in `reason`, if there is one.
-pub(crate) fn fail_if_some(reason: Option<Error>) -> Result<(), Error> {
-    reason.map_or(Ok(()), Err)
+pub(crate) fn fail_if_some(error: Option<Error>) -> Result<(), Error> {
+    error.map_or(Ok(()), Err)
 }
 
 impl From<Rejected> for Error {
     fn from(rejected: Rejected) -> Self {
         match rejected {
-            Rejected::NotFound { object_type: kind, name } => {
-                Error::NotFound(format!("{} {name:?}", capitalize(&kind)))
+            Rejected::NotFound { object_type, name } => {
+                Error::NotFound(format!("{} {name:?}", capitalize(&object_type)))
             }
             // An Ansible module compares this exact text.
             Rejected::AlreadyExists { object_type: kind, .. } if kind == "certificate" => {
@@ -174,7 +174,7 @@ impl From<PortError> for Error {
     }
 }
 
-/// Capitalises the first letter, as error texts start: `instance` becomes `Instance`.
+/// Capitalises the first letter, for the start of an error text: `instance` becomes `Instance`.
 fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()

@@ -1,9 +1,9 @@
 //! Handles files that an SFTP client overwrites. The new content is written separately, as an upload, and the old
 //! content stays until the client closes the file, so a session that breaks off changes nothing.
 //!
-//! SFTP has no request for an atomic replacement, and `sshfs` expects file system semantics. So the session itself sees
-//! the new size, and any request that could observe the old content commits the upload first. The handle then writes to
-//! the file directly.
+//! SFTP has no request for an atomic replacement, and `sshfs` expects file system semantics. So the uploading session
+//! sees the new size, and before any request that could observe the old content, the upload is committed: the new
+//! content replaces the old. After the commit, the upload's handle writes to the file directly.
 
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,7 @@ pub(crate) struct PendingUpload {
     /// The path that the client gave, in canonical form.
     path: PathBuf,
     upload: Upload,
+    /// Whether the client has sent at least one write request.
     is_written: bool,
 }
 
@@ -31,7 +32,9 @@ impl Session {
         if !options.write || !options.truncate || options.append || options.exclusive {
             return Ok(None);
         }
-        let existing_file = self.files.stat(self.tree, path, true).await;
+        let follow_symlinks = true;
+        // `self.tree` identifies the guest or volume whose files the session accesses.
+        let existing_file = self.files.stat(self.tree, path, follow_symlinks).await;
         if !existing_file.is_ok_and(|existing_file| existing_file.kind == FileKind::File && existing_file.size > 0) {
             return Ok(None);
         }
@@ -59,7 +62,7 @@ impl Session {
         let affected_handles: Vec<u32> = affected_handles.map(|(handle, _)| *handle).collect();
         for handle in affected_handles {
             let Some(pending_upload) = self.uploads.remove(&handle) else { continue };
-            // After a failure, further writes must not seem to succeed.
+            // Remove the handle first, so that further writes to it fail if the commit fails.
             self.handles.remove(&handle);
             let file = pending_upload.upload.commit(SetAttributes::default()).await?;
             self.handles.insert(handle, Handle::File(file));
@@ -67,7 +70,7 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the attributes that a file has for this session.
+    /// Returns the attributes of an existing file, with the size of the new content if this session is overwriting it.
     pub(crate) async fn with_new_size(
         &self,
         path: &Path,
@@ -80,8 +83,8 @@ impl Session {
         }
     }
 
-    /// Abandons the upload of a handle, if it has one. Clients close a file after a failed write, too, and that must not
-    /// replace the old content.
+    /// Abandons the upload of a handle, if it has one. Clients also close a file after a failed write, and that `Close`
+    /// request must not commit the incomplete content.
     pub(crate) async fn discard_upload(&mut self, handle: u32) {
         if let Some(pending_upload) = self.uploads.remove(&handle) {
             self.handles.remove(&handle);
@@ -109,7 +112,7 @@ impl PendingUpload {
         }
     }
 
-    /// Changes the owner or mode of the existing file, which the new content inherits.
+    /// Changes the uid, gid or mode of the existing file, which the new content inherits.
     pub(crate) async fn set_attributes(&self, changes: SetAttributes) -> Result<(), FileError> {
         self.upload.existing_file().unwrap_or(self.upload.new_content_file()).set_attributes(changes).await
     }
@@ -117,7 +120,9 @@ impl PendingUpload {
     /// Whether this upload, which has the handle `own_handle`, must be committed before a request.
     fn must_commit_before(&self, own_handle: u32, request: &Request<'_>) -> bool {
         let is_upload_path = |path: &Path| normalize_path(path) == self.path;
-        // Clients set attributes before or after writing. The Incus client checks that result, but not that of `Close`.
+        // Clients set attributes either before or after writing. In the second case, commit at once, so that the client
+        // learns of a failure: the Incus client checks the result of setting attributes, but not the result of `Close`.
+        // A change of the size or the times also commits the upload.
         let completes_upload = |changes: &SetAttributes| {
             self.is_written || changes.size.is_some() || changes.access_and_modify_times.is_some()
         };

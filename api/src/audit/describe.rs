@@ -20,8 +20,10 @@ use super::attempt::AuditedRequest;
 use crate::api::Api;
 use crate::body::parse_json;
 
-/// Longest text that a caller can choose, in bytes.
+/// Length to which a record's fields are truncated if the caller controls their text.
 const MAX_TEXT_BYTES: usize = 256;
+/// Length to which the name of the HTTP method is truncated.
+const MAX_VERB_BYTES: usize = 16;
 const DISCONNECTED_MESSAGE: &str = "the connection ended before the response: the request may have taken effect";
 
 /// The parts of a response that are recorded. The default value means that no response was sent.
@@ -52,38 +54,44 @@ impl Outcome {
     }
 }
 
-pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, state_before: StateView, outcome: &Outcome) -> Record {
-    let body_bytes = std::mem::take(&mut *attempt.body.lock());
+/// Builds the record of a request. `state_before` is the state from before the request. In the record, `role` is the
+/// caller's relation to the project, `limit` is the key of the project limit that refused the request, and `keys` names
+/// the fields and configuration keys that the request changes.
+pub(super) fn build_record(api: &Api, request: &AuditedRequest, state_before: StateView, outcome: &Outcome) -> Record {
+    let body_bytes = std::mem::take(&mut *request.body.lock());
     let body: Value = parse_json(&body_bytes).unwrap_or_default();
-    let path = canonical_path(attempt.uri.path());
-    let object = object_path(attempt, &path, &body, outcome);
+    let path = canonical_path(request.uri.path());
+    let object = object_path(request, &path, &body, outcome);
     let created_project = || ProjectName::new(object.strip_prefix("/1.0/projects/")?).ok();
-    let project = attempt.project().or_else(created_project);
+    let project = request.project().or_else(created_project);
     let mut record = Record {
-        role: outcome.login.is_none().then(|| attempt.role(project.as_ref())),
-        address: attempt.caller_address(),
-        verb: truncate(attempt.method.as_str(), 16),
-        route: attempt.route().to_owned(),
+        role: outcome.login.is_none().then(|| request.role(project.as_ref())),
+        address: request.caller_address(),
+        verb: truncate(request.method.as_str(), MAX_VERB_BYTES),
+        route: request.route().to_owned(),
         project: project.map(|project| project.to_string()).unwrap_or_default(),
         object: truncate(&object, MAX_TEXT_BYTES),
-        program: exec_program(attempt, &body).unwrap_or_default(),
+        program: exec_program(request, &body).unwrap_or_default(),
         status: outcome.status,
         limit: outcome.error_cause.as_ref().and_then(ErrorCause::reached_limit).unwrap_or_default().to_owned(),
-        ..record_with_caller(attempt, &state_before, outcome)
+        ..record_with_caller(request, &state_before, outcome)
     };
-    if let Some(identity) = attempt.caller.get().filter(|identity| identity.is_trusted()) {
-        let target = attempt.query().remove("target");
+    if let Some(identity) = request.caller.get().filter(|identity| identity.is_trusted()) {
+        let target = request.query().remove("target");
         let parameters = Parameters { project: Some(record.project.clone()), target, ..Parameters::default() };
         let call = Call { service: api.service(), caller: identity.clone(), view: state_before, parameters };
-        // A refused request is not compared: its record would confirm a guess at a value that the caller may not read.
+        // The body of a refused request is not compared with the stored object. The list of changed keys would let
+        // the caller confirm a guess at a value that it may not read.
         let is_successful_edit =
-            matches!(attempt.method, Method::PUT | Method::PATCH) && (200..300).contains(&outcome.status);
+            matches!(request.method, Method::PUT | Method::PATCH) && (200..300).contains(&outcome.status);
         let old_object =
             if is_successful_edit { super::before::read_object(call, &path).unwrap_or_default() } else { Value::Null };
-        record.keys = changed_names(&body, &old_object, attempt.method == Method::PUT);
+        let replaces_object = request.method == Method::PUT;
+        record.keys = changed_names(&body, &old_object, replaces_object);
     }
     if let Some(operation) = &outcome.operation {
-        // Use the clock that also times the end of the operation, which may precede the response.
+        // Use the operation's creation time instead of the time of the response. The operation may end before the
+        // response is sent, and the record of its end must not be older than this record.
         record.time.clone_from(&operation.created_at);
         record.action.clone_from(&operation.description);
         record.operation.clone_from(&operation.id);
@@ -91,7 +99,7 @@ pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, state_before: St
     if outcome.status == 0 {
         record.error = DISCONNECTED_MESSAGE.into();
     } else if !outcome.error.is_empty() {
-        let query = attempt.query();
+        let query = request.query();
         // Remove the values that the request has sent from the error text, as they may be secret.
         let mut scrubber = Scrubber::default();
         query.iter().for_each(|(name, value)| scrubber.add(name, value));
@@ -102,7 +110,7 @@ pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, state_before: St
 }
 
 /// Returns a record with only the kind and the caller.
-fn record_with_caller(attempt: &AuditedRequest, view: &StateView, outcome: &Outcome) -> Record {
+fn record_with_caller(request: &AuditedRequest, view: &StateView, outcome: &Outcome) -> Record {
     if let Some(login) = &outcome.login {
         let identity = truncate(&login.identity, MAX_TEXT_BYTES);
         let method = login.method.into();
@@ -115,7 +123,7 @@ fn record_with_caller(attempt: &AuditedRequest, view: &StateView, outcome: &Outc
         let name = truncate(stored_identity.map_or(id, |stored_identity| &stored_identity.name), MAX_TEXT_BYTES);
         return Record { kind: Kind::Login, identity, name, method, ..Record::default() };
     }
-    attempt.caller.get().map(|caller_identity| caller::base_record(caller_identity, view)).unwrap_or_default()
+    request.caller.get().map(|caller_identity| caller::base_record(caller_identity, view)).unwrap_or_default()
 }
 
 /// Returns the decoded path of a URL, with `containers` and `virtual-machines` replaced by `instances`.
@@ -129,10 +137,11 @@ fn canonical_path(url: &str) -> String {
     segments.join("/")
 }
 
-/// Returns the path of the object that a request creates, or else of the last one that its route names.
-fn object_path(attempt: &AuditedRequest, path: &str, body: &Value, outcome: &Outcome) -> String {
-    let route = attempt.route();
-    if attempt.route_facts.creates_object && outcome.login.is_none() {
+/// Returns the path of the object that a request creates. For other requests, returns the path up to the route's last
+/// parameter: `/1.0/instances/c1` for `/1.0/instances/c1/exec`.
+fn object_path(request: &AuditedRequest, path: &str, body: &Value, outcome: &Outcome) -> String {
+    let route = request.route();
+    if request.route_facts.creates_object && outcome.login.is_none() {
         let volume_kind_segment = if route.ends_with("/volumes") { "/custom" } else { "" };
         let name = field_ignoring_case(body, "name").and_then(Value::as_str).filter(|name| !name.is_empty());
         let resources = outcome.operation.iter().flat_map(|operation| operation.resources.iter().flatten());
@@ -148,11 +157,12 @@ fn object_path(attempt: &AuditedRequest, path: &str, body: &Value, outcome: &Out
 }
 
 /// Returns the program that an exec request runs, without its arguments.
-fn exec_program(attempt: &AuditedRequest, body: &Value) -> Option<String> {
-    if !attempt.route().ends_with("/exec") {
+fn exec_program(request: &AuditedRequest, body: &Value) -> Option<String> {
+    if !request.route().ends_with("/exec") {
         return None;
     }
     let command = field_ignoring_case(body, "command")?;
-    // A whole command line in one word is a common mistake, and its arguments may be secret.
+    // Callers often put a whole command line into the first element by mistake. Keep only its first word, because the
+    // arguments may be secret.
     Some(truncate(command.get(0)?.as_str()?.split_whitespace().next()?, MAX_TEXT_BYTES))
 }

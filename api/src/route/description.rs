@@ -1,6 +1,7 @@
 //! Parts of a route that the OpenAPI document shows: query parameters, request and response types.
 //!
-//! Only a test generates schemas (see `crate::openapi`), so the program contains neither them nor their library.
+//! Only a test generates schemas (see `crate::openapi`), so the program contains neither the schemas nor the library
+//! `schemars`.
 
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
@@ -16,7 +17,7 @@ pub(crate) fn has_file_body(headers: &HeaderMap) -> bool {
     content_type.to_ascii_lowercase().starts_with(OCTET_STREAM)
 }
 
-/// Type of `basalt_types`; in tests it must have a schema.
+/// The type of a request or response body, from `basalt_types`. In test builds, it must have a JSON schema.
 #[cfg(test)]
 pub(crate) trait WireType: schemars::JsonSchema {}
 #[cfg(test)]
@@ -46,13 +47,18 @@ impl SchemaSource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parameter {
     Address,
+    /// Includes the objects of the identities that the caller manages.
     All,
     AllProjects,
+    /// The type of console.
     Console,
     Cursor,
+    /// Lists a directory with the attributes of its entries.
     Details,
     Device,
+    /// The sizes of the backup files in the body, when an instance is imported together with its volumes.
     Files,
+    /// Follows a symbolic link.
     Follow,
     EntityType,
     Filter,
@@ -61,8 +67,10 @@ pub(crate) enum Parameter {
     Identity,
     Instance,
     Limit,
+    /// Marks the import of a backup file whose original will be deleted.
     Move,
     Object,
+    /// `project` as a filter: without it, all visible projects are included.
     OnlyProject,
     Path,
     Port,
@@ -73,6 +81,7 @@ pub(crate) enum Parameter {
     Search,
     Secret,
     Server,
+    /// An imported instance keeps its host paths and storage volumes, even if other instances use them.
     ShareDisks,
     Since,
     Target,
@@ -87,7 +96,8 @@ pub(crate) enum Parameter {
 #[derive(Debug)]
 #[cfg_attr(not(test), expect(dead_code, reason = "only the document's test reads it"))]
 pub(crate) enum ResponseKind {
-    /// 200 with this metadata, and an ETag if the object can be edited.
+    /// 200 with an object of this schema in the `metadata` field of the envelope (the JSON wrapper of all results), and
+    /// an ETag if the object can be edited.
     Object { schema: SchemaSource, editable: bool },
     /// 200 with URLs, or with objects of these types, depending on `recursion`.
     List(Vec<SchemaSource>),
@@ -135,18 +145,18 @@ impl Description {
 }
 
 impl Route {
-    /// Accepts these parameters too.
+    /// Declares additional query parameters.
     pub(crate) fn with_parameters(mut self, parameters: &[Parameter]) -> Self {
         self.description.parameters.extend(parameters);
         self
     }
 
-    /// Handles objects of a project.
+    /// Declares the query parameter `project`, for a route that handles objects of a project.
     pub(crate) fn in_project(self) -> Self {
         self.with_parameters(&[Parameter::Project])
     }
 
-    /// Runs on the member that `target` names.
+    /// Declares the query parameter `target`, which names the member that serves the request.
     pub(crate) fn with_target(self) -> Self {
         self.with_parameters(&[Parameter::Target])
     }

@@ -19,6 +19,9 @@ use super::fd::Fd;
 use super::socket;
 use crate::error::Error;
 
+/// How long to keep copying the terminal's output after the console's process has ended.
+const FINAL_OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The kind of console that a session is attached to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -75,6 +78,7 @@ pub(crate) struct Session {
 }
 
 /// Runs one console session until the client disconnects, the guest's console ends, or another session takes over.
+/// Returns the metadata of the session's operation, which is empty.
 pub(crate) async fn run(guests: &dyn Guests, session: Session) -> Result<Map<String, Value>, Error> {
     let session_ended = session.session_ended.clone();
     let result = attach_and_copy(guests, session).await;
@@ -90,14 +94,19 @@ async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Er
     let GuestIo::Terminal(terminal) = io else {
         return Err(Error::Internal("the console is not a terminal".into()));
     };
-    let _ = process.resize(session.terminal_size.0, session.terminal_size.1);
+    let (columns, rows) = session.terminal_size;
+    let _ = process.resize(columns, rows);
     let terminal = Arc::new(Fd::new(terminal).map_err(|e| Error::Internal(e.to_string()))?);
     let (sink, stream) = socket::split(socket);
     let client_disconnected = CancellationToken::new();
     // The LXD and Incus clients detach by closing the control socket, and expect the server to close the data socket.
     let control = exec::spawn_control_reader(session.control_socket, client_disconnected.clone());
+    // `copy_output` also serves exec sessions, which signal the program's exit, observe the end of the output, and may
+    // wait for the client to acknowledge it. A console uses none of these three.
+    let program_exited = CancellationToken::new();
     let output_complete = CancellationToken::new();
-    let output = socket::copy_output(terminal.clone(), sink, CancellationToken::new(), &output_complete, None);
+    let client_acknowledged = None;
+    let output = socket::copy_output(terminal.clone(), sink, program_exited, &output_complete, client_acknowledged);
     let input = socket::copy_input(stream, terminal);
     tokio::pin!(output, input);
     let mut control = ControlCommands::new(control);
@@ -108,7 +117,7 @@ async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Er
             _ = &mut input => break,
             _ = process.wait() => {
                 // The terminal still holds the guest's last output.
-                let _ = tokio::time::timeout(Duration::from_millis(500), &mut output).await;
+                let _ = tokio::time::timeout(FINAL_OUTPUT_TIMEOUT, &mut output).await;
                 break;
             }
             () = client_disconnected.cancelled() => break,

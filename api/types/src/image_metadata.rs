@@ -45,8 +45,8 @@ pub struct ImageTemplate {
     pub properties: Map,
 }
 
-/// `metadata.yaml` as it is parsed from an image. Unquoted property values are text: the release `22.10` is not the
-/// number 22.1.
+/// `metadata.yaml` as it is parsed from an image. Unlike `ImageMetadata`, it reads unquoted property values directly as
+/// text, so that the release `22.10` does not become the number 22.1.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct MetadataYaml {

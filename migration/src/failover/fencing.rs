@@ -1,8 +1,9 @@
 //! Self-fencing: guests that other members may take over run only while this member holds a failover lease.
 //!
 //! ```text
-//!  every second   an order (the guests and their deadline) goes to the lease guard, which kills them if the agent cannot
-//!                 FailoverCommand::Guard records that other members may take over an instance ("guarded")
+//!  every second   the agent sends the lease guard an "order": a list of guests, and the deadline at which the lease
+//!                 guard kills them if the agent has not stopped them
+//!                 FailoverCommand::SetLeaseGuard records that other members may take over an instance ("guarded")
 //!  lease is over  each instance's task stops its guest, and restarts it later if it is still placed here
 //! ```
 //! Paused guests are stopped as well, and lose their memory like the others.
@@ -56,7 +57,7 @@ fn is_failover_candidate(view: &ClusterState, instance: &Instance) -> bool {
         && view.automatic_failover_obstacle(instance).is_none()
 }
 
-/// Whether the guest may run only under a lease. On a member that was declared powered off, this holds for all guests.
+/// Whether the guest may run only under a lease. On a member that was declared powered off, every guest needs a lease.
 fn needs_lease(view: &ClusterState, instance: &Instance) -> bool {
     may_be_taken_over(view, instance) || is_failover_candidate(view, instance)
 }
@@ -66,8 +67,8 @@ fn may_be_taken_over(view: &ClusterState, instance: &Instance) -> bool {
     instance.is_lease_guarded() || view.is_owner_fenced(instance)
 }
 
-/// Whether the cluster may rely on a lease guard that does not exist any more. After a clean stop of the agent it does
-/// not, and the guests keep running for as long as it takes to get a lease.
+/// Whether the lease guard is gone, although the cluster may still rely on it to kill guests. The result is false after
+/// a clean stop of the previous agent, so the guests then keep running for as long as it takes to get a lease.
 async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
     match ctx.lease_guard.process_state().await {
         Presence::Alive => false,
@@ -110,14 +111,14 @@ pub async fn run(agent: Arc<dyn Agent>) {
                 view.instances_owned_by(ctx.local_member).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
             locked_shared_volumes = locked_volumes(&view, &leased_guests);
         }
-        // Whether the agent has begun to manage instances, for which it first waits for a quorum.
-        let has_begun = ctx.guarded_guests.is_managing_instances.load(Ordering::SeqCst);
+        // The agent begins to manage its instances only after it has reached a quorum.
+        let is_managing_instances = ctx.guarded_guests.is_managing_instances.load(Ordering::SeqCst);
         if !leased_guests.is_empty() && ctx.leases.kill_deadline().is_none() && lacks_guard(ctx, &view).await {
             ctx.leases.assume_short_lease(GRACE_PERIOD);
         }
-        // Until the agent has begun its work, a stale view may lack the guests, so no empty order is sent.
+        // Until the agent manages its instances, its view may be stale and lack guests, so no empty order is sent.
         if let Some(kill_deadline) = ctx.leases.kill_deadline()
-            && (has_begun || !leased_guests.is_empty())
+            && (is_managing_instances || !leased_guests.is_empty())
         {
             match ctx.lease_guard.send_order(kill_deadline, &leased_guests, &locked_shared_volumes).await {
                 Ok(()) => {
@@ -138,7 +139,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
             if !may_run_now && !leased_guests.is_empty() {
                 tracing::warn!("no contact with the cluster: stopping the instances that other members may take over");
             }
-            if has_begun {
+            if is_managing_instances {
                 for id in &leased_guests {
                     Arc::clone(&agent).wake(*id);
                 }
@@ -158,7 +159,8 @@ pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
             () = tokio::time::sleep(TICK) => {}
         }
         let has_lease = matches!(ctx.leases.permission(), Permission::Run(_));
-        // After a new lease, skip one tick, so that fenced guests restart while they are still recorded as guarded.
+        // Skip the first tick of a new lease, so that the guests that were stopped at the end of the previous lease
+        // restart while they are still recorded as guarded.
         if !std::mem::replace(&mut had_lease, has_lease) || !has_lease {
             continue;
         }
@@ -194,8 +196,8 @@ pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
 pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
     match ctx.leases.permission() {
         _ if !needs_lease(view, instance) => true,
-        // After a boot, the lease arrives before the lease guard runs. If the agent hung at that point, nothing would
-        // stop the guest.
+        // After a boot, the lease arrives before the lease guard runs. Wait until the lease guard knows the guest:
+        // otherwise nothing would stop the guest if the agent hung.
         Permission::Run(_) if instance.is_lease_guarded() && !ctx.guarded_guests.contains(instance.id) => false,
         Permission::Run(version) => view.version >= version,
         Permission::Unknown | Permission::Stop | Permission::Kill => false,
@@ -257,10 +259,10 @@ mod tests {
 
     use super::*;
 
-    const KEEPER: NodeId = NodeId(2);
+    const STANDBY_MEMBER: NodeId = NodeId(2);
 
     /// Three members, and an instance with failover on the first, of which the second has a copy.
-    fn protected() -> (ClusterState, Instance) {
+    fn cluster_with_failover_instance() -> (ClusterState, Instance) {
         let mut state = ClusterState { feature_level: basalt_model::level::FEATURE_LEVEL, ..ClusterState::default() };
         for id in [1, 2, 3].map(NodeId) {
             state.members.insert(id, testing::member(id, &format!("node{id}")));
@@ -268,42 +270,46 @@ mod tests {
         let mut web = testing::instance("web");
         web.spec.config = testing::map(&[("replication.failover", "true")]);
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
-        state.standby_members.insert(web.id, [KEEPER].into());
+        state.standby_members.insert(web.id, [STANDBY_MEMBER].into());
         (state, web)
     }
 
     #[test]
     fn a_guest_ends_with_the_lease_only_if_another_member_could_take_over() {
-        let (state, mut web) = protected();
+        let (state, mut web) = cluster_with_failover_instance();
         assert!(needs_lease(&state, &web));
-        let is_bound_after = |change: &dyn Fn(&mut ClusterState)| {
+        let needs_lease_after = |change: &dyn Fn(&mut ClusterState)| {
             let mut changed = state.clone();
             change(&mut changed);
             needs_lease(&changed, &web)
         };
-        assert!(!is_bound_after(&|state| {
+        assert!(!needs_lease_after(&|state| {
             state.standby_members.remove(&web.id);
         }));
-        assert!(!is_bound_after(&|state| {
+        assert!(!needs_lease_after(&|state| {
             state.members.remove(&NodeId(3));
         }));
-        assert!(!is_bound_after(
+        assert!(!needs_lease_after(
             &|state| state.members.get_mut(&NodeId(3)).unwrap().roles = [Role::DatabaseClient].into()
         ));
-        assert!(!is_bound_after(
-            &|state| state.members.get_mut(&KEEPER).unwrap().health = Health::Offline { since: Timestamp(1) }
+        assert!(!needs_lease_after(
+            &|state| state.members.get_mut(&STANDBY_MEMBER).unwrap().health = Health::Offline { since: Timestamp(1) }
         ));
-        assert!(!is_bound_after(&|state| {
+        assert!(!needs_lease_after(&|state| {
             let entity = "/1.0/instances/web".to_owned();
-            let cause =
-                Cause { kind: Kind::StandbyCopy, project: Some(web.project.clone()), entity, node: Some(KEEPER) };
-            let late = WarningCommand::Raise {
+            let cause = Cause {
+                kind: Kind::StandbyCopy,
+                project: Some(web.project.clone()),
+                entity,
+                node: Some(STANDBY_MEMBER),
+            };
+            let outdated_copy_warning = WarningCommand::Raise {
                 id: WarningId(uuid::Uuid::max()),
                 cause,
                 message: "late".into(),
                 at: Timestamp(1),
             };
-            state.apply(&Command::Warning(late)).unwrap();
+            state.apply(&Command::Warning(outdated_copy_warning)).unwrap();
         }));
         web.desired_run.intent = Intent::Frozen;
         assert!(needs_lease(&state, &web), "it runs after that");

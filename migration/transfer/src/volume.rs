@@ -2,12 +2,13 @@
 //! the cluster.
 //!
 //! ```text
-//!   same pool ------------------------------------------> Streams::copy
-//!   another pool, or a refresh --------fetch-------> Sessions of the owner --VolumeSender: checks, locks--> states
+//!   within one pool of this member   the pool's driver copies the volume
+//!   otherwise, and for a refresh     `fetch` opens a transfer session with the volume's owner, whose `VolumeSender`
+//!                                    checks the request, locks the volume, and sends its snapshots and content
 //! ```
-//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::volume_lock`]. During
-//! the final transfer of a move the guest is down and stays down, because the owner's view shows the move before the
-//! first byte is sent.
+//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::volume_lock`].
+//! During the final transfer of a move the guest is down and stays down: the owner sends nothing until its own view
+//! contains the move, and does not start a guest that is being moved.
 //!
 //! **Failure.** No part of a volume is visible until all of it has arrived. The temporary snapshots of a transfer are
 //! recorded in the state directory, and removed by the next agent if this one is killed.
@@ -83,12 +84,13 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     fn link(&self, owner: NodeId) -> Box<dyn Link>;
 }
 
-/// Creates volume `to` in the pool from a volume on any member, this one included, in any pool. With `refresh`, the
-/// volume exists, and keeps its snapshots. It changes only once everything has arrived.
+/// Creates the volume `to` in `pool`, as a copy of `source`, which may be in any pool on any member. With `refresh`,
+/// `to` already exists, and keeps its snapshots. It changes only once all data has arrived. Returns the local directory
+/// or device of the volume (`Attached`).
 ///
 /// The caller holds the lock of `to`, except in a move, where `to` is the source volume itself and this function takes
-/// the lock. The call may be repeated after a crash or an error at any point. `progress` counts bytes of the volume,
-/// sent or not.
+/// the lock. The call may be repeated after a crash or an error at any point. `progress` counts the processed bytes of
+/// the volume, including those that did not need to be sent.
 pub async fn copy_or_fetch(
     ctx: &Context,
     source: &Source,
@@ -110,7 +112,8 @@ pub async fn copy_or_fetch(
         ctx.volume_sender.check_not_moving(source.volume)?;
         return ctx.volume_sender.copy_in_pool(store, source.volume, &source.selection, to, progress).await;
     }
-    // A storage volume that moves on its own gets a new id.
+    // A moved volume normally keeps its id. A storage volume that moves without an instance gets a new id, and is
+    // recorded as a copy that replaces its source.
     if to.id == source.volume
         || view
             .volumes
@@ -143,7 +146,7 @@ pub async fn fetch(
     destination: Destination<'_>,
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
-    let Destination { store, pool, new_volume: to, is_refresh: refresh, format } = destination;
+    let Destination { store, pool, new_volume, is_refresh, format } = destination;
     let link: Box<dyn Link> = if source.node == ctx.local_member {
         Box::new(LocalLink(ctx.volume_sender.sessions()))
     } else {
@@ -152,32 +155,33 @@ pub async fn fetch(
     let options = FetchOptions {
         source_volume: source.volume,
         epoch: source.epoch,
-        target_epoch: VolumeRequest::new(source, to).target_epoch,
+        target_epoch: VolumeRequest::new(source, new_volume).target_epoch,
         selection: source.selection.clone(),
         rate_limit: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
     };
-    let scratch = ctx.volume_sender.temporary_snapshots();
+    let temporary_snapshots = ctx.volume_sender.temporary_snapshots();
     let error_context = format!("pool {pool}");
     let target = Target {
         store,
         error_context: &error_context,
-        new_volume: to,
-        is_refresh: refresh,
-        temporary_snapshots: &scratch,
+        new_volume,
+        is_refresh,
+        temporary_snapshots: &temporary_snapshots,
         format,
     };
     crate::fetch(&*link, target, &options, progress).await
 }
 
-/// Removes the snapshots that transfers of an earlier run have left, in the background: their volumes may be in use.
+/// Removes the temporary snapshots that the transfers of an earlier agent process have left. Works in the background,
+/// because a snapshot cannot be removed while its volume is locked.
 pub fn clean_up(ctx: &Context) {
     let sender = ctx.volume_sender.clone();
     let pools = ctx.pools.clone();
     let cluster = ctx.cluster.clone();
     let shutdown = ctx.supervisor.shutdown().clone();
     ctx.supervisor.spawn("leftovers of transfers", OnPanic::Log, async move {
-        let scratch = sender.temporary_snapshots();
-        let mut leftovers = scratch.list_recorded().await.unwrap_or_else(|error| {
+        let temporary_snapshots = sender.temporary_snapshots();
+        let mut leftovers = temporary_snapshots.list_recorded().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot scan for snapshots left by transfers");
             Vec::new()
         });
@@ -191,8 +195,8 @@ pub fn clean_up(ctx: &Context) {
                     continue;
                 };
                 let open_stores: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
-                let are_all_pools = open_stores.len() == cluster.view().pools.len();
-                scratch.remove_leftover(volume, snapshot, &open_stores, are_all_pools).await;
+                let are_all_pools_open = open_stores.len() == cluster.view().pools.len();
+                temporary_snapshots.remove_leftover(volume, snapshot, &open_stores, are_all_pools_open).await;
             }
             if busy_leftovers.is_empty() {
                 return;
@@ -206,9 +210,9 @@ pub fn clean_up(ctx: &Context) {
     });
 }
 
-/// Returns the snapshots that are copied with a volume, oldest first, each as its source id and its target id, which
-/// are equal. Snapshots that a running refresh would replace (`Stage::Obsolete`) are included, because they remain if the
-/// refresh's source is lost.
+/// Returns the snapshots that are copied with a volume, oldest first, each as its id in the source and its id in the
+/// copy, which are equal. Snapshots that a running refresh would replace (`Stage::Obsolete`) are included, because they
+/// remain if that refresh loses its source and cannot complete.
 pub fn snapshots_to_copy(
     view: &ClusterState,
     id: VolumeId,

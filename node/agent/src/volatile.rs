@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Instance;
 
-/// New values for an instance. They must be recorded before anything is built from them.
+/// New `volatile.*` values of an instance. They must be stored in the replicated state before they are used on the
+/// host.
 #[derive(Debug)]
 pub(super) struct VolatileChanges<'a> {
     pub(super) instance: &'a Instance,
@@ -35,7 +36,7 @@ impl<'a> VolatileChanges<'a> {
         }
     }
 
-    /// Returns the values to record.
+    /// Returns the values to store, by key. The type allows `None`, which removes a key, but no value here is `None`.
     pub(super) fn into_changes(self) -> BTreeMap<String, Option<String>> {
         self.changes
     }

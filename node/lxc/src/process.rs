@@ -8,7 +8,7 @@ use basalt_runtime::fs;
 
 pub(crate) use basalt_driver::host::process::{PidFd, Process};
 
-/// Name of the script, in the runtime directory, that starts a guest again after a reboot from inside: see `reboot`.
+/// Name of the script, in the runtime directory, that runs `lxc-start` again after a guest has rebooted itself.
 pub(crate) const REBOOT_SCRIPT: &str = "again";
 
 /// The init of the container that `monitor` supervises.
@@ -20,7 +20,7 @@ pub(crate) fn init_of(monitor: Process) -> Option<Process> {
 /// LXC's processes for one container.
 #[derive(Debug, Default)]
 pub(crate) struct EngineProcesses {
-    /// `lxc-start` in the foreground, or the script that is about to become it.
+    /// The `lxc-start` command that launches the monitor, or the reboot script that is about to execute that command.
     pub(crate) starter: Option<Process>,
     pub(crate) monitor: Option<Process>,
 }
@@ -50,7 +50,8 @@ fn is_start_command(command_line: &str, lxc_path: &Path, name: &str) -> bool {
         return true;
     }
     let has_option = |flag: &str, value: &str| args.windows(2).any(|pair| pair == [flag, value]);
-    // `lxc-start` may briefly be the third word, while `setarch` wraps it: see `seccomp`.
+    // Some guests are started with `setarch ARCH lxc-start`. Until `setarch` has executed it, `lxc-start` is the third
+    // word.
     args.iter().take(3).any(|program| program.ends_with("lxc-start"))
         && has_option("-P", &lxc_path.to_string_lossy())
         && has_option("-n", name)

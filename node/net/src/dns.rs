@@ -1,13 +1,14 @@
-//! An authoritative DNS server that transfers zones to their configured peers and refuses everyone else.
+//! An authoritative DNS server that transfers zones to their peers and refuses everyone else. The peers of a zone are
+//! the secondary DNS servers in its configuration.
 //!
 //! ```text
-//! state, leases --content--> ZoneSet --watch--> serve --+-- UDP  SOA
-//!                                                       '-- TCP  SOA, AXFR, IXFR (answered in full)
+//! replicated state --+--> ZoneSet --watch channel--> serve --+-- UDP  SOA
+//! DHCP leases -------'    (all zones)                        '-- TCP  SOA, AXFR, IXFR (answered with the whole zone)
 //! ```
 //!
 //! **Invariants.** A zone is sent only to its peers. A peer authenticates by source address, by TSIG key (RFC 8945), or
 //! by both if both are configured. Anyone else gets REFUSED, whether the zone exists or not. A transfer (RFC 5936) uses
-//! one zone set from its first message to its last, whatever changes meanwhile.
+//! one `ZoneSet` from its first message to its last, whatever changes meanwhile.
 //!
 //! **Serials.** A zone's serial is the time in seconds at which this member last saw its content change, or the previous
 //! serial plus one if that is later. See [`Serials`].

@@ -1,6 +1,9 @@
-//! Life cycle of virtual machines, through QEMU's processes.
+//! The QEMU driver: starts, stops and inspects virtual machines, each of which is a QEMU process. `STATE` stands for
+//! the agent's state directory.
 
+// Commands, file transfers and network state through the guest agent; the serial console.
 mod access;
+// Detects that the guest agent runs.
 mod agent_status;
 // Establishes contact with a guest agent whose vsock a helper program provides.
 mod contact;
@@ -18,6 +21,7 @@ mod migrate;
 // Confines VMs to NUMA nodes.
 mod nodes;
 mod pause;
+// Hot-plugs and unplugs devices.
 mod plug;
 // Chooses and records the virtual hardware of a VM.
 mod recorded;
@@ -87,11 +91,12 @@ struct Host {
     cgroup_prefix: String,
     runner: Arc<dyn CommandRunner>,
     cgroup_layout: Layout,
-    /// The guests whose agents must not be called until the module `contact` has reached them.
+    /// The guests whose guest agents must not be called yet, because the module `contact` has not made the first
+    /// connection to them. An early connection can make the vsock helper hang.
     pending_contacts: PendingContacts,
     /// The periodic calls to guest agents that are in progress.
     agent_calls: AgentCalls,
-    /// Notified when the migration of any VM changes its state, or begins another round.
+    /// Notified when the migration of any VM changes its state, or begins another precopy round.
     migration_events: Notify,
     /// The guest memory that the migrations in progress will allocate on this host.
     migration_allocations: Allocations,
@@ -128,12 +133,15 @@ pub struct QemuDriver {
     machine_types: Mutex<BTreeSet<String>>,
     /// Whether QEMU had SPICE when it was last asked, and no start has failed since.
     has_spice: AtomicBool,
+    /// Sends an event when the process of a VM exits.
     watcher: Watcher,
+    /// Listen for the QMP events of each running VM.
     event_listeners: EventListeners,
+    /// The receiver of the event queue, until `take_events` hands it out.
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
-    /// Held from reading the list of a VM's qcow2 layers until QEMU uses them. Separate from `locks`, which a shutdown
-    /// holds for a long time.
+    /// Held from reading the list of a VM's qcow2 layers until QEMU uses them. Separate from `locks`, which the
+    /// shutdown of a guest holds for a long time.
     layer_locks: InstanceLocks,
     /// Hooks that record QEMU as a client of shared disks, so that it can be fenced.
     disk_clients: OnceLock<Arc<dyn basalt_driver::DiskClients>>,
@@ -145,11 +153,11 @@ pub struct QemuDriver {
 }
 
 impl QemuDriver {
-    /// Inspects the host and creates `STATE/qemu`. Fails only without that directory or any cgroup hierarchy; `probe`
-    /// reports everything else that is missing. Must be called in a runtime.
+    /// Inspects the host and creates `STATE/qemu`. Fails if that directory cannot be created, or if no cgroup hierarchy
+    /// is mounted; `probe` reports other missing requirements. Must be called in a Tokio runtime.
     pub fn new(options: Options) -> Result<Self, Error> {
         let Options { state_dir, cgroup_prefix, runner, supervisor } = options;
-        let root = create_engine_directory(&state_dir, "qemu")?;
+        let engine_directory = create_engine_directory(&state_dir, "qemu")?;
         let layout =
             Layout::read_from_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
         if layout.is_empty() {
@@ -158,7 +166,7 @@ impl QemuDriver {
         let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
         let host = Arc::new(Host {
-            engine_directory: root,
+            engine_directory,
             cgroup_prefix: prefix,
             runner,
             cgroup_layout: layout,
@@ -221,7 +229,8 @@ impl QemuDriver {
     /// The process of a running guest.
     async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
-        self.discover(&stamp, !self.locks.is_locked(id)).await?.process.ok_or(Error::NotRunning { id })
+        let may_resolve_start = !self.locks.is_locked(id);
+        self.discover(&stamp, may_resolve_start).await?.process.ok_or(Error::NotRunning { id })
     }
 
     async fn connect_qmp(&self, id: InstanceId) -> Result<Qmp, QmpError> {
@@ -238,7 +247,9 @@ impl QemuDriver {
         };
         let is_unresponsive = problem.as_ref().is_some_and(|problem| problem.cause == Cause::Unresponsive);
         let is_responsive = state != State::Stopped && !is_unresponsive;
-        let lacks_device = is_responsive && self.has_device_drift(stamp.id).await;
+        // Devices have drifted if a recorded device is missing in QEMU, or a USB filter matches another host device.
+        // The guest then reports generation 0, which means that its configuration is only partly applied.
+        let has_device_drift = is_responsive && self.has_device_drift(stamp.id).await;
         let last_start = discovered.last_start.as_ref();
         let crash_problem =
             || crash::read_reason(&self.directory(stamp.id)).map(|reason| Problem::new(Cause::Crashed, reason));
@@ -254,7 +265,7 @@ impl QemuDriver {
             epoch: stamp.epoch,
             state,
             start_number: last_start.map_or(0, |last_start| last_start.start_number),
-            generation: if lacks_device { Generation::default() } else { stamp.generation },
+            generation: if has_device_drift { Generation::default() } else { stamp.generation },
             pid: if state == State::Stopped { None } else { discovered.process.map(|process| process.pid) },
             started_at: last_start.map(|last_start| last_start.started_at),
             started_in_this_boot: last_start.is_some_and(|last_start| last_start.boot_id == self.boot_id),
@@ -269,7 +280,8 @@ impl QemuDriver {
             Ok(status) if status.status == RunState::Running => (State::Running, None),
             Ok(status) => (State::Frozen, status.status.pause_reason().map(Problem::other)),
             Err(_) if !process.is_alive() => (State::Stopped, None),
-            // QEMU serves one connection at a time, which an operation may hold for long.
+            // QEMU serves one QMP connection at a time. So a timeout means that QEMU is unresponsive only if no other
+            // operation, which could hold that connection, has locked the instance.
             Err(QmpError::Timeout { .. }) if !self.locks.is_locked(id) => {
                 (State::Running, Some(Problem::new(Cause::Unresponsive, UNRESPONSIVE)))
             }
@@ -323,13 +335,15 @@ impl InstanceDriver for QemuDriver {
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
         let guest_status = self.status(&stamp, !self.locks.is_locked(id)).await?;
-        // A stopped guest needs a clean-up if it still has a cgroup, or has claimed devices of the host.
+        // A stopped guest needs a clean-up if it still has a cgroup, or still reserves host devices for passthrough.
         if guest_status.state != State::Stopped || !(self.cgroup(id).exists() || passthrough::has_claims(id)) {
             return Ok(Some(guest_status));
         }
-        // The guest ended by itself, unless another operation has just started it again.
+        // The guest has ended by itself. Check again under the lock, because another operation may have just
+        // restarted it.
+        let may_resolve_start = true;
         if let Some(_lock) = self.locks.try_lock(id)
-            && self.discover(&stamp, true).await?.process.is_none()
+            && self.discover(&stamp, may_resolve_start).await?.process.is_none()
         {
             self.clean_up(id).await?;
         }
@@ -352,7 +366,8 @@ impl InstanceDriver for QemuDriver {
         if mode.force {
             return self.kill_guest(&stamp).await;
         }
-        if let Some(process) = self.discover(&stamp, true).await?.process {
+        let may_resolve_start = true;
+        if let Some(process) = self.discover(&stamp, may_resolve_start).await?.process {
             let clean_shutdown = self.shut_down_cleanly(id, process);
             await_shutdown(id, mode, clean_shutdown).await?;
         }
@@ -381,12 +396,13 @@ impl InstanceDriver for QemuDriver {
         self.guest_usage(id).await
     }
 
+    /// Returns the guest's network interfaces, and the metrics of its guest agent.
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
         self.reported_links(id).await
     }
 
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
-        // Without its record, a running VM may have any disk.
+        // If the record cannot be read, the VM's disks are unknown, so assume that it writes to `source`.
         let Ok(record) = self.host.read_vm_record(id) else { return true };
         record.devices.is_some_and(|devices| devices.plugged.iter().any(|attached| attached.device.writes_to(source)))
     }
@@ -395,6 +411,7 @@ impl InstanceDriver for QemuDriver {
         self.events.lock().take()
     }
 
+    /// Returns the interface for running commands in guests and attaching to their consoles.
     fn access(&self) -> Option<&dyn GuestAccess> {
         Some(self)
     }
@@ -411,10 +428,12 @@ impl InstanceDriver for QemuDriver {
         Some(self)
     }
 
+    /// Returns the interface for saving the memory of guests.
     fn stateful(&self) -> Option<&dyn Stateful> {
         Some(self)
     }
 
+    /// Returns the interface that accepts connections from guests to the guest API.
     fn guest_calls(&self) -> Option<&dyn GuestCalls> {
         Some(self)
     }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use basalt_port::remote::ProgressCallback;
 use basalt_port::speed::progress_text;
 
-/// Minimum time between two reports: each one is an event for every listener of the operation.
+/// Minimum time between two progress reports, because each report is sent to every client that follows the operation.
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Counts the bytes of one file.
+/// Counts the transferred bytes of one file, and reports the progress.
 #[expect(missing_debug_implementations, reason = "it holds a closure")]
 pub struct Meter<'a> {
     label: &'static str,
@@ -20,14 +20,14 @@ pub struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(label: &'static str, total_bytes: Option<u64>, notify: ProgressCallback<'a>) -> Self {
+    pub fn new(label: &'static str, total_bytes: Option<u64>, on_progress: ProgressCallback<'a>) -> Self {
         Meter {
             label,
-            total_bytes: total_bytes.filter(|t| *t > 0),
+            total_bytes: total_bytes.filter(|bytes| *bytes > 0),
             transferred_bytes: 0,
             started_at: Instant::now(),
             last_reported_at: None,
-            on_progress: notify,
+            on_progress,
         }
     }
 

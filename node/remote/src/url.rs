@@ -6,6 +6,8 @@ use crate::error::Error;
 
 /// Maximum length of a URL in bytes.
 const MAX_LENGTH: usize = 4096;
+/// Maximum number of characters of a refused URL that its error repeats.
+const MAX_CHARS_IN_ERROR: usize = 200;
 
 /// A parsed `https` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +28,8 @@ impl fmt::Display for Url {
 
 impl Url {
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let refuse = |why: &str| Error::Refused { url: text.chars().take(200).collect(), why: why.to_owned() };
+        let refuse =
+            |why: &str| Error::Refused { url: text.chars().take(MAX_CHARS_IN_ERROR).collect(), why: why.to_owned() };
         if text.len() > MAX_LENGTH {
             return Err(refuse("is too long"));
         }
@@ -61,7 +64,8 @@ impl Url {
 
     /// Returns the value for the `Host` header.
     pub(super) fn authority(&self) -> String {
-        match (self.host.contains(':'), self.port) {
+        let is_ipv6_address = self.host.contains(':');
+        match (is_ipv6_address, self.port) {
             (true, 443) => format!("[{}]", self.host),
             (true, port) => format!("[{}]:{port}", self.host),
             (false, 443) => self.host.clone(),
@@ -69,7 +73,7 @@ impl Url {
         }
     }
 
-    /// Returns the URL of a file below this directory.
+    /// Treats this URL as a directory, and returns the URL of a file below it. Refuses a path that could leave it.
     pub(super) fn join_below(&self, relative_path: &str) -> Result<Self, Error> {
         let invalid_reference =
             |why: &str| Error::invalid_response(self, format!("references a file {relative_path:?} that {why}"));

@@ -67,6 +67,7 @@ pub(crate) fn mount_options(host: &Host) -> Vec<Finding> {
     findings
 }
 
+/// Warns if ZFS is loaded without Basalt's udev rules, which keep udev from scanning the disks of guests.
 pub(crate) fn udev_rules(host: &Host) -> Vec<Finding> {
     let has_rules = ["etc", "lib", "usr/lib"]
         .iter()
@@ -78,6 +79,7 @@ pub(crate) fn udev_rules(host: &Host) -> Vec<Finding> {
     )
 }
 
+/// Warns if a program listens on UDP port 53 of all addresses.
 pub(crate) fn dns_port(host: &Host) -> Vec<Finding> {
     let sockets = host.read("proc/net/udp");
     // The local address 0.0.0.0:53, in hexadecimal.
@@ -90,6 +92,7 @@ pub(crate) fn dns_port(host: &Host) -> Vec<Finding> {
     Vec::from_iter(is_taken.then(|| Finding::new(WARNING, "dns", problem, remedy)))
 }
 
+/// Warns if this process runs with the flag `no_new_privs`.
 pub(crate) fn privileges(host: &Host) -> Vec<Finding> {
     let status = host.read("proc/self/status");
     let has_no_new_privs = status.lines().any(|line| line.split_whitespace().eq(["NoNewPrivs:", "1"]));
@@ -98,7 +101,7 @@ pub(crate) fn privileges(host: &Host) -> Vec<Finding> {
     Vec::from_iter(has_no_new_privs.then(|| Finding::new(WARNING, "service", problem, remedy)))
 }
 
-/// Names the programs whose default rules drop the traffic of guests.
+/// Returns a note for each active program whose default rules drop the traffic of guests.
 pub(crate) fn firewalls(host: &Host) -> Vec<Finding> {
     let has_ufw = host.read("etc/ufw/ufw.conf").lines().any(|line| line.trim() == "ENABLED=yes");
     let programs =

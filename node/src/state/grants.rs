@@ -1,14 +1,16 @@
-//! Withdraws, from a restored state, the access that needs no stored credential: group mappings of the identity
-//! provider, public images and unauthenticated metrics. Any of it may have been revoked since the backup, and disabling
-//! identities does not end it.
+//! After the replicated state has been restored from a backup, withdraws the access that needs no stored credential:
+//! group mappings of the identity provider, public images and unauthenticated metrics. Such access may have been
+//! revoked since the backup was made, and disabling the restored identities does not end it.
 
 use basalt_model::ClusterState;
 use basalt_model::keys::cluster::CORE_METRICS_AUTHENTICATION;
 
-/// Withdraws this access. Returns the lines that say how to grant it again, if there was any.
+/// Withdraws the three kinds of access. Returns a message with the commands that grant them again, or an empty string
+/// if nothing was withdrawn.
 pub(super) fn withdraw(state: &mut ClusterState) -> String {
     let mut commands = Vec::new();
-    // Without this, a user who first logs in after the backup would get a new, enabled identity with the mapped groups.
+    // If the mappings stayed, a user who has no identity in the backup would get a new, enabled identity with the
+    // mapped groups at the next login.
     for (name, mapping) in std::mem::take(&mut state.access.provider_groups).iter() {
         let groups: String =
             mapping.groups.iter().map(|group| format!(" --group {}", quoted(group.as_str()))).collect();

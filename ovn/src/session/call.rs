@@ -13,12 +13,13 @@ use super::Session;
 use crate::ovsdb::op::{OpResult, Operation, Reply};
 use crate::{Error, Refusal};
 
-/// A request in transit to a link.
+/// A request in the queue, which waits for a link to send it.
 #[derive(Debug)]
 pub(super) struct Request {
-    /// The message without its start, `{"id":N,`.
+    /// The JSON-RPC message without its start, `{"id":N,`, which the link adds.
     pub(super) body: Vec<u8>,
-    /// The number of the only link over which the request may be sent; `None` for any link.
+    /// A session numbers its successive links. The request may be sent only over the link with this number, or over any
+    /// link if this is `None`.
     pub(super) epoch: Option<u64>,
     pub(super) state: RequestState,
     pub(super) reply: oneshot::Sender<Outcome>,
@@ -74,13 +75,18 @@ impl Drop for CancelOnDrop {
 }
 
 impl Session {
-    pub(super) async fn call(&self, epoch: Option<u64>, operations: &[Operation]) -> Result<Vec<OpResult>, Error> {
+    /// Runs the operations as one transaction. With `link_number`, only the link with that number may send it.
+    pub(super) async fn call(
+        &self,
+        link_number: Option<u64>,
+        operations: &[Operation],
+    ) -> Result<Vec<OpResult>, Error> {
         let body = encode_transaction(self.database(), operations)
             .map_err(|e| Error::invalid("transaction", e.to_string()))?;
         let (sender, reply) = oneshot::channel();
         let state = RequestState::new();
         let cancel_guard = CancelOnDrop(state.clone());
-        let request = Request { body, epoch, state, reply: sender };
+        let request = Request { body, epoch: link_number, state, reply: sender };
         let deadline = self.inner.shared.options.request_timeout;
         let outcome = match timeout(deadline, send_and_wait(&self.inner.queue, request, reply)).await {
             Ok(outcome) => outcome,
@@ -142,9 +148,10 @@ async fn send_and_wait(queue: &mpsc::Sender<Request>, request: Request, reply: o
     reply.await.unwrap_or_else(|_| Outcome::Lost("the session has ended".into()))
 }
 
-/// `"method":"transact","params":[DATABASE,OPERATION,..]}`
+/// Encodes a transaction for `Request::body`, as `"method":"transact","params":[DATABASE,OPERATION,..]}`.
 fn encode_transaction(database: &str, operations: &[Operation]) -> serde_json::Result<Vec<u8>> {
-    let mut body = Vec::with_capacity(128 + operations.len() * 128);
+    const ESTIMATED_PART_BYTES: usize = 128;
+    let mut body = Vec::with_capacity((1 + operations.len()) * ESTIMATED_PART_BYTES);
     body.extend_from_slice(b"\"method\":\"transact\",\"params\":[");
     serde_json::to_writer(&mut body, database)?;
     for operation in operations {

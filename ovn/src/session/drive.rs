@@ -1,5 +1,6 @@
 //! The background task of an OVSDB session: connects to the remotes (server addresses) in rotation, and performs the
-//! I/O of the current link (connection). Links are numbered by `epoch`.
+//! I/O of the current link (connection). Links are numbered from 1. `Shared` is the state that this task shares with
+//! the handles of the session.
 
 use std::io;
 use std::sync::Arc;
@@ -19,19 +20,19 @@ use super::remote::{Remote, Stream};
 use super::{Shared, Status};
 use crate::wire::{Decoder, Message};
 
-/// Runs forever; dropped with the session's last handle.
+/// Connects and reconnects forever. The future is dropped together with the session's last handle.
 pub(super) async fn run(shared: Arc<Shared>, remotes: Vec<Remote>, mut queue: mpsc::Receiver<Request>) {
     let (min_delay, max_delay) = shared.options.retry_delays;
     let mut backoff = Backoff::new(min_delay, max_delay);
     let mut errors = vec![String::new(); remotes.len()];
     let mut failures = 0;
-    for epoch in 1.. {
-        // The default is never used: the number of attempts fits into `usize`.
-        let remote_index = usize::try_from(epoch - 1).unwrap_or_default() % remotes.len();
+    for link_number in 1.. {
+        // The conversion cannot fail: the number of attempts fits into `usize`.
+        let remote_index = usize::try_from(link_number - 1).unwrap_or_default() % remotes.len();
         let Some(remote) = remotes.get(remote_index) else { return };
-        let (reason, uptime) = run_link(&shared, remote, epoch, &mut queue).await;
+        let (reason, uptime) = run_link(&shared, remote, link_number, &mut queue).await;
         if uptime.is_some() {
-            // The errors of the other remotes are out of date.
+            // This link was up, so the errors that the other remotes returned before it are out of date.
             errors.iter_mut().for_each(String::clear);
         }
         if let Some(last_error) = errors.get_mut(remote_index) {
@@ -62,7 +63,7 @@ pub(super) async fn run(shared: Arc<Shared>, remotes: Vec<Remote>, mut queue: mp
 async fn run_link(
     shared: &Arc<Shared>,
     remote: &Remote,
-    epoch: u64,
+    link_number: u64,
     queue: &mut mpsc::Receiver<Request>,
 ) -> (String, Option<Duration>) {
     let handshake_deadline = Instant::now() + shared.options.connect_timeout;
@@ -71,11 +72,11 @@ async fn run_link(
         Ok(Err(error)) => return (basalt_runtime::error_chain(&error), None),
         Err(_) => return (format!("no connection within {:?}", shared.options.connect_timeout), None),
     };
-    let mut link = Link::new(Arc::clone(shared), epoch);
-    let mut driver = Driver { shared, remote, epoch, handshake_deadline, up_since: None };
+    let mut link = Link::new(Arc::clone(shared), link_number);
+    let mut driver = Driver { shared, remote, epoch: link_number, handshake_deadline, up_since: None };
     let reason = driver.drive(stream, &mut link, queue).await;
-    // The status must be down before callers learn of lost requests.
     let uptime = driver.up_since.map(|since| since.elapsed());
+    // Set the status to `Down` before `link.close` tells the callers that their requests are lost.
     shared.status.send_if_modified(|status| match status {
         Status::Up { .. } => {
             *status = Status::Down { why: format!("{remote}: {reason}") };
@@ -105,12 +106,15 @@ impl Driver<'_> {
         let period = self.shared.options.probe_interval;
         let mut probe = interval_at(Instant::now() + period, period);
         probe.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // If nothing arrives for one period, the link sends an echo request (a probe). After a second period without
+        // data, the link ends.
         let mut has_received = true;
         let mut is_probing = false;
         let mut needs_flush = false;
         loop {
             let has_output = needs_flush || !link.output.is_empty();
             let has_capacity = link.has_capacity();
+            // A link is serving once its handshake is complete.
             let is_serving = link.is_serving();
             // All arms are cancel-safe: an unfinished read, write or receive has not moved any data.
             tokio::select! {
@@ -137,8 +141,8 @@ impl Driver<'_> {
                     }
                     None => return "the session has ended".into(),
                 },
-                // A feed delivers the updates of one monitor. The link starts those that were added after its
-                // handshake.
+                // A feed delivers the updates of one OVSDB monitor (a subscription to tables). Start the feeds that
+                // were added after the link's handshake.
                 () = self.shared.feed_added.notified(), if is_serving => link.start_feeds(),
                 _ = probe.tick() => match (std::mem::take(&mut has_received), is_probing) {
                     (true, _) => is_probing = false,
@@ -167,9 +171,8 @@ impl Driver<'_> {
         if let (true, None, Some(schema)) = (link.is_serving(), self.up_since, link.schema()) {
             self.up_since = Some(Instant::now());
             let remote = self.remote.clone();
-            let epoch = self.epoch;
             info!(database = self.shared.options.database, %remote, version = schema.version, "connected");
-            self.shared.status.send_replace(Status::Up { remote, epoch, schema: Arc::clone(schema) });
+            self.shared.status.send_replace(Status::Up { remote, epoch: self.epoch, schema: Arc::clone(schema) });
         }
         Ok(())
     }

@@ -2,12 +2,11 @@
 //! volumes.
 //!
 //! ```text
-//!  owner                         leader                            member with a copy
-//!  Guard: stops the guest when
-//!    the member's lease ends
-//!  lost . . . . . . . . . . . .  the lease is over: TakeOver ----> turns the copy into the root volume
-//!                                                    <--Complete-- is the owner, and starts the guest
-//!  back: keeps its old volume for inspection
+//!  1. The owner proposes FailoverCommand::SetLeaseGuard: it promises to stop the guest when its lease ends.
+//!  2. The owner is lost. When its lease has ended, the leader proposes FailoverCommand::TakeOver.
+//!  3. A member with a standby copy turns the copy into the root volume, and proposes FailoverCommand::Complete.
+//!     It is then the owner, and starts the guest.
+//!  4. If the former owner returns, it keeps its old volume for inspection.
 //! ```
 //! Leases are granted and tracked outside the log: see `basalt_migration::lease::rules`. An operator who knows that a
 //! member is off can [fence](crate::command::FailoverCommand::Fence) it. Other members then also take over the
@@ -32,8 +31,9 @@ const COPY_GRACE: Duration = Duration::from_secs(60);
 /// Why a cluster with fewer than three voters has no automatic failover.
 pub const NEEDS_THIRD_MEMBER: &str = "it needs a third member that can vote: add one";
 
-/// Identifies a series of failover decisions by one leader. The leader begins a new round whenever the outcome of a
-/// decision is unknown, so that decisions still in transit are refused.
+/// Identifies a series of failover decisions by one leader. Each decision carries its round. The leader begins a new
+/// round whenever the outcome of a decision is unknown, so that decisions still in transit are refused. These rounds
+/// are unrelated to those of a precopy or of standby copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Round {
     /// The Raft term of the leader.
@@ -121,13 +121,14 @@ impl ClusterState {
         self.warnings.values().any(|warning| warning.cause == cause && warning.status != Status::Resolved)
     }
 
-    /// Returns the interval between the standby copies of an instance.
+    /// Returns the interval between two updates of an instance's standby copies.
     pub fn standby_copy_interval(&self, instance: &Instance) -> Duration {
         let key = keys::instance::REPLICATION_INTERVAL;
         Duration::from_secs(key.read(self.config_value(&instance.project, &instance.spec, key.name())))
     }
 
-    /// Returns the age beyond which a standby copy has a warning, and is only started if an operator fences the owner.
+    /// Returns the age beyond which a standby copy raises a warning, and is used for a failover only if an operator
+    /// fences the owner.
     pub fn max_standby_copy_age(&self, instance: &Instance) -> Duration {
         self.standby_copy_interval(instance) * MAX_COPY_AGE_INTERVALS + COPY_GRACE
     }
@@ -217,21 +218,21 @@ impl ClusterState {
         key.read(self.config_value(&instance.project, &instance.spec, key.name())) > 0
     }
 
-    /// Whether a root or storage volume was lost with its owner under this epoch. That owner may have data which the standby
-    /// copy lacked.
+    /// Whether a failover took a root or storage volume from the member that owned it under `epoch`. That member may
+    /// still have data which the standby copy lacked.
     pub fn was_abandoned(&self, id: VolumeId, epoch: Epoch) -> bool {
         let root_epochs = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.pending.abandoned_epochs);
         root_epochs.or_else(|| self.abandoned_volume_epochs.get(&id)).is_some_and(|epochs| epochs.contains(&epoch))
     }
 
-    /// Whether the expanded configuration asks for other members to take over the instance.
+    /// Whether the configuration of the instance or of its profiles asks for other members to take over the instance.
     pub fn wants_failover(&self, instance: &Instance) -> bool {
         let key = keys::instance::REPLICATION_FAILOVER;
         key.read(self.config_value(&instance.project, &instance.spec, key.name()))
     }
 
-    /// Returns the member to which the instance is to move, if the operator confirmed a plan when its owner was
-    /// evacuated or fenced.
+    /// Returns the member to which the instance is to move. There is one only if the operator confirmed a list of
+    /// destinations (a plan) when evacuating or fencing the instance's owner.
     pub fn planned_member(&self, instance: &Instance) -> Option<NodeId> {
         let (owner, _) = instance.placement.owner()?;
         self.members.get(&owner)?.planned_members.get(&instance.id).copied()

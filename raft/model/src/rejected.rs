@@ -3,7 +3,7 @@
 use basalt_schema::generation::{Expect, Generation};
 use serde::{Deserialize, Serialize};
 
-/// Refusal of a command. It is the same on every replica, and nothing changed.
+/// Refusal of a command. Every member computes the same refusal, and a refused command leaves the state unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
     /// `object_type` is the name of the kind of object, such as `instance`, here and in the next two variants.
@@ -32,7 +32,7 @@ pub enum Rejected {
     /// A field is invalid.
     #[error("{field}: {why}")]
     Invalid { field: String, why: String },
-    /// The epoch, id or counter is not the current one: the proposer must plan again.
+    /// An epoch, id or counter in the command is outdated: the proposer must read the state and decide again.
     #[error("{0}")]
     Stale(String),
     /// Not all members support this command yet.
@@ -48,10 +48,11 @@ pub enum Rejected {
     /// The token is unknown, expired, used, or of another kind.
     #[error("the token is not valid: {0}")]
     Token(String),
-    /// Another object has the address, or uses the object to be removed. The text names it.
+    /// Another object already has the requested address, or uses the object that is to be removed. The text names that
+    /// other object.
     #[error("{0}")]
     Taken(String),
-    /// Level 11: the project would exceed the limit with this configuration key.
+    /// The project would exceed the limit with the configuration key `key`. Used from feature level 11.
     #[error("{key}: {why}")]
     LimitReached { key: String, why: String },
 }

@@ -1,5 +1,5 @@
-//! Detects unresponsive followers: those that do not answer, or store no entries. A follower whose disk hangs still
-//! answers heartbeats.
+//! Detects unresponsive followers: those that do not answer, or do not store new log entries. The second test is needed
+//! because a follower whose disk hangs still answers heartbeats.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,10 +69,11 @@ impl Followers {
 mod tests {
     use super::*;
 
-    /// The silence after observations of the stored entry, the leader's last entry, and whether the follower answers.
+    /// Returns how long a follower has been unresponsive after these observations. Each consists of `stored_index`,
+    /// `leader_index` and `is_responding`.
     fn silence(observations: &[(u64, u64, bool)]) -> Duration {
-        let observe = |earlier, &(stored, wanted, answers): &(u64, u64, bool)| {
-            Observation { stored_index: stored, leader_index: wanted, is_responding: answers, silence: Duration::ZERO }
+        let observe = |earlier, &(stored_index, leader_index, is_responding): &(u64, u64, bool)| {
+            Observation { stored_index, leader_index, is_responding, silence: Duration::ZERO }
                 .with_silence_from(earlier)
         };
         observations.iter().fold(Observation::default(), observe).silence

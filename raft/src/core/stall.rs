@@ -1,8 +1,9 @@
 //! Makes a stalled leader resign.
 //!
 //! The consensus engine has a thread of its own, and keeps sending heartbeats while the disk hangs or all other threads
-//! of the program are blocked. No member would start an election then, although this leader grants no leases, and all
-//! members would stop their guests. So this watchdog runs on the engine's thread.
+//! of the program are blocked. No member would start an election then, but this leader could not renew their leases,
+//! so all members would stop their guests. The watchdog in this module runs on the engine's thread, where it keeps
+//! working during such a stall.
 //!
 //! The watchdog counts its own ticks instead of reading a clock, so that a pause of the whole program does not count as
 //! a stall.
@@ -17,13 +18,14 @@ use tracing::warn;
 use super::Core;
 use super::followers::TICK;
 
-/// A stall may last the lease divided by this. Members stop their guests after two thirds of a lease, and the next
-/// leader needs time to take over.
+/// The stall limit is the length of a lease divided by this number. It must be short, because members stop their guests
+/// after two thirds of a lease, and the next leader needs time to take over.
 const LEASE_DIVISOR: u32 = 5;
 const SHORTEST_LIMIT: Duration = Duration::from_millis(1500);
 const LONGEST_LIMIT: Duration = Duration::from_secs(4);
 
-/// Returns how long a leader may stall: at least the election timeout, which an operator raises for slow hosts.
+/// Returns how long a leader may stall. The limit is at least `election_max`, the longest election timeout, which an
+/// operator raises for slow hosts.
 fn stall_limit(lease: Duration, election_max: Duration) -> Duration {
     (lease / LEASE_DIVISOR).clamp(SHORTEST_LIMIT, LONGEST_LIMIT).max(election_max)
 }
@@ -44,7 +46,8 @@ impl StallTimer {
 }
 
 impl Core {
-    /// Advances `worker_ticks`, which shows that the calling runtime is not blocked. Runs until it is dropped.
+    /// Advances `worker_ticks`, which shows that the worker threads of the calling Tokio runtime are not blocked. Runs
+    /// until the future is dropped.
     pub(super) async fn count_worker_ticks(&self) {
         loop {
             sleep(TICK).await;
@@ -52,7 +55,7 @@ impl Core {
         }
     }
 
-    /// Watches this member and, while it leads, its followers. Runs until it is dropped.
+    /// Watches this member and, while it leads, its followers. Runs until the future is dropped.
     pub(super) async fn watch_stalls(&self) {
         let mut worker_timer = StallTimer::default();
         let mut disk_timer = StallTimer::default();
@@ -61,7 +64,8 @@ impl Core {
             sleep(TICK).await;
             // Record which followers have answered.
             self.followers.tick(&self.engine_metrics(), self.election_max);
-            let blocked_time = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), true);
+            let should_advance = true;
+            let blocked_time = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), should_advance);
             let write_progress = self.log.write_progress();
             let disk_hang_time = disk_timer.tick(write_progress.completed_count, write_progress.is_writing);
             let view = self.status_channels.state.view.borrow().clone();
@@ -82,7 +86,8 @@ impl Core {
                     target,
                     "this leader is stalled: transferring leadership; check its state disk"
                 );
-                // The transfer may need a connection of a blocked thread. Without heartbeats, an election follows anyway.
+                // The leadership transfer can fail if its connection is served by a blocked thread. So also stop the
+                // heartbeats, which makes the followers start an election.
                 self.raft.runtime_config().heartbeat(false);
                 // If the engine has stopped, `Core::run_background_tasks` reports it.
                 let _ = self.raft.trigger().transfer_leader(target).await;
@@ -90,7 +95,8 @@ impl Core {
         }
     }
 
-    /// Whether the other voters are a majority. Otherwise a stalled leader is better than none.
+    /// Whether the other voters that are responsive and up to date form a majority. If they do not, they cannot elect a
+    /// successor, and a stalled leader is better than none.
     fn others_can_elect(&self) -> bool {
         let raft_metrics = self.engine_metrics();
         let voters = || raft_metrics.membership_config.membership().voter_ids();

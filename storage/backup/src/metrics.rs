@@ -1,4 +1,4 @@
-//! Metrics of scheduled backups.
+//! Metrics of scheduled backups. "Target" means a backup target. A backup is "good" unless it is known to be damaged.
 
 mod last_good;
 
@@ -22,7 +22,9 @@ pub struct BackupMetrics {
     pub bytes: IntCounter,
     /// 1 if the last trial restores from a target succeeded.
     is_verified: IntGaugeVec,
+    /// Time of the last trial restore from each target.
     verified_at: IntGaugeVec,
+    /// Time of the last good backup of each series.
     succeeded_at: IntGaugeVec,
     /// What was last read from the targets about the good and the damaged backups of each volume.
     last_good: Arc<Mutex<BTreeMap<SeriesKey, Contents>>>,
@@ -68,7 +70,7 @@ impl BackupMetrics {
 
     /// Updates the gauges from the results of the last backups and trial restores.
     pub fn update_gauges(&self, view: &ClusterState, local_member: NodeId) {
-        // The lock is held throughout, because two tasks call this.
+        // Hold the lock throughout, so that the two tasks that call this function do not reset each other's values.
         let last_good = self.last_good.lock();
         self.succeeded_at.reset();
         self.is_verified.reset();
@@ -92,17 +94,20 @@ impl BackupMetrics {
     /// Sets the gauge for the last good backup of a series. `key` is the volume and its backup target. `contents` is
     /// what was last read from the target, and is ignored if a backup has been made since.
     fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, contents: Option<&Contents>) {
-        let Some(volume) = view.volume(key.0) else { return };
+        let (volume_id, target_name) = key;
+        let Some(volume) = view.volume(*volume_id) else { return };
         let name = match volume.record {
             Record::Root(instance) => instance.name.to_string(),
             Record::Custom(volume) => format!("{}/{}", volume.pool, volume.name),
         };
         let newest_backup_at =
             view.backup_series.get(key).map(|series| series.last_success_at).filter(|time| *time != Timestamp::NEVER);
+        // `as_of_backup_at` is the time of the newest backup when the target was read.
         let contents = contents.filter(|contents| Some(contents.as_of_backup_at) == newest_backup_at);
         let succeeded_at =
             contents.map_or(newest_backup_at, |contents| contents.last_good_at).unwrap_or(volume.created_at());
-        let gauge = self.succeeded_at.with_label_values(&[key.1.as_str(), volume.project().as_str(), name.as_str()]);
+        let gauge =
+            self.succeeded_at.with_label_values(&[target_name.as_str(), volume.project().as_str(), name.as_str()]);
         gauge.set(i64::try_from(succeeded_at.secs()).unwrap_or(i64::MAX));
     }
 }
@@ -125,19 +130,19 @@ mod tests {
         state.instances.insert(web.id, web);
         let key = (source, nas);
         let second = |number: u64| Timestamp(number * 1_000_000);
-        let read = |newest, at: Option<u64>| {
-            Some(Contents { as_of_backup_at: second(newest), last_good_at: at.map(second), damaged_count: 0 })
+        let contents = |newest, last_good: Option<u64>| {
+            Some(Contents { as_of_backup_at: second(newest), last_good_at: last_good.map(second), damaged_count: 0 })
         };
-        for (newest, good, seconds) in [
+        for (newest, target_contents, expected_seconds) in [
             (Timestamp::NEVER, None, 5),
             (second(9), None, 9),
-            (second(9), read(9, Some(7)), 7),
-            (second(9), read(9, None), 5),
-            (second(11), read(9, None), 11),
+            (second(9), contents(9, Some(7)), 7),
+            (second(9), contents(9, None), 5),
+            (second(11), contents(9, None), 11),
         ] {
             state.backup_series.insert(key.clone(), Series { last_success_at: newest, ..Series::new(source) });
-            metrics.set_last_success(&state, &key, good.as_ref());
-            assert_eq!(metrics.succeeded_at.with_label_values(&["nas", "default", "web"]).get(), seconds);
+            metrics.set_last_success(&state, &key, target_contents.as_ref());
+            assert_eq!(metrics.succeeded_at.with_label_values(&["nas", "default", "web"]).get(), expected_seconds);
         }
     }
 }

@@ -14,12 +14,13 @@ use tokio::time::timeout;
 use crate::export::{BUSY_PAUSE, find_daemons, is_mount_point, path_text};
 use crate::mapping::Mapping;
 
-/// Timeouts for flushing and for closing an export: after the member's failover lease has expired, and at host
-/// shutdown.
+/// Timeout for each step of closing an export after the member's failover lease has expired.
 const LEASE_END_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for each step of closing an export at host shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Ends the export of a volume, and with that its lock, so that another member can take over.
+/// Ends the export of a volume. This releases the volume's lock in the shared storage, so that another member can take
+/// over.
 pub async fn end_export(runner: &dyn CommandRunner, state_dir: &Path, pool: &PoolName, id: VolumeId) -> io::Result<()> {
     close_export(runner, &StorageHost::pools_dir(state_dir).join(pool.as_str()), id, LEASE_END_TIMEOUT).await
 }
@@ -49,15 +50,18 @@ async fn close_export(
     id: VolumeId,
     step_timeout: Duration,
 ) -> io::Result<()> {
-    let base = fs::canonicalize(pool_directory)?;
-    let [directory, volume_directory] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
-    // An export is served either by daemons or by a mapping, which is a block device of the kernel for an RBD image.
-    let running_daemons = find_daemons(&directory)?;
-    let mapping = Mapping(&directory);
+    let pool_directory = fs::canonicalize(pool_directory)?;
+    let [export_directory, volume_directory] =
+        ["devices", "volumes"].map(|name| pool_directory.join(name).join(id.to_string()));
+    // An export is served either by `qemu-storage-daemon` or by a mapping: a kernel block device for an RBD image.
+    let running_daemons = find_daemons(&export_directory)?;
+    let mapping = Mapping(&export_directory);
     if (!running_daemons.is_empty() || mapping.device().is_some()) && is_mount_point(&volume_directory) {
-        // Removing the mount point makes writes through an old path fail.
+        // Also remove the mount point, so that later writes to the volume's path fail instead of going to the host's
+        // disk.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
-        // Use a timeout instead of a command deadline, because the command cannot be killed while the storage hangs.
+        // Only stop waiting after the timeout. The runner's time limit would try to kill the command, which is
+        // impossible while the storage hangs.
         let unmount_result = timeout(
             step_timeout,
             runner.run(Invocation::new("sh").args(["-c", script, &path_text(&volume_directory)])),
@@ -73,12 +77,13 @@ async fn close_export(
         }
     }
     let unmap = async {
+        let is_forced = false;
         // `Ok(false)` means that the device is still busy.
-        while matches!(mapping.unmap(runner, false).await, Ok(false)) {
+        while matches!(mapping.unmap(runner, is_forced).await, Ok(false)) {
             tokio::time::sleep(BUSY_PAUSE).await;
         }
     };
-    // If the mapping remains, the next member that takes the volume fences it.
+    // If the mapping remains, the next member that claims the volume cuts off the mapping's access to the image.
     if timeout(step_timeout, unmap).await.is_err() || mapping.find_device_number().is_some() {
         tracing::warn!(volume = %id, "cannot unmap a volume");
     }

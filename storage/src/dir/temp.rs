@@ -1,4 +1,5 @@
-//! Manages a dir pool's `tmp` directory. Every object is created there, and is moved back there before it is removed.
+//! Manages a dir pool's `tmp` directory. Volumes, snapshots and images are created there and then renamed into place.
+//! They are moved back there before they are removed, so an incomplete directory is never visible under its real name.
 
 use std::fs::File;
 use std::io;
@@ -11,8 +12,8 @@ use parking_lot::Mutex;
 use super::{DirStore, Inner, make_directory};
 use crate::Error;
 
-/// A directory in `tmp` that is kept across calls. After it is dropped, the next call that measures the pool or needs
-/// space removes it.
+/// A directory in `tmp` that exists as long as this value. Dropping the value only queues the directory for removal:
+/// the next call to the store that measures the pool or needs space removes it.
 #[derive(Debug)]
 pub(crate) struct TempDirectory {
     pub(crate) path: PathBuf,
@@ -30,7 +31,7 @@ impl Drop for TempDirectory {
 }
 
 impl DirStore {
-    /// A new directory in `tmp`.
+    /// Creates a directory in `tmp`, on a blocking thread.
     pub(crate) async fn temp_directory(&self) -> Result<TempDirectory, Error> {
         self.run_blocking("make temporary directory", Inner::temp_directory).await
     }
@@ -45,7 +46,7 @@ impl DirStore {
     }
 }
 
-// `Inner` is the state of a `DirStore`. Its methods here block, and `pool_directory` is the pool's directory.
+// `Inner` is the state of a `DirStore`. The following methods perform blocking I/O.
 impl Inner {
     /// The path of a new entry in `tmp`.
     pub(super) fn temp_path(&self) -> PathBuf {
@@ -53,7 +54,7 @@ impl Inner {
         self.pool_directory.join("tmp").join(self.next_temp_number.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
-    /// A new directory in `tmp`, which outlives this call.
+    /// Creates a directory in `tmp`.
     pub(super) fn temp_directory(&self) -> Result<TempDirectory, Error> {
         let directory = TempDirectory { path: self.temp_path(), removal_queue: self.unused_directories.clone() };
         make_directory(&directory.path, 0o700).map_err(|error| self.io_error("make temporary directory", error))?;
@@ -72,7 +73,8 @@ impl Inner {
         result.map_err(|error| self.io_error("move into place", error))
     }
 
-    /// Hides `path` at once, by moving it to `tmp`, then removes it as far as possible.
+    /// Hides `path` at once, by moving it to `tmp`, then removes it as far as possible. `step` names the action in
+    /// errors.
     pub(super) fn discard(&self, path: &Path, step: &str) -> Result<(), Error> {
         let io_error = |error| self.io_error(step, error);
         let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
@@ -85,7 +87,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Keeps new entries of `tmp` from getting the name of one that could not be removed.
+    /// Advances the counter that names new entries of `tmp` past the leftover entries, which could not be removed.
     pub(super) fn skip_leftover_numbers(&self) -> Result<(), Error> {
         for name in self.list_names("tmp")? {
             if let Ok(number) = name.trim_end_matches("-gone").parse::<u64>() {

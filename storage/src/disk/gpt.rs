@@ -12,10 +12,11 @@ const SECTOR_BYTES: u64 = 512;
 /// Size of the first two sectors: the master boot record (MBR) and the primary GPT header.
 const LEADING_BYTES: usize = 1024;
 const HEADER_BYTES: usize = 92;
-/// The usual table has 128 entries of 128 bytes.
+/// Larger partition tables count as invalid. The usual table is much smaller: 128 entries of 128 bytes.
 const MAX_TABLE_BYTES: u64 = 1 << 20;
 
-/// Offsets of the fields of a header.
+// Byte offsets of the fields of a header. An LBA (logical block address) is a sector number.
+const HEADER_SIZE: usize = 12;
 const HEADER_CHECKSUM: usize = 16;
 const OWN_LBA: usize = 24;
 const BACKUP_LBA: usize = 32;
@@ -32,7 +33,7 @@ struct Header([u8; HEADER_BYTES]);
 impl Header {
     fn read(sector: &[u8]) -> Option<Self> {
         let header = Header(*sector.first_chunk()?);
-        let is_valid = header.0.starts_with(b"EFI PART") && header.u32_at(12) as usize == HEADER_BYTES;
+        let is_valid = header.0.starts_with(b"EFI PART") && header.u32_at(HEADER_SIZE) as usize == HEADER_BYTES;
         (is_valid && header.u32_at(HEADER_CHECKSUM) == header.checksum()).then_some(header)
     }
 
@@ -95,9 +96,11 @@ pub(super) fn move_backup_table(disk: &File, size: u64) -> io::Result<()> {
     if crc32fast::hash(&table) != header.u32_at(TABLE_CHECKSUM) {
         return Ok(());
     }
-    // Write the new backup first: the old header is valid until the new one replaces it.
+    // Write the new backup table and its header first. The primary header stays valid until it is rewritten to point to
+    // them.
     let backup_header = header.clone().with_fields(&[
         (OWN_LBA, last_lba),
+        // In the backup header, this field points to the primary header in sector 1.
         (BACKUP_LBA, 1),
         (LAST_USABLE_LBA, new_table_lba - 1),
         (TABLE_LBA, new_table_lba),
@@ -117,7 +120,9 @@ fn extend_protective_partition(disk: &File, mbr: &[u8], last_lba: u64) -> io::Re
     const FIRST_ENTRY_OFFSET: usize = 446;
     const PARTITION_TYPE_OFFSET: usize = FIRST_ENTRY_OFFSET + 4;
     const SECTOR_COUNT_OFFSET: usize = FIRST_ENTRY_OFFSET + 12;
-    if mbr.get(PARTITION_TYPE_OFFSET) != Some(&0xEE) || !mbr.ends_with(&[0x55, 0xAA]) {
+    const PROTECTIVE_PARTITION_TYPE: u8 = 0xEE;
+    const BOOT_SIGNATURE: [u8; 2] = [0x55, 0xAA];
+    if mbr.get(PARTITION_TYPE_OFFSET) != Some(&PROTECTIVE_PARTITION_TYPE) || !mbr.ends_with(&BOOT_SIGNATURE) {
         return Ok(());
     }
     let sector_count = u32::try_from(last_lba).unwrap_or(u32::MAX);
@@ -136,11 +141,14 @@ mod tests {
         table[..32].fill(7);
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(b"EFI PART");
+        // Revision 1.0, and the size of the header.
         header[8..16].copy_from_slice(&[0, 0, 1, 0, 92, 0, 0, 0]);
         header[ENTRY_COUNT..ENTRY_COUNT + 8].copy_from_slice(&[128, 0, 0, 0, 128, 0, 0, 0]);
         header[TABLE_CHECKSUM..].copy_from_slice(&crc32fast::hash(&table).to_le_bytes());
+        // Offset 40 holds the first usable LBA. It follows the MBR, the header and the 32 sectors of the table.
         let fields =
             [(OWN_LBA, 1), (BACKUP_LBA, sectors - 1), (40, 34), (LAST_USABLE_LBA, sectors - 34), (TABLE_LBA, 2)];
+        // The protective MBR: the type of its first partition, and its boot signature.
         disk.write_all_at(&[0xEE], 450).unwrap();
         disk.write_all_at(&[0x55, 0xAA], 510).unwrap();
         disk.write_all_at(&Header(header).with_fields(&fields).0, SECTOR_BYTES).unwrap();
@@ -160,15 +168,16 @@ mod tests {
         for sectors in [8192, 8192, 8193] {
             disk.set_len(sectors * SECTOR_BYTES).unwrap();
             move_backup_table(&disk, sectors * SECTOR_BYTES).unwrap();
-            let first = read(&disk, 1).unwrap();
-            let second = read(&disk, sectors - 1).unwrap();
-            assert_eq!([first.u64_at(BACKUP_LBA), first.u64_at(LAST_USABLE_LBA)], [sectors - 1, sectors - 34]);
-            assert_eq!([second.u64_at(OWN_LBA), second.u64_at(BACKUP_LBA)], [sectors - 1, 1]);
-            let mut one = [0; 64];
-            let mut two = [0; 64];
-            disk.read_exact_at(&mut one, first.u64_at(TABLE_LBA) * SECTOR_BYTES).unwrap();
-            disk.read_exact_at(&mut two, second.u64_at(TABLE_LBA) * SECTOR_BYTES).unwrap();
-            assert_eq!((one, one[0]), (two, 7));
+            let primary = read(&disk, 1).unwrap();
+            let backup = read(&disk, sectors - 1).unwrap();
+            assert_eq!([primary.u64_at(BACKUP_LBA), primary.u64_at(LAST_USABLE_LBA)], [sectors - 1, sectors - 34]);
+            assert_eq!([backup.u64_at(OWN_LBA), backup.u64_at(BACKUP_LBA)], [sectors - 1, 1]);
+            let mut primary_table = [0; 64];
+            let mut backup_table = [0; 64];
+            disk.read_exact_at(&mut primary_table, primary.u64_at(TABLE_LBA) * SECTOR_BYTES).unwrap();
+            disk.read_exact_at(&mut backup_table, backup.u64_at(TABLE_LBA) * SECTOR_BYTES).unwrap();
+            assert_eq!((primary_table, primary_table[0]), (backup_table, 7));
+            // The sector count of the protective partition.
             let mut length = [0; 4];
             disk.read_exact_at(&mut length, 458).unwrap();
             assert_eq!(u64::from(u32::from_le_bytes(length)), sectors - 1);
@@ -182,7 +191,7 @@ mod tests {
             empty.set_len(size).unwrap();
             move_backup_table(&empty, size).unwrap();
         }
-        // A bit of the header, a bit of the table, and fields that point elsewhere.
+        // Corrupt a byte of the header, a byte of the table, and three header fields with out-of-range values.
         let spoil: [fn(&File); 5] = [
             |disk| disk.write_all_at(&[9], SECTOR_BYTES + 50).unwrap(),
             |disk| disk.write_all_at(&[9], 2 * SECTOR_BYTES + 5).unwrap(),

@@ -1,7 +1,9 @@
 //! Creates, finds, resizes, measures and destroys the volumes of a ZFS pool.
 //!
-//! A view is a temporary dataset, which is released when its guard is dropped. A base is the snapshot of a disk from
-//! its last backup, which is kept for the next incremental backup.
+//! In this file, a view is a temporary dataset, such as a clone through which a snapshot is read. It is "released" when
+//! its user has finished, and destroyed later. A base is the snapshot of a disk from its last backup, which is kept for
+//! the next incremental backup. `Flavour` says whether ZFS is the kernel module or zfs-fuse. To attach a volume is to
+//! mount it and return its directory or block device.
 
 use std::path::Path;
 
@@ -20,6 +22,8 @@ use crate::{
     Accounting, Attached, Content, Error, FoundVolume, NewVolume, Origin, Owner, Space, Volumes, disk, filesystem,
 };
 
+/// The ZFS properties from which a [`Stamp`] is read. The first four are user properties of Basalt: the volume's id,
+/// its epoch, the mark that it is complete, and whether it is a storage volume.
 const STAMP_PROPERTIES: [&str; 10] = [
     INSTANCE,
     EPOCH,
@@ -47,10 +51,10 @@ pub(super) struct Stamp {
 
 impl ZfsStore {
     pub(super) fn new(zfs: Zfs, block_size: Option<u64>) -> Self {
-        let names = zfs.dataset_names.clone();
+        let dataset_names = zfs.dataset_names.clone();
         ZfsStore {
             zfs,
-            dataset_names: names,
+            dataset_names,
             origins_lock: Default::default(),
             unfinished_volumes: Default::default(),
             exchange_lock: Default::default(),
@@ -111,7 +115,8 @@ impl ZfsStore {
         spawn_blocking("attach volume", attach).await?.map_err(|error| self.io_error("attach volume", error))
     }
 
-    /// Ensures that a mounted new volume has the requested content and size. `origin` is named in errors.
+    /// Checks that a mounted new volume has the requested content type, and grows its disk to the requested size.
+    /// `origin` describes the source of the content in errors.
     pub(super) async fn check_and_resize(
         &self,
         dataset: &Dataset,
@@ -172,8 +177,8 @@ impl ZfsStore {
             }
             Origin::Image(fingerprint) => fingerprint,
         };
-        // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
-        // be resized or its space reserved first.
+        // ZFS creates a clone and its properties atomically. So the clone can be marked as complete from the start,
+        // unless its disk must be resized or its space reserved first.
         let is_ready_at_once = volume.content == Content::Files && !volume.size_accounting.reserves_space;
         let mut properties = stamps.properties();
         properties.extend(is_ready_at_once.then_some((READY, "yes")));
@@ -216,9 +221,9 @@ pub(super) fn make_private(directory: &Path) -> std::io::Result<()> {
 }
 
 fn found_volume(id: VolumeId, stamp: Stamp) -> FoundVolume {
-    let Stamp { epoch, is_complete: complete, is_custom_volume: custom, used_bytes: used, quotas: _ } = stamp;
-    let owner = if custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
-    FoundVolume { id, belongs_to: owner, epoch, bytes_used: used, is_complete: complete }
+    let Stamp { epoch, is_complete, is_custom_volume, used_bytes, quotas: _ } = stamp;
+    let belongs_to = if is_custom_volume { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
+    FoundVolume { id, belongs_to, epoch, bytes_used: used_bytes, is_complete }
 }
 
 #[async_trait]
@@ -246,6 +251,7 @@ impl Volumes for ZfsStore {
             self.remove_incomplete(volume.id, &dataset).await;
             return Err(error);
         }
+        // Replaces the previous volume with this id, if there is one, and attaches the new volume.
         self.activate(volume, &dataset).await
     }
 
@@ -262,7 +268,8 @@ impl Volumes for ZfsStore {
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error> {
         let Stamp { quotas: current_quotas, is_custom_volume: is_custom, .. } = self.require_volume(id).await?;
-        // Skip unchanged quotas: setting a property is slow, even to its current value. A disk has no limit.
+        // Skip unchanged quotas: setting a property is slow, even to its current value. The dataset of a disk has no
+        // quota, so a request to give a disk a size never returns here.
         if current_quotas == Quotas::of_files(size, accounting) {
             return Ok(());
         }
@@ -284,8 +291,8 @@ impl Volumes for ZfsStore {
             (Attached::Directory(_), _) => current_quotas.size() == size,
         };
         match self.apply_quotas(&dataset, current_quotas, size, accounting).await {
-            // A root volume follows the defaults of its pool. If these have changed and do not fit, its instance must
-            // still start.
+            // The accounting of a root volume follows the defaults of its pool. If these defaults have changed and
+            // cannot be applied to the volume, its instance must still start.
             Err(error) if is_size_unchanged && !is_custom => {
                 tracing::warn!(volume = %id, %error, "the pool's new defaults were not applied to the volume");
                 Ok(())
@@ -298,7 +305,8 @@ impl Volumes for ZfsStore {
         self.destroy_released_views().await;
         let dataset = self.dataset_names.volume(id);
         let properties = self.zfs.get(&dataset.name, &["origin"]).await?;
-        // Datasets that clones of other volumes need are only moved to `deleted`, for the garbage collection.
+        // A dataset that still has clones cannot be destroyed. It is moved below the dataset `deleted`, where
+        // `collect_garbage` destroys it once the clones are gone.
         let has_deferred_removals = self.remove_datasets(id).await?;
         self.unfinished_volumes.lock().remove(&id);
         let images_prefix = format!("{}/", self.dataset_names.directory("images"));
@@ -316,6 +324,7 @@ impl Volumes for ZfsStore {
         Ok(used_bytes.saturating_sub(unwritten_bytes).saturating_sub(self.backup_base_bytes(id).await?))
     }
 
+    /// Returns the bytes that count towards the volume's size limit.
     async fn limited_bytes(&self, id: VolumeId, accounting: Accounting) -> Result<u64, Error> {
         let dataset = self.dataset_names.volume(id);
         self.sync(&dataset).await?;
@@ -336,6 +345,7 @@ impl Volumes for ZfsStore {
         Ok(space)
     }
 
+    /// Returns a description of the problem if the zpool is not healthy.
     async fn fault(&self) -> Result<Option<String>, Error> {
         let root = &self.dataset_names.root_dataset;
         let zpool = root.split_once('/').map_or(root.as_str(), |(zpool, _)| zpool);

@@ -1,4 +1,5 @@
-//! Keeps values out of records: error texts often repeat the value that they refuse.
+//! Removes the values of a request from the error text in its audit record. An error text often repeats the refused
+//! value, which may be secret.
 
 use basalt_model::access::Need;
 use basalt_types::audit::Record;
@@ -6,8 +7,9 @@ use serde_json::Value;
 
 /// Stands for text that was left out.
 pub(crate) const OMITTED: &str = "…";
-/// Maximum length of an error text in bytes, before and after scrubbing.
+/// Length to which an error text is truncated before scrubbing.
 const MAX_INPUT_BYTES: usize = 4096;
+/// Length to which an error text is truncated after scrubbing.
 const MAX_ERROR_BYTES: usize = 400;
 /// Shorter values are removed only where they are quoted: they are also parts of ordinary words and numbers.
 const MIN_VALUE_BYTES: usize = 4;
@@ -35,7 +37,7 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    /// Adds all texts in a body.
+    /// Adds all strings in a JSON value. `name` is the field that holds the value, or empty for a whole request body.
     pub fn add_json(&mut self, name: &str, value: &'a Value) {
         match value {
             Value::String(text) => self.add(name, text),
@@ -55,7 +57,7 @@ impl<'a> Scrubber<'a> {
                 || Need::ALL.iter().any(|need| need.as_str() == text)
         };
         let mut text = remove_quoted_text(&truncate(error, MAX_INPUT_BYTES), is_name);
-        // A value may contain another one.
+        // Remove the longest values first, because a value may contain a shorter value.
         self.values.sort_by_key(|value| std::cmp::Reverse(value.len()));
         for value in self.values.into_iter().filter(|value| !is_name(value)) {
             if text.contains(value) {

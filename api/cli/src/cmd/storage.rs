@@ -116,9 +116,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 fn table(pools: &[Pool]) -> Table {
     let mut table = Table::new(["NAME", "DRIVER", "DESCRIPTION", "USED BY", "STATE"]);
     for pool in pools {
-        let user_count = pool.used_by.len().to_string();
+        let used_by_count = pool.used_by.len().to_string();
         let state = pool.status.to_uppercase();
-        table.add_row([&pool.name, &pool.driver, &pool.description, &user_count, &state]);
+        table.add_row([&pool.name, &pool.driver, &pool.description, &used_by_count, &state]);
     }
     table
 }
@@ -141,7 +141,7 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
     let mut spaces = Vec::new();
     let mut failures = Vec::new();
     for member in members {
-        // A standalone host reports its location as `none`, and does not accept a target.
+        // A standalone host reports its location as `none`, and does not accept the parameter `target`.
         let target = Some(member.as_str()).filter(|member| *member != "none");
         let result = client.with_target(target).pool_resources(name).await;
         match result {

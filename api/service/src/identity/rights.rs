@@ -1,5 +1,7 @@
 //! Derives a caller's rights from its identity and the replicated state. A `Need` is the right that a request requires,
 //! and a `Trust` is the scope in which the caller has that right: the whole server, or some projects.
+//! `Trust::Metrics` is the scope of a certificate that may only read the metrics. A `Principal` is the part of a
+//! caller's `Identity` that members send along with a forwarded request.
 
 use std::sync::Arc;
 
@@ -12,8 +14,9 @@ use super::{Identity, Principal, Protocol, Trust};
 use crate::error::Error;
 
 impl Trust {
-    /// Returns the scope in which `rights` grant `need`. For `Need::Nothing`, only administrators, who have
-    /// `Need::Cluster`, are fully trusted.
+    /// Returns the scope in which `rights` grant `need`. `Need::Nothing` marks a route that requires no right. On such
+    /// a route, only administrators, who have `Need::Cluster`, get `Trust::Full`; other callers get the projects that
+    /// they may view.
     fn from_rights(rights: &Rights, need: Need, view: &StateView) -> Self {
         let (need_for_full_trust, need) =
             if need == Need::Nothing { (Need::Cluster, Need::View) } else { (need, need) };
@@ -70,6 +73,7 @@ impl Principal {
     /// Returns the rights that the state grants the caller; `None` if the state does not authenticate it. The expiry of
     /// its certificate is not checked.
     pub fn rights(&self, view: &StateView) -> Option<Rights> {
+        // A cluster member that calls on its own behalf has no identity, and is recognised by its certificate.
         let Some(id) = self.id() else {
             return view.member_with_certificate(&self.username).map(|_| Rights::admin());
         };
@@ -93,11 +97,11 @@ impl Principal {
     }
 
     /// Whether `current_trust` includes the trust that the caller's request was authorized with. Deleted projects are
-    /// ignored: a project manager has rights on all tenants' projects, and its requests must survive the deletion of
-    /// any of them.
+    /// ignored: a caller with the role of a project manager has rights on all tenants' projects, and its requests must
+    /// survive the deletion of any of them.
     pub(super) fn keeps_trust(&self, current_trust: &Trust, view: &StateView) -> bool {
-        // `rights_version` is the state version that its rights were read from, or `None` if `trust` describes them
-        // fully.
+        // `rights_version` is the version of the state that the caller's rights were read from. It is `None` if they
+        // were not read from the state, because they follow from `trust` alone.
         current_trust
             .includes(&self.trust, |project| self.rights_version.is_some() && !view.projects.contains_key(project))
     }
@@ -109,13 +113,14 @@ impl Identity {
     pub fn with_rights_for(mut self, need: Need, view: &StateView) -> Self {
         self.required_right = need;
         let principal = &mut self.principal;
-        // Rights are read from the state only for callers whose trust does not describe them fully.
-        let has_record =
+        // The rights of a caller on the Unix socket, of a certificate and of a member follow from its `Trust` alone,
+        // unless it has a login session or a stored identity. All other rights are read from the state.
+        let has_stored_identity =
             !self.is_from_member && principal.id().is_some_and(|id| view.access.identities.contains_key(&id));
         let is_described_by_trust = matches!(principal.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster)
             && principal.login.is_none();
         if principal.rights_version.is_some()
-            || principal.trust != Trust::Untrusted && (has_record || !is_described_by_trust)
+            || principal.trust != Trust::Untrusted && (has_stored_identity || !is_described_by_trust)
         {
             let (trust, rights) = principal.trust_and_rights(need, view);
             principal.rights_version = (trust != Trust::Untrusted).then_some(view.version);

@@ -1,4 +1,4 @@
-//! The name and the target member of a new instance.
+//! Determines the name and the placement target of a new instance.
 
 use std::str::FromStr;
 
@@ -20,7 +20,7 @@ pub(crate) fn choose_name(call: &Call, project: &ProjectName, requested_name: &s
     .map_err(|e| Error::invalid("name", e))
 }
 
-/// Returns the target in `?target=member` or `?target=@group`, if the project allows it.
+/// Returns the placement target in `?target=member` or `?target=@group`, if the project allows it.
 pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
     let requested_target = parse_target(call)?;
     // Callers with full access may place instances anywhere.
@@ -46,9 +46,9 @@ pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Erro
 }
 
 fn parse_target(call: &Call) -> Result<Target, Error> {
-    match call.target().map(|t| (t, t.strip_prefix('@'))) {
+    match call.target().map(|text| (text, text.strip_prefix('@'))) {
         None => Ok(Target::Any),
-        // Until the default cluster group is stored, it contains every member.
+        // As long as the cluster group `default` has no record in the state, it implicitly contains every member.
         Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(Target::Any),
         Some((_, Some(group))) => {
             let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;

@@ -1,10 +1,11 @@
-//! Warnings about disks in pools with an outdated storage driver.
+//! The warning about ZFS pools on zfs-fuse, which is unmaintained and stores the disks of VMs as plain files.
 
 use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_model::{ClusterState, PoolName};
 
 /// Returns a warning if the pool is a ZFS pool and some members provide ZFS only through zfs-fuse.
 pub fn zfs_fuse_warning(state: &ClusterState, pool: &PoolName, kind: PoolKind) -> Option<String> {
+    // Each member announces its storage drivers as a map from the driver's name to its version.
     let has_fuse = |drivers: &std::collections::BTreeMap<String, String>| {
         drivers.get(PoolKind::Zfs.as_str()).is_some_and(|version| version.starts_with(ZFS_FUSE))
     };

@@ -1,4 +1,4 @@
-//! The space that a volume takes.
+//! Handles the request for a volume's state, which reports its used space and its size limit.
 
 use basalt_model::volume::Content;
 use basalt_model::{NodeId, PoolName, VolumeId};
@@ -9,19 +9,21 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, ObjectResult};
 
-/// What a request measures.
+/// The storage volume or root disk whose space is requested.
 struct MeasuredVolume {
     id: VolumeId,
     owner: Option<NodeId>,
     pool: PoolName,
     /// Size that the user has chosen.
     size: Option<u64>,
-    /// Whether the pool may be unable to keep files within that size.
+    /// Whether the volume is a file system instead of a block device. Only some pools can enforce the size of a file
+    /// system.
     is_file_system: bool,
 }
 
 pub async fn get(mut call: Call, params: VolumeParams) -> ObjectResult<wire::State> {
-    // The volume, or another one with its name, may just have been created or deleted through another member.
+    // If the lookup fails, this member's view may be stale: a volume with this name may just have been created or
+    // deleted through another member. Look it up again in a confirmed view.
     if find_measured_volume(&call, &params).is_err() {
         call.refresh_with_quorum().await?;
     }

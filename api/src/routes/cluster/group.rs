@@ -1,4 +1,7 @@
-//! Groups of members.
+//! Routes of cluster groups, which are named sets of members.
+//!
+//! `Access::Admin` refuses restricted clients. The commands that edit a group carry no generation that would reveal a
+//! concurrent change, so `serialized_on_leader` runs these requests on the leader, one at a time, under the named lock.
 
 use basalt_service::cluster::group::{create, delete, get, list, patch, put, rename};
 use basalt_types::cluster as wire;
@@ -25,6 +28,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .edits_object(),
         Route::post("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, rename, "Renames a group.")
             .takes_json::<Rename>()
+            // A rename responds like a creation: with status 201 and the new URL.
             .creates_object(),
         Route::delete("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, delete, "Removes a group.")
             .returns_nothing(),

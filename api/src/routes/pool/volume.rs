@@ -1,4 +1,6 @@
-//! Routes of the volumes in a storage pool.
+//! Routes of the volumes in a storage pool. `{kind}` is the type of volume in the Incus API, such as `custom`.
+//! `Access::Projects` admits all trusted clients, including restricted ones. A route that declares two kinds of
+//! response returns one or the other, depending on the request.
 
 mod backup;
 mod files;
@@ -13,7 +15,8 @@ use basalt_types::volume as wire;
 use crate::call::HttpCall;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route, has_file_body};
 
-/// Access rule of requests that change volumes. A restricted client may change the volumes of its own projects.
+/// Access rule of requests that change volumes. A restricted client may change them only in a project that has its own
+/// volumes, instead of sharing those of the default project.
 const VOLUME_EDITORS: Access = Access::ProjectWithOwn(ProjectFeature::Volumes);
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -85,7 +88,9 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Creates a volume, with or without `{kind}` in the path. The request is forwarded to the member that will own it.
 async fn post(call: HttpCall, volume_path: VolumeParams) -> Outcome {
     let pool = call.find_pool(&volume_path.pool_name)?;
-    call.forward_unless_local(owner::choose_remote(&call)?.unwrap_or_else(|| call.local_member_id()))?;
+    // `choose_remote` returns `None` if it has chosen this member.
+    let new_owner = owner::choose_remote(&call)?.unwrap_or_else(|| call.local_member_id());
+    call.forward_unless_local(new_owner)?;
     if has_file_body(&call.headers) {
         return upload::post(call, &pool).await;
     }

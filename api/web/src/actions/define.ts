@@ -6,6 +6,8 @@ import type { ApiRequest } from "../api/request.ts";
 import type { Need, Schema } from "../api/types.ts";
 import type { Option } from "../ui/Field.tsx";
 
+// For the files in catalog/: `request` and `list` build API requests, `Conflict` is the error for a concurrent change
+// by another client, and `href` builds the path of a console page.
 export { Conflict, list, request } from "../api/request.ts";
 export { href } from "../ui/href.ts";
 export type { ApiRequest, Need, Schema };
@@ -23,7 +25,7 @@ export type Value = string | boolean | string[] | Record<string, string> | File 
 /** The values of an action's form, by field name. */
 export type Input = Record<string, Value>;
 
-/** Options that are read from the API. */
+/** The options of a drop-down list or of a group of checkboxes, if they are read from the API. */
 export interface OptionSource<Data = unknown> {
   request: ApiRequest<Data>;
   options(data: Data): Option[];
@@ -86,6 +88,7 @@ export interface Action<T, I extends Input = Input, R = unknown> {
   need: Need | "nothing";
   /** The entry of `api_extensions` that the action requires. */
   extension?: string;
+  /** Shows the action in the style of a destructive one. */
   danger?: boolean;
   /** A wider dialog, with three `half` fields in a line. */
   wide?: boolean;
@@ -97,12 +100,12 @@ export interface Action<T, I extends Input = Input, R = unknown> {
   title?: (target: T) => string;
   /** The initial values of the form. */
   initial?: (target: T) => I;
-  /** Without fields and confirmation, the action runs at once. */
+  /** Returns the fields of the form. An action without fields and without a confirmation runs without a dialog. */
   fields?(target: T, input: I): (Field<NoInfer<keyof I & string>> | false)[];
   confirm?(target: T, input: I): Confirmation | undefined;
   /** Returns the reason why the form cannot be submitted yet, for checks that the server cannot make. */
   incomplete?(target: T, input: I): string | false;
-  /** Several requests are sent in order, each after the operation of the previous one has finished. */
+  /** Returns the API requests. They are sent in order, each after the operation of the previous one has finished. */
   request(target: T, input: I): ApiRequest<R> | [...ApiRequest[], ApiRequest<R>];
   /** The arguments of `basalt`. `false` entries are left out. */
   command(target: T, input: I): (string | false)[];
@@ -127,8 +130,8 @@ export type Declared<T, I extends Input = Input, R = unknown> = Action<T, I, R> 
     target: T;
     input?: Partial<NoInfer<I>>;
     /**
-     * The responses to the command's preliminary `GET` requests, by path, where the target does not supply them. `null`
-     * means "not found".
+     * The responses, by path, to the `GET` requests that the command sends before its changes. No entry is needed if
+     * the example's target can serve as the response. `null` means "not found".
      */
     reads?: Record<string, unknown>;
     /** The answers to the prompts of the command. */
@@ -194,6 +197,7 @@ export function argumentsOf<T extends Target>(action: Action<T>, target: T, inpu
   ];
 }
 
+/** The arguments of each `basalt` command in the action's `before` list. */
 export function earlierArgumentsOf<T>(action: Action<T>, target: T, input: Input): string[][] {
   return (action.before?.(target, input) ?? []).map((args) => args.filter((word) => word !== false));
 }

@@ -48,7 +48,8 @@ export function ProjectSwitch({ nav }: { nav: NavEntry[] }) {
   const currentLabel = allProjects ? ALL_PROJECTS_LABEL : project;
   if (projects.length === 0) return null;
   const chooseProject = (name: string) => {
-    // The open object belongs to the previous project, so switching leads to the list page above it.
+    // The current page may show an object of the previous project, so go to the list page that contains the object.
+    // In the URL, a non-empty parameter `all` selects all projects.
     const page = nav.find(({ to }) => `${currentPath()}/`.startsWith(`${to}/`))?.to ?? "/";
     navigate(`${page}?${new URLSearchParams(name === ALL_PROJECTS_LABEL ? { all: "1" } : { project: name, all: "" })}`);
     setIsOpen(false);
@@ -91,15 +92,15 @@ const THEMES = [
 ] as const;
 
 export function ThemeMenu() {
-  const { choice, dark } = useTheme();
+  const { choice: chosenTheme, dark: isDark } = useTheme();
   return (
-    <Menu trigger={<Button icon={dark ? Moon : Sun} label="Theme" variant="quiet" />}>
+    <Menu trigger={<Button icon={isDark ? Moon : Sun} label="Theme" variant="quiet" />}>
       {THEMES.map(([theme, icon]) => (
         <MenuItem
           key={theme}
           label={capitalize(theme)}
           icon={icon}
-          checked={theme === choice}
+          checked={theme === chosenTheme}
           onAction={() => setTheme(theme)}
         />
       ))}
@@ -131,6 +132,7 @@ export function AccountMenu({ nav, onShowShortcuts }: { nav: NavEntry[]; onShowS
         ))}
       <MenuItem label="Keyboard shortcuts" icon={Keyboard} onAction={onShowShortcuts} />
       <MenuSeparator />
+      {/* `disabled` takes the reason. Without a login session, the browser has authenticated with a certificate. */}
       <MenuItem
         label="Log out"
         icon={LogOut}

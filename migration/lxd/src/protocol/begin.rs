@@ -15,9 +15,10 @@ pub struct StartedBuild {
 
 /// Starts the build. Returns `None` if the volume is already complete.
 pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
-    let Target { store, new_volume, temporary_snapshots: scratch, .. } = target;
+    let Target { store, new_volume, temporary_snapshots, .. } = target;
     if !target.is_refresh {
-        return Ok(match store.streams.build(new_volume, None).await? {
+        let base_snapshot = None;
+        return Ok(match store.streams.build(new_volume, base_snapshot).await? {
             BuildStart::AlreadyComplete(_) => None,
             BuildStart::New(build) => Some(StartedBuild { build, temporary_snapshot: None }),
         });
@@ -25,9 +26,9 @@ pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
     if let Some(build) = store.streams.begin_refresh(new_volume).await? {
         return Ok(Some(StartedBuild { build, temporary_snapshot: None }));
     }
-    // Snapshots are cheap in this pool, so a temporary one serves as the base. `scratch` records the temporary
-    // snapshots.
-    let base_snapshot = scratch.record_new(new_volume.id).await?;
+    // `begin_refresh` returns `None` for a pool in which snapshots are cheap. In such a pool, the build starts from a
+    // temporary snapshot of the current content. Its id is recorded first, so that it can be removed after a crash.
+    let base_snapshot = temporary_snapshots.record_new(new_volume.id).await?;
     let start_build = async {
         store.snapshots.take(new_volume.id, base_snapshot).await?;
         store.streams.build(new_volume, Some(base_snapshot)).await
@@ -35,11 +36,11 @@ pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
     match start_build.await {
         Ok(BuildStart::New(build)) => Ok(Some(StartedBuild { build, temporary_snapshot: Some(base_snapshot) })),
         Ok(BuildStart::AlreadyComplete(_)) => {
-            scratch.remove_snapshot(store, new_volume.id, base_snapshot).await;
+            temporary_snapshots.remove_snapshot(store, new_volume.id, base_snapshot).await;
             Ok(None)
         }
         Err(error) => {
-            scratch.remove_snapshot(store, new_volume.id, base_snapshot).await;
+            temporary_snapshots.remove_snapshot(store, new_volume.id, base_snapshot).await;
             Err(error.into())
         }
     }

@@ -1,11 +1,11 @@
 //! Transfers directory trees with the host's rsync, as the migration protocol of LXD and Incus does.
 //!
 //! ```text
-//!  source  rsync SRC/ host:/ -e PROGRAM                    target  rsync --server . DST/
-//!            PROGRAM's input and output <--- fs socket ---> input and output
+//!  source  rsync SRC/ host:/ -e SHELL                         target  rsync --server . DST/
+//!            SHELL's input and output <--- websocket "fs" --->          rsync's input and output
 //! ```
 //! rsync uses [`REMOTE_SHELL`] as its remote shell. Both sides must pass the same options. The target's rsync writes
-//! whatever the source sends, so its caller must confine it.
+//! whatever the source sends, so the code that starts it must restrict its access to the destination directory.
 
 use std::io;
 
@@ -25,7 +25,8 @@ const SERVER_OPTIONS: [&str; 7] =
 /// The matching options of the sending rsync.
 const CLIENT_OPTIONS: [&str; 5] = ["-ar", "--devices", "--numeric-ids", "--partial", "--sparse"];
 /// The remote shell that relays between the sending rsync and the socket, whose two directions are descriptors 3 and 4.
-/// It exits when the stream from the target ends: rsync waits for that before it closes the other direction.
+/// The shell exits when the stream from the target ends, because rsync waits for the shell's exit before it closes the
+/// stream to the target.
 pub const REMOTE_SHELL: &str = "sh -c 'exec 9<&0; cat <&9 >&4 & exec cat <&3' sh";
 /// Exit code of rsync if source files vanished during the transfer.
 const EXIT_FILES_VANISHED: i32 = 24;
@@ -70,8 +71,9 @@ pub async fn relay(
 ) -> io::Result<()> {
     let ignore_bytes: &(dyn Fn(u64) + Sync) = &|_| ();
     let (on_sent, on_received) = if is_source { (on_bytes, ignore_bytes) } else { (ignore_bytes, on_bytes) };
-    let Socket { out, input: messages } = socket;
-    tokio::try_join!(send_stream(output, out, on_sent), receive_stream(messages, input, on_received)).map(drop)
+    let Socket { out: socket_output, input: socket_input } = socket;
+    tokio::try_join!(send_stream(output, socket_output, on_sent), receive_stream(socket_input, input, on_received))
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -82,7 +84,7 @@ mod tests {
     const ALL: Features =
         Features { xattrs: Some(true), delete: Some(true), compress: Some(false), answers: Some(true) };
 
-    /// Other options would make another protocol.
+    /// The options must equal those of LXD and Incus, because they determine rsync's wire protocol.
     #[test]
     fn arguments_are_those_of_the_other_servers() {
         assert_eq!(
@@ -104,19 +106,20 @@ mod tests {
 
     #[tokio::test]
     async fn both_directions_end_by_themselves() {
-        let (mut near, mut far) = pair();
-        let question = vec![1; 200_000];
-        let answer = vec![2; 100];
-        let mut heard = Vec::new();
-        let mut reported = Vec::new();
+        let (mut source, mut target) = pair();
+        let source_output = vec![1; 200_000];
+        let target_output = vec![2; 100];
+        let mut target_input = Vec::new();
+        let mut source_input = Vec::new();
+        let is_source = true;
         let (sent, received) = tokio::join!(
-            relay(&mut near, &question[..], &mut reported, true, &|_| ()),
-            relay(&mut far, &answer[..], &mut heard, false, &|_| ()),
+            relay(&mut source, &source_output[..], &mut source_input, is_source, &|_| ()),
+            relay(&mut target, &target_output[..], &mut target_input, !is_source, &|_| ()),
         );
         sent.and(received).unwrap();
-        assert!(heard == question && reported == answer);
+        assert!(target_input == source_output && source_input == target_output);
         // The next stream follows on the same socket.
-        near.send_text(b"next".to_vec()).await.unwrap();
-        assert_eq!(far.receive_text(4).await.unwrap(), "next");
+        source.send_text(b"next".to_vec()).await.unwrap();
+        assert_eq!(target.receive_text(4).await.unwrap(), "next");
     }
 }

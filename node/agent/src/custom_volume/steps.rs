@@ -27,9 +27,8 @@ pub(super) enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HostStep {
     Volume(VolumeStep),
-    /// Sets the volume's size or quota, in bytes.
+    /// Sets the volume's size or quota, in bytes. `None` means no limit.
     Resize(Option<u64>),
-
     /// Removes the volume with its snapshots.
     Destroy,
 }
@@ -46,7 +45,8 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
     let is_created = record.is_ready();
     let desired = Desired {
         epoch: record.epoch,
-        // Only a root disk keeps an older epoch, after a failed rebuild.
+        // These two cases exist only for root disks: keeping a volume of an earlier epoch after a failed rebuild of the
+        // instance, and replacing such a volume (`replaces_earlier_epoch`).
         kept_volume_epoch: None,
         is_created,
         replaces_earlier_epoch: false,
@@ -54,7 +54,8 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
         snapshot_requests: snapshots,
     };
     match plan::plan(&desired, actual.volume) {
-        // If the view is stale, the cluster rejects these reports by their epoch.
+        // `Stale` means that the volume in the pool has a later epoch than its record in this member's view. The
+        // reports then carry an outdated epoch, so the cluster rejects them.
         Plan::Stale | Plan::Unusable(_) => {
             let removal_reports = snapshots_to_remove(snapshots).map(Report::SnapshotRemoved);
             failure_reports(record, snapshots, MISSING_VOLUME_MESSAGE)
@@ -63,7 +64,8 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
                 .map(Step::Notify)
                 .collect()
         }
-        // The volume is usable. Its remaining steps come after the report of its creation, and after resizing.
+        // `AfterOtherWork` means that the volume is usable, and that the plan's steps wait for the work that this
+        // module adds: reporting the creation, and resizing. The steps of `BeforeOtherWork` run first.
         Plan::AfterOtherWork(_) if !is_created => vec![Step::Notify(Report::Ready)],
         Plan::AfterOtherWork(_) if !actual.is_size_applied => vec![Step::Host(HostStep::Resize(record.size()))],
         Plan::BeforeOtherWork(steps) | Plan::AfterOtherWork(steps) => {
@@ -78,8 +80,8 @@ pub(super) fn has_work(record: &CustomVolume, snapshots: &[SnapshotRequest], is_
     !plan(record, snapshots, Actual { volume, is_size_applied }).is_empty()
 }
 
-/// Returns the reports that end all requests for an unusable volume. A volume that is being deleted is reported as
-/// gone; its data is removed if the pool comes back.
+/// Returns the reports that fail the pending creation, job and snapshots of an unusable volume. A volume that is being
+/// deleted is reported as gone; its data is removed if the pool becomes available again.
 pub(super) fn failure_reports(record: &CustomVolume, snapshots: &[SnapshotRequest], message: &str) -> Vec<Report> {
     let reason = message.to_owned();
     match record.stage {
@@ -120,13 +122,13 @@ mod tests {
 
     use super::*;
 
-    const ONE: SnapshotId = SnapshotId(Uuid::from_u128(1));
-    const TWO: SnapshotId = SnapshotId(Uuid::from_u128(2));
-    const THERE: Actual =
+    const SNAPSHOT_1: SnapshotId = SnapshotId(Uuid::from_u128(1));
+    const SNAPSHOT_2: SnapshotId = SnapshotId(Uuid::from_u128(2));
+    const PRESENT: Actual =
         Actual { volume: Some(FoundVolume { epoch: Epoch(1), is_complete: true }), is_size_applied: true };
-    const NOTHING: Actual = Actual { volume: None, ..THERE };
+    const ABSENT: Actual = Actual { volume: None, ..PRESENT };
 
-    fn at(stage: Stage) -> CustomVolume {
+    fn volume_at_stage(stage: Stage) -> CustomVolume {
         CustomVolume { stage, ..testing::volume("default", "data") }
     }
 
@@ -136,66 +138,77 @@ mod tests {
 
     #[test]
     fn a_volume_from_request_to_removal() {
-        let broken = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..THERE };
+        let broken = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..PRESENT };
         let host = |step| vec![Step::Host(step)];
         for (stage, actual, steps) in [
-            (Stage::Pending, NOTHING, host(HostStep::Volume(VolumeStep::Create))),
+            (Stage::Pending, ABSENT, host(HostStep::Volume(VolumeStep::Create))),
             (Stage::Pending, broken, host(HostStep::Volume(VolumeStep::Create))),
-            (Stage::Pending, THERE, vec![Step::Notify(Report::Ready)]),
-            (Stage::Ready, THERE, Vec::new()),
-            // It may come back with its disk: nothing is made in its place.
-            (Stage::Ready, NOTHING, Vec::new()),
-            (Stage::Ready, Actual { is_size_applied: false, ..THERE }, host(HostStep::Resize(None))),
+            (Stage::Pending, PRESENT, vec![Step::Notify(Report::Ready)]),
+            (Stage::Ready, PRESENT, Vec::new()),
+            // A missing volume may reappear when its disk does, so it is not created again.
+            (Stage::Ready, ABSENT, Vec::new()),
+            (Stage::Ready, Actual { is_size_applied: false, ..PRESENT }, host(HostStep::Resize(None))),
             (failed(), broken, host(HostStep::Destroy)),
-            (failed(), NOTHING, Vec::new()),
-            (Stage::Deleting, THERE, host(HostStep::Destroy)),
-            (Stage::Deleting, NOTHING, vec![Step::Notify(Report::Gone)]),
+            (failed(), ABSENT, Vec::new()),
+            (Stage::Deleting, PRESENT, host(HostStep::Destroy)),
+            (Stage::Deleting, ABSENT, vec![Step::Notify(Report::Gone)]),
         ] {
-            assert_eq!(plan(&at(stage.clone()), &[], actual), steps, "{stage:?} {actual:?}");
+            assert_eq!(plan(&volume_at_stage(stage.clone()), &[], actual), steps, "{stage:?} {actual:?}");
         }
     }
 
     #[test]
     fn requests_come_in_order() {
-        let mut volume = at(Stage::Ready);
-        volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failure: None };
-        let resized = Actual { is_size_applied: false, ..THERE };
-        let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
-        assert_eq!(plan(&volume, &all, resized), [Step::Host(HostStep::Volume(VolumeStep::TakeSnapshot(TWO)))]);
-        assert_eq!(plan(&volume, &all[..1], resized), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
+        let mut volume = volume_at_stage(Stage::Ready);
+        volume.job = JobRecord { number: 3, work: Some(Work::Restore(SNAPSHOT_1)), failure: None };
+        let needs_resize = Actual { is_size_applied: false, ..PRESENT };
+        let requests = [SnapshotRequest::Remove(SNAPSHOT_1), SnapshotRequest::Take(SNAPSHOT_2)];
+        assert_eq!(
+            plan(&volume, &requests, needs_resize),
+            [Step::Host(HostStep::Volume(VolumeStep::TakeSnapshot(SNAPSHOT_2)))]
+        );
+        assert_eq!(plan(&volume, &requests[..1], needs_resize), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
         volume.job.work = None;
         volume.content = Content::Block;
         let size = Some(basalt_model::volume::DEFAULT_DISK_SIZE);
-        assert_eq!(plan(&volume, &all[..1], resized), [Step::Host(HostStep::Resize(size))]);
-        assert_eq!(plan(&volume, &all[..1], THERE), [Step::Host(HostStep::Volume(VolumeStep::RemoveSnapshot(ONE)))]);
+        assert_eq!(plan(&volume, &requests[..1], needs_resize), [Step::Host(HostStep::Resize(size))]);
+        assert_eq!(
+            plan(&volume, &requests[..1], PRESENT),
+            [Step::Host(HostStep::Volume(VolumeStep::RemoveSnapshot(SNAPSHOT_1)))]
+        );
     }
 
     #[test]
     fn requests_for_a_lost_volume_are_answered() {
-        let mut volume = at(Stage::Ready);
+        let mut volume = volume_at_stage(Stage::Ready);
         volume.job = JobRecord { number: 3, work: Some(Work::Receive), failure: None };
-        let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
+        let requests = [SnapshotRequest::Remove(SNAPSHOT_1), SnapshotRequest::Take(SNAPSHOT_2)];
         let reported = [
             Report::JobEnded { job_number: 3, failure: Some(MISSING_VOLUME_MESSAGE.into()) },
-            Report::SnapshotFailed { snapshot: TWO, reason: MISSING_VOLUME_MESSAGE.into() },
-            Report::SnapshotRemoved(ONE),
+            Report::SnapshotFailed { snapshot: SNAPSHOT_2, reason: MISSING_VOLUME_MESSAGE.into() },
+            Report::SnapshotRemoved(SNAPSHOT_1),
         ];
-        assert_eq!(plan(&volume, &all, NOTHING), reported.map(Step::Notify));
-        assert_eq!(failure_reports(&at(Stage::Pending), &[], "why"), [Report::Failed { reason: "why".into() }]);
-        assert_eq!(failure_reports(&at(Stage::Deleting), &all, "why"), [Report::Gone]);
+        assert_eq!(plan(&volume, &requests, ABSENT), reported.map(Step::Notify));
+        assert_eq!(
+            failure_reports(&volume_at_stage(Stage::Pending), &[], "why"),
+            [Report::Failed { reason: "why".into() }]
+        );
+        assert_eq!(failure_reports(&volume_at_stage(Stage::Deleting), &requests, "why"), [Report::Gone]);
     }
 
     #[test]
     fn an_interrupted_restore_is_repeated() {
-        let mut volume = at(Stage::Ready);
-        volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failure: None };
-        let incomplete = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..THERE };
+        let mut volume = volume_at_stage(Stage::Ready);
+        volume.job = JobRecord { number: 3, work: Some(Work::Restore(SNAPSHOT_1)), failure: None };
+        let incomplete = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..PRESENT };
         assert_eq!(plan(&volume, &[], incomplete), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
     }
 
     #[test]
     fn idle_volumes_are_left_alone() {
-        assert!(!has_work(&at(Stage::Ready), &[], true));
-        assert!(has_work(&at(Stage::Ready), &[], false) && has_work(&at(failed()), &[], true));
+        assert!(!has_work(&volume_at_stage(Stage::Ready), &[], true));
+        assert!(
+            has_work(&volume_at_stage(Stage::Ready), &[], false) && has_work(&volume_at_stage(failed()), &[], true)
+        );
     }
 }

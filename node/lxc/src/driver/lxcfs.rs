@@ -1,8 +1,8 @@
 //! Replaces the lxcfs mounts in running guests after lxcfs has exited.
 //!
 //! The mounts belong to one lxcfs process, and break when it exits. Package upgrades reload lxcfs without stopping it,
-//! but it may crash or be restarted by hand. Guests then see the kernel's own files until the next lxcfs process runs,
-//! and that process's files afterwards.
+//! but it may crash or be restarted by hand. The broken mounts are then removed, so that guests see the kernel's own
+//! files in `/proc` and `/sys`. Once a new lxcfs process runs, its files are mounted.
 
 use std::path::Path;
 
@@ -16,7 +16,8 @@ use crate::process::Process;
 use crate::record::Directory;
 use crate::{lxcfs, mount};
 
-/// Records the guest's init and the files to mount once lxcfs runs again. The list is void for a later init.
+/// Records the guest's init process, and the files to mount once lxcfs runs again. The list is ignored if the guest has
+/// another init process, which means that it has been restarted.
 const MISSING_MOUNTS_FILE: &str = "lxcfs.json";
 
 impl LxcDriver {
@@ -82,7 +83,8 @@ fn record_missing_mounts(directory: &Directory, init: Process, files: &[String])
     directory.write_if_changed(MISSING_MOUNTS_FILE, &serde_json::to_string(&(init, files))?)
 }
 
-/// Number of the device that a directory is on, as in a mount table. Asks only the kernel: lxcfs may hang.
+/// Returns the `major:minor` number of the device that a directory is on. Uses only the kernel's cached attributes,
+/// because a request to lxcfs may hang.
 fn device_number(directory: &Path) -> String {
     block_in_place(|| {
         let stat = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
@@ -95,12 +97,12 @@ fn stale_files(mounts: &str, device: &str) -> Vec<String> {
     let parse_stale_file = |line: &str| {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
         let mut fields = mount_fields.split(' ').skip(2);
-        let number = fields.next()?;
+        let mount_device = fields.next()?;
         let source = fields.next()?;
         let path = fields.next()?;
         let is_lxcfs_file = fs_fields.starts_with("fuse.lxcfs ") && source == path;
         path.strip_prefix('/')
-            .filter(|path| is_lxcfs_file && number != device && lxcfs::provides_file(path))
+            .filter(|path| is_lxcfs_file && mount_device != device && lxcfs::provides_file(path))
             .map(str::to_owned)
     };
     mounts.lines().filter_map(parse_stale_file).collect()
@@ -112,8 +114,8 @@ mod tests {
 
     #[test]
     fn a_guest_gets_back_only_what_its_own_run_had() {
-        let place = tempfile::tempdir().unwrap();
-        let directory = Directory::for_instance(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let temp = tempfile::tempdir().unwrap();
+        let directory = Directory::for_instance(temp.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         let init = Process::find(std::process::id()).unwrap();
         let other = Process::find(1).unwrap();

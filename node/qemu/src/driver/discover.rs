@@ -1,4 +1,5 @@
-//! Finds the process of an instance: from its record, checked against the processes of the host.
+//! Finds the QEMU process of an instance: reads it from a record in the instance's runtime directory, and checks that
+//! the process is still alive.
 //!
 //! The record (`Run`) holds the last successful start (`last_start`), and a start in progress (`start_in_progress`). In
 //! a start's record, `init` is the QEMU process, and `monitor` is the shell that started QEMU and writes its exit
@@ -49,26 +50,28 @@ impl QemuDriver {
         Ok(Discovered { last_start: Some(last_start), process })
     }
 
-    /// Wakes the agent when the process ends, and at QEMU's events.
+    /// Arranges for the agent to be woken when the process ends or QEMU emits an event. `since` is the point in the
+    /// VM's life at which listening begins; `Now` means that the VM is already running.
     pub(super) fn watch(&self, id: InstanceId, last_start: &Started, process: Process, since: EventsSince) {
         self.event_listeners.listen(id, process, since);
         self.watcher.watch(WatchTarget { id, process: last_start.monitor.unwrap_or(process), init: Some(process) });
     }
 
-    /// Resolves a start that a crash of the agent interrupted: a VM that was already running is adopted, any other is
-    /// removed. A QEMU that does not respond counts as running, so that it can be killed.
+    /// Resolves a start that a crash of the agent interrupted: a VM whose guest already runs is adopted, and the
+    /// remains of any other start are cleaned up. A QEMU that does not respond counts as running, so that it can be
+    /// killed.
     async fn resolve_start(&self, id: InstanceId, run: Option<Run>) -> Result<Run, Error> {
         let directory = self.directory(id);
-        let Run { last_start: last, start_in_progress: starting } = run.unwrap_or_default();
-        let start_number = starting.as_ref().map(|starting| starting.start_number);
-        let start_number = start_number.or(last.as_ref().map(|last| last.start_number)).unwrap_or(0);
-        let mut resolved_run = Run { last_start: last, start_in_progress: None };
+        let Run { last_start, start_in_progress } = run.unwrap_or_default();
+        let start_number = start_in_progress.as_ref().map(|start| start.start_number);
+        let start_number = start_number.or(last_start.as_ref().map(|start| start.start_number)).unwrap_or(0);
+        let mut resolved_run = Run { last_start, start_in_progress: None };
         if let Some(process) = process_from_pid_file(&directory) {
-            // QEMU may still be creating the VM: then the guest has not run.
             let query =
                 async { Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
             match query.await {
-                // A VM that was receiving its memory has not run either, and this agent cannot receive the rest.
+                // The guest has not run yet: QEMU is still creating the VM (`Prelaunch`), or is receiving its memory
+                // (`Inmigrate`). A restarted agent cannot continue that transfer.
                 Ok(status) if matches!(status.status, RunState::Prelaunch | RunState::Inmigrate) => {
                     self.clean_up(id).await?;
                 }
@@ -80,7 +83,7 @@ impl QemuDriver {
                     tracing::warn!(instance = %id, error = error_chain(&error), "cannot ask QEMU whether its guest started");
                     return Ok(Run {
                         last_start: Some(start_record(&directory, start_number, &self.boot_id, process)),
-                        start_in_progress: starting,
+                        start_in_progress,
                     });
                 }
             }

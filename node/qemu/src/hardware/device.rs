@@ -1,4 +1,4 @@
-//! Devices that a running VM can gain and lose: its network interfaces, its disks, and directories and
+//! Devices that can be hot-plugged into a VM: its network interfaces, its disks, and directories and
 //! hardware of the host.
 
 use std::path::Path;
@@ -150,7 +150,7 @@ impl Device {
             (Device::Drive(this), Device::Drive(other)) => this.name == other.name || this.path == other.path,
             (Device::FileSystem(this), Device::FileSystem(other)) => this.conflicts_with(other),
             (Device::Pci(this), Device::Pci(other)) => this.name == other.name || this.overlaps(other),
-            // A claim key identifies the USB device of the host.
+            // `claim_key` identifies a USB device of the host by its bus and device number.
             (Device::Usb(this), Device::Usb(other)) => this.name == other.name || this.claim_key() == other.claim_key(),
             (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => {
                 false
@@ -158,15 +158,15 @@ impl Device {
         }
     }
 
-    /// Returns this device with the guest-visible settings of `other`, which the VM had on another host or when it was
-    /// saved.
+    /// Returns this device with the guest-visible settings of `other`: the device as the VM had it on another host, or
+    /// when its memory was saved.
     pub(super) fn with_guest_visible_settings(self, other: &Self) -> Self {
         match (self, other) {
             (Device::Drive(device), Device::Drive(other)) => {
                 Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..device.io }, ..device })
             }
-            (Device::Interface(device), Device::Interface(Interface { bus, extra_queue_count: more_queues, .. })) => {
-                Device::Interface(Interface { bus: *bus, extra_queue_count: *more_queues, ..device })
+            (Device::Interface(device), Device::Interface(Interface { bus, extra_queue_count, .. })) => {
+                Device::Interface(Interface { bus: *bus, extra_queue_count: *extra_queue_count, ..device })
             }
             (
                 device @ (Device::Drive(_)
@@ -243,6 +243,7 @@ impl PluggedDevice {
                 device["bus"] = format!("port{}", self.position).into();
                 device
             }
+            // A PCI card has one QEMU device per function. `add_to_command_line` adds the functions after the first.
             Device::Pci(device) => device.frontend_arguments(self.position).swap_remove(0),
             Device::Usb(device) => device.frontend_arguments(self.position),
         };
@@ -250,7 +251,7 @@ impl PluggedDevice {
         device
     }
 
-    /// Returns the adapter that a USB disk needs: its id in QEMU, and its arguments as in
+    /// Returns the `usb-bot` device through which a USB disk is attached: its id in QEMU, and its arguments as in
     /// [`PluggedDevice::frontend_arguments`].
     pub(crate) fn usb_adapter(&self) -> Option<(String, Value)> {
         match &self.device {
@@ -296,12 +297,15 @@ impl PluggedDevice {
                 arguments.option("-netdev", tap);
             }
             Device::Drive(drive) => {
+                // A disk is a chain of qcow2 layers, a root disk on network storage (`remote`), or a plain file or
+                // device. Each kind has its own QEMU block nodes.
                 let layers = settings.layers.filter(|chain| chain.directory == drive.path);
                 let remote = if drive.name == ROOT { settings.remote_root } else { None };
                 let nodes = match (layers, remote) {
                     (Some(chain), _) => {
-                        let (nodes, top) = chain.nodes(true, drive.cache());
-                        nodes.into_iter().chain([drive.raw_node_over(top.into())]).collect()
+                        let is_writable = true;
+                        let (nodes, top_node_name) = chain.nodes(is_writable, drive.cache());
+                        nodes.into_iter().chain([drive.raw_node_over(top_node_name.into())]).collect()
                     }
                     (None, Some(remote)) => drive.remote_nodes(remote).into(),
                     (None, None) => vec![drive.block_node(&drive.path.to_string_lossy())],

@@ -1,4 +1,7 @@
 //! Reads access control lists, address sets, forwards, load balancers and peerings from the replicated state.
+//!
+//! Each list, set and network has a number (`ovn_number`), from which the names of its objects in OVN are derived. A
+//! `Listener` is a forward or a load balancer, and a target is an address to which it sends traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,6 +31,7 @@ fn access_list(acl: &Acl) -> AccessList {
     let enabled_rules = acl.rules().enumerate().filter(|(_, (_, rule))| rule.state != RuleState::Disabled);
     let rules = enabled_rules.filter_map(|(position, (direction, rule))| {
         Some(AccessRule {
+            // `acl.rules()` yields the ingress rules first. The index counts the rules of one direction.
             index: if position < ingress_count { position } else { position - ingress_count },
             direction,
             action: rule.action,

@@ -1,5 +1,5 @@
 //! Commands that change groups, identities and logins. A provider group maps a group of the OpenID Connect identity
-//! provider to groups of the cluster.
+//! provider to groups of the cluster. A field `expect` says whether the object must exist, and with which generation.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,8 @@ pub enum AccessCommand {
         groups: BTreeSet<AuthGroupName>,
         disabled: bool,
     },
-    /// Removes an identity with its logins and tokens. A certificate is removed from the trust store instead.
+    /// Removes an identity with its logins and tokens. Refused for the identity of a TLS certificate, which is removed
+    /// by removing the certificate from the trust store.
     RemoveIdentity(IdentityId),
     /// Records that a user of the identity provider was authenticated: adds the user without any group, or updates the
     /// user's name and provider groups.
@@ -73,8 +74,8 @@ impl AccessCommand {
             AccessCommand::RenameProviderGroup { name, to } => access.rename_provider_group(name, to),
             AccessCommand::RemoveProviderGroup(name) => access.remove_provider_group(name),
             AccessCommand::AddIdentity(identity) => access.add_identity(identity, facts),
-            AccessCommand::UpdateIdentity { id, expected_generation: expect, groups, disabled } => {
-                access.update_identity(id, *expect, groups, *disabled)
+            AccessCommand::UpdateIdentity { id, expected_generation, groups, disabled } => {
+                access.update_identity(id, *expected_generation, groups, *disabled)
             }
             AccessCommand::RemoveIdentity(id) if id.method != Method::Tls && access.identities.contains_key(id) => {
                 access.remove_identity(id);

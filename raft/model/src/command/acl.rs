@@ -1,4 +1,4 @@
-//! Commands that change network access control lists.
+//! Commands that change network access control lists. An `AclKey` identifies a list by its project and its name.
 
 use serde::{Deserialize, Serialize};
 

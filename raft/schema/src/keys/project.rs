@@ -1,4 +1,10 @@
-//! Keys of projects.
+//! Configuration keys of projects.
+//!
+//! Each row of the table has a constant with its type, the key, the accepted values, the default, the help text, and
+//! flags. A `Key` always has a value, the default of an `OptionalKey` only describes what happens if it is unset, and a
+//! `Family` stands for all keys that match a pattern with `*`. `BLOCK` accepts `allow` and `block`; `MANAGED` also
+//! accepts `managed`. The flag `live` means that a change takes effect without a restart, and `since` gives the feature
+//! level from which the key exists.
 
 use std::ops::RangeInclusive;
 

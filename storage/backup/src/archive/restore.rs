@@ -1,9 +1,10 @@
 //! Restores a volume from a backup file. The file has one state (a version of the volume's content) for each snapshot,
-//! and one for the volume itself.
+//! and one for the volume itself (`State::Main`). The file is a tar archive, whose entries are called members. The
+//! states are written into a build in the order of the file, and the volume exists only after the last one.
 //!
 //! ```text
 //!  file:    index | snapshots/a/... | snapshots/b/... | container/...
-//!  build:           state, snapshot   state, snapshot   state, finish: only now is there a volume
+//!  build:           state, snapshot   state, snapshot   state, finish
 //! ```
 
 use std::fs::File;
@@ -46,7 +47,7 @@ pub struct Snapshot {
 /// The content of a backup, according to its index.
 #[derive(Debug, Clone)]
 pub struct Contents {
-    /// The kind of instance or volume.
+    /// The kind of instance or volume that was backed up.
     pub subject: Subject,
     /// The snapshots in the file, oldest first.
     pub snapshots: Vec<Snapshot>,
@@ -69,21 +70,23 @@ impl BackupFile {
         contents: &Contents,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let mut build = match store.streams.build(new_volume, None).await? {
+        let base_snapshot = None;
+        let mut build = match store.streams.build(new_volume, base_snapshot).await? {
             BuildStart::AlreadyComplete(_) => return Ok(()),
             BuildStart::New(build) => build,
         };
         let BackupFile { mut input, chunks, reader, .. } = self;
         let snapshots = contents.snapshots.iter().map(|snapshot| snapshot.name.clone()).collect();
-        let job = Arc::new(Job {
+        let context = Arc::new(Job {
             layout: Layout { subject: contents.subject, snapshots },
             contents: contents.clone(),
             error_context: error_context.to_owned(),
             progress: progress.clone(),
         });
         let build_result = tokio::select! {
-            result = build_states(&mut *build, reader, job, contents) => result,
-            // Feeds the input to the blocking reader. It never returns: errors reach the reader too.
+            result = build_states(&mut *build, reader, context, contents) => result,
+            // `pump` copies the input into the channel `chunks`, from which the blocking `reader` reads. It never
+            // returns, because it sends errors through the channel too.
             never = feed::pump(&mut *input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
         build_result?;
@@ -96,28 +99,29 @@ impl BackupFile {
 async fn build_states(
     build: &mut dyn Build,
     mut reader: Reader,
-    job: Arc<Job>,
+    context: Arc<Job>,
     contents: &Contents,
 ) -> Result<(), Error> {
     let mut missing_snapshots: Vec<&str> = contents.snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect();
     let mut is_first = true;
     loop {
         let (next_state, advanced_reader) =
-            run_blocking(&job, move |job| Ok((reader.next_state(&job.layout)?, reader))).await?;
-        let NextState { state, format: form } =
+            run_blocking(&context, move |context| Ok((reader.next_state(&context.layout)?, reader))).await?;
+        let NextState { state, format } =
             next_state.ok_or_else(|| Error::invalid(ERROR_SUBJECT, "ends without the volume itself"))?;
-        if let (StateFormat::Disk(disk_bytes), Some(max_bytes)) = (form, contents.max_disk_bytes)
+        if let (StateFormat::Disk(disk_bytes), Some(max_bytes)) = (format, contents.max_disk_bytes)
             && disk_bytes > max_bytes.saturating_add(MAX_DISK_ROUNDING)
         {
             return Err(Error::invalid("size", format!("must be at least {disk_bytes} bytes, the size of the disk")));
         }
-        let length = if let StateFormat::Disk(length) = form { Some(length) } else { None };
+        let length = if let StateFormat::Disk(length) = format { Some(length) } else { None };
         let previous_state = build.last_snapshot_directory();
-        // Each stream holds only the changes since the one before.
-        let attached = build.begin_state(form == StateFormat::Stream && !is_first, length).await?;
+        // Every native stream after the first holds only the changes since the previous state.
+        let keeps_content = format == StateFormat::Stream && !is_first;
+        let attached = build.begin_state(keeps_content, length).await?;
         is_first = false;
-        reader = run_blocking(&job, move |job| {
-            job.fill_state(state, form, &attached, previous_state.as_deref(), advanced_reader)
+        reader = run_blocking(&context, move |context| {
+            context.fill_state(state, format, &attached, previous_state.as_deref(), advanced_reader)
         })
         .await?;
         match state {
@@ -139,7 +143,7 @@ async fn build_states(
             format!("is missing snapshot {name}, or has it after the volume itself"),
         ));
     }
-    run_blocking(&job, move |job| match reader.next_state(&job.layout)? {
+    run_blocking(&context, move |context| match reader.next_state(&context.layout)? {
         Some(_) => Err(Error::invalid(ERROR_SUBJECT, "continues after the volume itself")),
         None => reader.finish(),
     })
@@ -148,11 +152,11 @@ async fn build_states(
 
 /// Runs blocking work on the file.
 async fn run_blocking<T: Send + 'static>(
-    job: &Arc<Job>,
+    context: &Arc<Job>,
     work: impl FnOnce(&Job) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let job = job.clone();
-    spawn_blocking("unpack backup", move || work(&job)).await?
+    let context = context.clone();
+    spawn_blocking("unpack backup", move || work(&context)).await?
 }
 
 /// Parameters of the blocking part of a restore.
@@ -172,18 +176,19 @@ impl Job {
         }
     }
 
-    /// Fills a new state from the next members (entries) of the tar archive.
+    /// Fills a new state from the next members of the tar archive. `attached` is the directory or device to write to,
+    /// and `previous_state` is the directory of the last snapshot that was built.
     fn fill_state(
         &self,
         state: State,
-        form: StateFormat,
+        format: StateFormat,
         attached: &Attached,
         previous_state: Option<&Path>,
         mut reader: Reader,
     ) -> Result<Reader, Error> {
         let tree = Tree::open(attached.volume_directory())
             .map_err(|error| Error::io(&self.error_context, "open volume", error))?;
-        match (form, attached) {
+        match (format, attached) {
             (StateFormat::Files, Attached::Directory(_)) => self.unpack_files(state, &tree, &mut reader)?,
             (StateFormat::Disk(_), Attached::Device { disk, .. }) => {
                 self.unpack_disk(disk, &mut reader)?;
@@ -200,7 +205,7 @@ impl Job {
     }
 
     fn unpack_files(&self, state: State, tree: &Tree, reader: &mut Reader) -> Result<(), Error> {
-        let ids = self.id_map(state);
+        let id_map = self.id_map(state);
         let mut unpacker = Unpacker::new(tree, ERROR_SUBJECT, &self.error_context, FULL_FIDELITY);
         if self.progress.is_move() {
             // The original is deleted after a move, so losing a file attribute is an error.
@@ -222,8 +227,8 @@ impl Job {
                 }
             };
             let action = action.map_err(|reason| refused_member_error(&member, reason))?;
-            member.uid = ids.guest_uid(member.uid);
-            member.gid = ids.guest_gid(member.gid);
+            member.uid = id_map.guest_uid(member.uid);
+            member.gid = id_map.guest_gid(member.gid);
             // A hard link to a skipped device node has no target.
             if let Action::HardLink { existing_path: link_target, .. } = &action
                 && unpacker.has_skipped_devices()
@@ -231,8 +236,8 @@ impl Job {
             {
                 continue;
             }
-            // The archive is in depth-first order, so directories that do not contain this entry get their final
-            // attributes.
+            // The archive is in depth-first order, so the directories that do not contain this member are complete, and
+            // get their final attributes.
             if let Action::Device(path) = &action {
                 unpacker.complete_directories_outside(path)?;
             }
@@ -264,11 +269,11 @@ impl Job {
         }
     }
 
-    /// Creates a small file next to a disk.
+    /// Creates one of the small files that the volume of a VM holds in addition to its disk.
     fn write_small_file(&self, tree: &Tree, path: &Path, content: &[u8]) -> Result<(), Error> {
         let create_file = || -> io::Result<()> {
             let ancestors: Vec<&Path> =
-                path.ancestors().skip(1).filter(|ancestors| !ancestors.as_os_str().is_empty()).collect();
+                path.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()).collect();
             for directory in ancestors.into_iter().rev() {
                 match tree.mkdir(directory, 0o755) {
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

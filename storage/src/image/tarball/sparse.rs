@@ -1,5 +1,5 @@
 //! Reads the maps of sparse files in tar archives: the old GNU format (map in the headers), the pax formats 0.0 and 0.1
-//! (map in the records), and the pax format 1.0 (map before the data).
+//! (map in the pax header records), and the pax format 1.0 (map before the data). A member is an entry of the archive.
 
 use std::io::{self, Read};
 
@@ -19,6 +19,8 @@ pub(super) struct Segment {
 pub(super) type SparseMap = (Vec<Segment>, u64);
 
 const MAX_SEGMENTS: usize = 65_536;
+/// The number of decimal digits of `u64::MAX`.
+const MAX_DIGITS: usize = 20;
 
 /// The map of an old GNU member: four entries in its header, more in blocks that follow it.
 pub(super) fn read_gnu_map(header: &GnuHeader, stream: &mut dyn Read) -> io::Result<SparseMap> {
@@ -112,7 +114,7 @@ impl NumberReader<'_> {
             if byte == b'\n' {
                 return parse_decimal(&self.line).ok_or_else(|| malformed_error("a sparse map is malformed"));
             }
-            if self.line.len() >= 20 {
+            if self.line.len() >= MAX_DIGITS {
                 return Err(malformed_error("a sparse map is malformed"));
             }
             self.line.push(byte);

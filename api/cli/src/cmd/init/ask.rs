@@ -9,6 +9,8 @@ use basalt_types::cluster::JoinToken;
 use super::address;
 use super::plan::{self, DEFAULT_BRIDGE_NAME, DEFAULT_POOL_NAME, Membership, Plan, Resources};
 
+/// Asks the questions, and returns what `basalt init` must do: join a cluster, or create one with a pool, a profile and
+/// optionally a network. The second argument of each `ask` function is the default answer.
 pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     if ask_yes_or_no("Join an existing cluster?", false)? {
         let token =

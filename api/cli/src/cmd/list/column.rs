@@ -5,6 +5,9 @@ use basalt_types::instance::Full;
 
 use crate::output;
 
+/// Number of characters of an abbreviated image fingerprint.
+const SHORT_FINGERPRINT_CHARS: usize = 12;
+
 pub(super) struct Column {
     pub(super) heading: String,
     source: CellSource,
@@ -13,13 +16,12 @@ pub(super) struct Column {
 }
 
 enum CellSource {
-    /// A function of the instance with its state and snapshots.
+    /// A function that formats the cell. `Full` is an instance with its state and snapshots.
     BuiltIn(fn(&Full) -> String),
+    /// The value of a configuration key of the instance.
     Key(String),
-    Device {
-        name: String,
-        key: String,
-    },
+    /// The value of a key of the device `name`.
+    Device { name: String, key: String },
 }
 
 /// A column's letter, its heading, and the function that formats its cell.
@@ -45,7 +47,7 @@ const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
     ('l', "LAST USED AT", |i| output::format_date_time(&i.instance.last_used_at)),
     ('a', "ARCHITECTURE", |i| i.instance.architecture.clone()),
     ('b', "STORAGE POOL", root_pool),
-    ('f', "BASE IMAGE", |i| base_image(i).chars().take(12).collect()),
+    ('f', "BASE IMAGE", |i| base_image(i).chars().take(SHORT_FINGERPRINT_CHARS).collect()),
     ('F', "BASE IMAGE", |i| base_image(i).to_owned()),
     ('d', "DESCRIPTION", |i| i.instance.description.clone()),
     ('e', "PROJECT", |i| i.instance.project.clone()),
@@ -64,7 +66,8 @@ const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
     }),
 ];
 
-/// Parses `ns4` or `n,user.role:ROLE`.
+/// Parses a comma-separated list of columns, such as `ns4` or `n,user.role:ROLE`. Each entry is either a run of letters
+/// of built-in columns, or one configuration key.
 pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
     let mut columns = Vec::new();
     for entry in text.split(',') {
@@ -88,7 +91,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
     Ok(columns)
 }
 
-/// Parses `[config:]KEY[:HEADING[:WIDTH]]` or `devices:DEVICE.KEY[:HEADING[:WIDTH]]`.
+/// Parses `[config:]KEY[:HEADING[:WIDTH]]` or `devices:DEVICE.KEY[:HEADING[:WIDTH]]`. The width -1 means no limit, and
+/// 0 means the width of the heading.
 fn parse_key_column(entry: &str) -> Result<Column> {
     let (is_device_key, rest) = match (entry.strip_prefix("devices:"), entry.strip_prefix("config:")) {
         (Some(rest), _) => (true, rest),
@@ -166,8 +170,8 @@ fn memory_percent(full: &Full) -> String {
 }
 
 fn cpu_time(full: &Full) -> String {
-    let usage = full.state.cpu.usage;
-    if usage > 0 { format!("{}s", usage / 1_000_000_000) } else { String::new() }
+    let nanoseconds = full.state.cpu.usage;
+    if nanoseconds > 0 { format!("{}s", nanoseconds / 1_000_000_000) } else { String::new() }
 }
 
 fn standby_age(full: &Full) -> String {

@@ -38,6 +38,9 @@ pub(crate) fn choose_preferring(
         .ok_or_else(no_member_error)
 }
 
+/// Whether a member matches the placement target, is not evacuated (`Duty::Active`), and is in one of the cluster
+/// groups that the project allows. The key `scheduler.instance` says which placement targets the member accepts: `all`,
+/// `group` (one of its groups, or its name) or `manual` (only its name).
 fn can_host(member: &Member, target: &Target, allowed_groups: Option<&BTreeSet<GroupName>>) -> bool {
     let scheduler_mode = keys::member::SCHEDULER_INSTANCE.text(&member.config).unwrap_or("all");
     let matches_target = match target {
@@ -60,11 +63,11 @@ mod tests {
     fn a_member_must_be_open_to_the_project() {
         let group = |name: &str| GroupName::new(name).unwrap();
         let member = Member { groups: [group("a")].into(), ..testing::member(NodeId(1), "m1") };
-        let any = |groups: &[&str]| {
+        let can_host_with_groups = |groups: &[&str]| {
             let groups = groups.iter().map(|name| group(name)).collect();
             can_host(&member, &Target::Any, Some(&groups))
         };
-        assert!(any(&["a", "b"]) && !any(&["b"]) && !any(&[]));
+        assert!(can_host_with_groups(&["a", "b"]) && !can_host_with_groups(&["b"]) && !can_host_with_groups(&[]));
         assert!(
             can_host(&member, &Target::Group(group("a")), None) && !can_host(&member, &Target::Group(group("b")), None)
         );

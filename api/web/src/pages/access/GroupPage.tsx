@@ -1,4 +1,6 @@
-// The page of an authorization group: its roles and the identities in it.
+// The page of an authorization group: its roles and the identities in it. The API calls a role an `entitlement`, and a
+// role together with the object that it applies to a `permission`. The `target` of an action is the object that it acts
+// on, and its `preset` overrides the initial values of its form.
 import { ActionButton, ActionMenu } from "../../actions";
 import { grantRole, inviteUser, revokeRole } from "../../actions/catalog/access";
 import { useGet, useList } from "../../api";
@@ -30,6 +32,7 @@ export default function GroupPage() {
       <Loaded query={query}>
         {(group) => (
           <>
+            {/* `flush` removes the panel's padding, so that the table reaches its edges. */}
             <Panel title="Roles" flush>
               <Table
                 id="roles"

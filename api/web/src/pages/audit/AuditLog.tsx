@@ -23,9 +23,16 @@ import { type AuditRecord, commandFor, exportCsv, type Filter, gapReasonsOf, pag
 import { actorOf, descriptionOf, mergeOperationRecords, objectOf } from "./words";
 
 const PAGE_SIZE = 200;
+/** The status code of a cancelled operation in the Incus API. */
+const OPERATION_CANCELLED = 401;
+
+/**
+ * Returns the text and colour (`tone`) of a record's result. `status` is an HTTP status or, in the record of an
+ * operation, the operation's status code. `count` is the number of requests that the record stands for.
+ */
 function resultOf({ kind, status = 0, count }: AuditRecord) {
   const repeatSuffix = count > 1 ? ` ×${count}` : "";
-  if (kind === "operation" && status === 401) return { tone: "neutral", text: "Cancelled" } as const;
+  if (kind === "operation" && status === OPERATION_CANCELLED) return { tone: "neutral", text: "Cancelled" } as const;
   if ([401, 403, 429].includes(status)) return { tone: "warning", text: `Denied${repeatSuffix}` } as const;
   if (status >= 400) return { tone: "bad", text: `Failed${repeatSuffix}` } as const;
   if (status === 202) return { tone: "busy", text: "Started" } as const;
@@ -43,6 +50,7 @@ function ResultStatus({ record }: { record: AuditRecord }) {
 
 /** The newest audit records that match a filter. The user can load older ones. */
 export function AuditLog(scope: Filter) {
+  // `searchText` is the content of the search field, and `search` is its copy in the URL, which the query uses.
   const [searchText, setSearch] = useFilter("search");
   const [search] = useSearchParam("search");
   const filter = { ...scope, search };
@@ -54,17 +62,19 @@ export function AuditLog(scope: Filter) {
     // Keep the previous result while the next one loads, so that the search field stays mounted.
     placeholderData: keepPreviousData,
   });
-  // Members limit the duration of a search, so a page can be short although older records match.
+  // Each cluster member limits the duration of a search, so a page can be short although older records match.
   const recordCount = query.data?.pages.reduce((sum, page) => sum + page.records.length, 0) ?? 0;
   const needsMorePages = query.hasNextPage && recordCount < PAGE_SIZE && !query.isError;
   const { isFetching, fetchNextPage } = query;
   useEffect(() => {
     if (needsMorePages && !isFetching) void fetchNextPage();
   }, [needsMorePages, isFetching, fetchNextPage]);
+  // The record that starts an operation and the record of its end are shown as one row.
   const data = useMemo(
     () => query.data && mergeOperationRecords(query.data.pages.flatMap((page) => page.records)),
     [query.data],
   );
+  // The reasons why records are missing from the loaded pages.
   const gapReasons = gapReasonsOf(query.data?.pages ?? []);
   const [openRecord, setOpenRecord] = useState<AuditRecord>();
   const toolbar = (

@@ -1,4 +1,6 @@
-// Registers the routes, navigation entry and command palette entries of the instance pages.
+// Registers the routes, navigation entry and command palette entries of the instance pages. Such a group of related
+// pages is called an area. In a route, `need` is the required permission, `extension` the required API extension,
+// `manual` the page that the help button opens, and `bare` hides the top bar and the side bar.
 import { Box } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -35,16 +35,16 @@ export function useMembers(enabled = true) {
     }),
   });
   const data = query.data?.map((member, index): MemberRow => {
-    const answer = states[index];
-    const isSilent = member.status === "Offline" || Boolean(answer?.isError);
+    const stateQuery = states[index];
+    const isSilent = member.status === "Offline" || Boolean(stateQuery?.isError);
     return {
       ...member,
       // Only a leader can mark a member as offline, so the status of a silent member is unknown without quorum.
       status: isSilent && !hasQuorum && member.status !== "Offline" ? "Unknown" : member.status,
       name: member.server_name,
-      state: isSilent ? undefined : answer?.data?.data,
+      state: isSilent ? undefined : stateQuery?.data?.data,
       silent: isSilent,
-      // A host that is not clustered reports no location.
+      // On a host that is not clustered, every instance has the location "none".
       instances: instances.filter(({ location }) => location === member.server_name || location === "none"),
     };
   });
@@ -53,7 +53,7 @@ export function useMembers(enabled = true) {
 
 /**
  * Returns the space of the pools, counting each disk once. Several pools can be on one disk, and several members can
- * share one pool.
+ * share one pool. `disk` identifies the underlying storage; a pool without that identifier is counted separately.
  */
 export function distinctSpaces(pools: Schema<"PoolState">[]): Schema<"PoolState">["space"][] {
   return [...new Map(pools.map(({ disk, space }, index) => [disk || index, space])).values()];

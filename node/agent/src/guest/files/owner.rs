@@ -4,7 +4,7 @@ use std::io;
 
 use rustix::io::Errno;
 
-/// Id that a guest sees for an owner outside its id map.
+/// Id that a guest sees for a file whose uid or gid is outside the guest's id map.
 const NOBODY: u32 = 65_534;
 
 /// A range of ids: `count` ids from `guest_start` in the guest are those from `host_start` on the host.
@@ -60,7 +60,7 @@ impl IdMapping {
         id.ok_or_else(|| Errno::INVAL.into())
     }
 
-    /// Returns the id that the guest sees as the owner.
+    /// Converts a host id to the guest's, or to `NOBODY` if it is not in the map.
     pub(super) fn to_guest_or_nobody(&self, host_id: u32) -> u32 {
         self.to_guest(host_id).unwrap_or(NOBODY)
     }

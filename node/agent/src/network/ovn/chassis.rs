@@ -1,5 +1,6 @@
-//! Identity of this host as an OVN chassis. Configured values are written to the Open vSwitch database; the others are
-//! read from it.
+//! Maintains the settings that make this host an OVN chassis. Settings from the agent's configuration are written to
+//! the Open vSwitch database; the other settings are read from it. `Overlay` is the part of the agent that connects
+//! this host to logical networks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use basalt_runtime::{Backoff, Shutdown, error_chain};
 use super::{DATAPATH_TYPE_KEY, Overlay};
 
 impl Overlay {
-    /// Keeps the chassis settings in Open vSwitch equal to the configuration, and publishes the chassis name. Ends at
-    /// shutdown.
+    /// Keeps the chassis settings in Open vSwitch equal to the configuration, and publishes the chassis name on the
+    /// watch channel `chassis_name`. Ends at shutdown.
     pub async fn run(&self, shutdown: Shutdown) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
         let mut watch = self.switch.watch();

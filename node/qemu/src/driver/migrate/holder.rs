@@ -1,9 +1,10 @@
-//! The holder: a process that keeps the multifd channels of a source QEMU open, even if `basaltd` (the agent) is
-//! killed.
+//! The channel holder ("holder" in this file): a process that keeps the multifd channels of a migration's source QEMU
+//! open, even if `basaltd` (the agent) is killed.
 //!
 //! QEMU 10.0 does not always survive a write error on a channel. The other channel threads then exit without waking the
-//! migration thread, which may be waiting for them with the global lock: the VM stays paused forever. So a failed
-//! migration closes only the main connection, and this process discards what QEMU still writes to the channels.
+//! migration thread, which may be waiting for them while it holds QEMU's global lock: the VM stays paused forever.
+//! So a failed migration closes only the main connection, and the holder discards what QEMU still writes to the
+//! channels.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, PipeWriter};
@@ -29,8 +30,8 @@ pub(super) struct ChannelHolder {
 }
 
 impl ChannelHolder {
-    /// Starts a holder that accepts the main connection and the channels. A connection that the agent accepted
-    /// itself would be unprotected until it was handed over.
+    /// Starts a holder that accepts the main connection and the channels. If the agent accepted a channel itself and
+    /// was killed before passing it to the holder, the channel would be closed.
     pub(super) async fn start(
         runner: &dyn CommandRunner,
         listener: UnixListener,
@@ -61,7 +62,8 @@ impl ChannelHolder {
     /// Waits until QEMU has opened all connections, and returns them, the main one first. Empty if the holder has failed.
     pub(super) async fn receive_connections(&self) -> io::Result<Vec<OwnedFd>> {
         let reply_socket = self.reply_socket.try_clone()?;
-        // Ends when `self` is dropped, because the holder then closes its end.
+        // The blocking call returns at the latest when `self` is dropped, because the holder then closes its end of the
+        // socket.
         spawn_blocking("multifd connections", || hand_over::receive(reply_socket)).await.map_err(io::Error::other)?
     }
 }
@@ -85,13 +87,15 @@ fn hold_then_drain(descriptors: Vec<OwnedFd>, channel_count: usize) -> io::Resul
         let accept_thread = scope.spawn(|| {
             let streams = listener.incoming().map_while(Result::ok).take(channel_count + 1);
             let connections: Vec<OwnedFd> = streams.map(OwnedFd::from).collect();
-            // Fails if the agent is gone.
+            // Sending fails if the agent is gone. The channels must be drained in that case too.
             let _ = hand_over::send(reply_socket.into(), &connections);
+            // Keep only the channels, and close the holder's copy of the main connection.
             connections.into_iter().skip(1).collect::<Vec<_>>()
         });
+        // Block until the agent closes its end of the pipe, or is killed.
         drain(lifeline);
-        // Refuse further connections, which QEMU survives. Unlike closing, a shutdown does not reset the connections in
-        // the backlog.
+        // Refuse further connections; QEMU survives such a refusal. Unlike closing the listener, a shutdown does not
+        // reset the connections in its backlog.
         shutdown(&listener, Shutdown::Read)?;
         for channel in accept_thread.join().unwrap_or_default() {
             scope.spawn(|| drain(channel));
@@ -100,7 +104,8 @@ fn hold_then_drain(descriptors: Vec<OwnedFd>, channel_count: usize) -> io::Resul
     })
 }
 
-/// Discards input until its end. The agent has made its copies of the channels non-blocking, which applies here too.
+/// Discards input until its end. Reads can fail with `WouldBlock`, because the agent has set `O_NONBLOCK` on its copies
+/// of the channels, and all copies of a descriptor share that flag.
 fn drain(input: OwnedFd) {
     let mut input = File::from(input);
     while io::copy(&mut input, &mut io::sink()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {

@@ -18,7 +18,8 @@ pub enum NicBus {
 }
 
 impl NicBus {
-    /// Reads the setting of a device. Only interfaces have one.
+    /// Reads the key `io.bus` from the configuration of a device. Returns the default if the device is not a network
+    /// interface: `TYPE.of` returns `None` unless the device's type is `nic`.
     pub fn of(device_config: &Properties) -> Self {
         match TYPE.of(device_config).map(|_| IO_BUS.of(device_config)) {
             Some("usb") => NicBus::Usb,
