@@ -7,13 +7,15 @@
 //!                     Origin     auth, rules, merge
 //! ```
 //!
+//! `Origin` says through which of the three listeners a request has arrived.
+//!
 //! **Purpose.** Parses requests, calls `basalt_service`, and renders its results. The wire types are in `basalt_types`.
 //!
 //! **Invariants.** Nothing here proposes a command. Only `error` maps errors to status codes, only `dialect` handles
-//! the differences between LXD and Incus, and only the route table decides who may do what. Lists are served from the
-//! local replica. Any member accepts any request: one that belongs to another member is forwarded through the port
-//! `Peers`, never redirected. A client that changes something finds the change on the same member right after the
-//! response, whichever member made it.
+//! the differences between LXD and Incus, and only the route table decides who may do what. Lists are served from this
+//! member's copy of the replicated state. Any member accepts any request: a request that another member must serve is
+//! forwarded through the trait `Peers`, never redirected. Once a client has the response to a change, its reads from
+//! the same member show that change, even if the request was forwarded.
 //!
 //! **Failure.** Without a quorum, lists are still served, marked `X-Basalt-Stale: true`, and changes are refused with
 //! 503. A panic in a handler becomes a 500.

@@ -15,6 +15,9 @@
 //!                  |    |    |
 //!                 NICs of instances              basalt-net7-instance-<id>-<device>
 //! ```
+//! `ls` is a logical switch, `lr` a logical router, and `lsp` and `lrp` are their ports. `ext` is the side of the
+//! uplink, and `int` the side of the instances. RA means IPv6 router advertisements.
+//!
 //! **Invariants.** The same state gives the same rows on every member. The keys that identify rows are made of numbers
 //! and ids, never of names that users can change. A network that cannot be expressed in OVN is left out and reported;
 //! it does not block the other networks.
@@ -42,9 +45,9 @@ pub use read::{gateways, read};
 
 use crate::nb::Rows;
 
-/// The desired rows for `facts`, tagged as belonging to the cluster with the id `owner`.
-pub fn desired_rows(owner: Uuid, facts: &Facts) -> Rows {
-    let mut rows = Rows::new(owner);
+/// The desired rows for `facts`, tagged as belonging to the cluster with the id `cluster_id`.
+pub fn desired_rows(cluster_id: Uuid, facts: &Facts) -> Rows {
+    let mut rows = Rows::new(cluster_id);
     for net in &facts.networks {
         network::add(&mut rows, net);
         outside::add(&mut rows, net);

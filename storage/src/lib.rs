@@ -3,25 +3,28 @@
 //! ```text
 //!  agent --import--> ImageStore (archives by fingerprint)
 //!    |
-//!    +--> Store, an open pool, served by dir | btrfs | zfs | fake:
+//!    +--> Store, an open pool. Its driver (dir, btrfs, zfs or fake) implements these traits:
 //!    |      Images      ensure --unpack--> image directory / dataset@readonly
-//!    |      Volumes     ensure, open --> Attached: a directory (rootfs/) or a disk (root.img); dir: a copy or layers, others: a clone
-//!    |      Snapshots   take, restore, view
-//!    |      Streams     copy, send, receive --tree stream--> Streams of another member
-//!    |                  build --> Build: any other content, state by state
-//!    |      Native      the same in the format of the file system, where it has one
-//!    +--> backup        volumes as files of LXD and Incus, and volumes made of such files
-//!    +--> backup target         backups in another place: encrypted, with only what has changed
-//!    +--shift-->  owner ids of a tree, where the file system has no idmapped mounts
-//!  every access to a tree that a guest or an image controls: confined::Tree
+//!    |      Volumes     ensure, open --> Attached: a directory (rootfs/) or a disk (root.img)
+//!    |      Snapshots   take, restore, view (read the files)
+//!    |      Streams     copy, send, receive --driver-independent stream--> Streams of another member
+//!    |                  build --> Build: a volume that the caller fills, one snapshot after another
+//!    |      Native      send and receive in the stream format of ZFS or Btrfs
+//!    +--> backup        exports and imports volumes as backup files of LXD and Incus
+//!    +--> backup target stores encrypted, incremental backups outside the pool
+//!    +--> shift         changes the uids and gids of files, where the file system has no idmapped mounts
 //! ```
+//!
+//! The `dir` driver creates a volume from an image as a copy or as qcow2 layers; the other drivers clone the image.
+//! Every access to a directory tree that a guest or an image controls goes through `confined::Tree`.
 //!
 //! **Invariants.** Only a complete volume is valid: incomplete ones are found by `list` and recreated. Each volume is
 //! stamped with the instance's id and epoch, and a call with another epoch changes nothing. Nothing that an image or a
 //! guest controls can make the agent follow a link, leave the tree, or cross a mount. A refused image leaves no trace.
 //!
 //! **Failure.** Every call may be repeated after a crash or an error. A full disk is [`Error::NoSpace`] with the pool's
-//! name. Host commands have deadlines; a command that failed may still have done its work, so drivers check.
+//! name. Host commands have deadlines; a command that failed may still have done its work, so drivers check the
+//! actual state of the pool.
 //!
 //! **Not here.** The agent decides which images, volumes and snapshots should exist, and connects members with each
 //! other.
@@ -49,6 +52,7 @@ mod memory;
 // The file systems' own send streams.
 mod native;
 mod pool;
+// The traits that a storage driver implements.
 mod port;
 mod progress;
 // `chattr` flags, and other properties of files that are not extended attributes.
@@ -93,6 +97,6 @@ pub use volume::{
     Selection, TreeView,
 };
 
-/// Name of the file, beside a volume's root or disk, in which the agent records the cluster's state of the volume. The
-/// file belongs to the pool, so streams leave it out.
+/// File name of a volume's recovery record, which the agent stores beside the volume's root directory or disk. The file
+/// is not part of the volume's content, so transfers leave it out.
 pub const RECORD_FILE: &str = "record.json";

@@ -20,7 +20,7 @@ use crate::authenticator::{Authenticator, LoginStore, caller_address, propose_lo
 use crate::name::check_name;
 use crate::{link, reach};
 
-/// Creates a user without a password, and returns its invitation.
+/// Creates a user without a password, and returns its invitation: the one-time link for choosing a password.
 pub async fn create(call: Call, body: UserPost) -> ObjectResult<Link> {
     check_name(&body.name)?;
     let id = IdentityId::new(Method::Local, &body.name);
@@ -35,11 +35,12 @@ pub async fn create(call: Call, body: UserPost) -> ObjectResult<Link> {
     };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(user)))).await?;
     call.publish_event("identity-created", format!("/1.0/auth/identities/{id}"), None);
-    // If this step fails, resetting the user creates a new invitation.
-    reset_and_invite(&call, id, false).await
+    // If this step fails, the user exists without an invitation. An administrator can create one by resetting the user.
+    let resets_totp = false;
+    reset_and_invite(&call, id, resets_totp).await
 }
 
-/// Removes a user's password, ends its logins and deletes its tokens, and returns a link for choosing a new one.
+/// Removes a user's password, ends its logins and deletes its tokens, and returns a link for choosing a new password.
 pub async fn reset(call: Call, name: String, body: UserReset) -> ObjectResult<Link> {
     let id = reach::find_manageable_identity(&call, Method::Local, &name)?;
     let link = reset_and_invite(&call, id.clone(), body.totp).await?;
@@ -73,7 +74,8 @@ async fn reset_and_invite(call: &Call, user: IdentityId, resets_totp: bool) -> O
         LoginCommand::Reset { hash: new_link.hash(), link: new_link.link.clone(), removes_totp: resets_totp },
     )
     .await?;
-    Ok((new_link.into_wire(call, LoginStore::Cluster), None))
+    let etag = None;
+    Ok((new_link.into_wire(call, LoginStore::Cluster), etag))
 }
 
 /// Returns the credentials of a local user that is enabled.

@@ -1,8 +1,9 @@
 //! A stream that stays readable after its writing side has failed.
 //!
 //! A member that rejects a request may respond and close the connection while the body is still being sent. The broken
-//! pipe would then hide the response with the reason. Here, writes stay pending after such an error, and reading
-//! returns the response, or the end of the stream, which is an error of its own.
+//! pipe would then hide the response, which gives the reason for the rejection. `HalfClosed` therefore keeps writes
+//! pending after such an error, so that the response can be read. If the member sent no response, the request still
+//! fails, because reading reaches the end of the stream.
 
 use std::io;
 use std::pin::Pin;

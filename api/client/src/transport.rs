@@ -75,8 +75,8 @@ impl Call {
         self
     }
 
-    pub(crate) fn with_timeout(mut self, deadline: Duration) -> Self {
-        self.timeout = deadline;
+    pub(crate) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -85,10 +85,10 @@ impl Call {
     }
 
     /// Builds the HTTP request. A streamed payload is moved out of the call, because it can be sent only once.
-    fn build_request(&mut self, host: &str, credential: &HeaderMap) -> Result<Request<Body>> {
+    fn build_request(&mut self, host: &str, auth_headers: &HeaderMap) -> Result<Request<Body>> {
         let mut builder = Request::builder().method(&self.method).uri(&self.path);
         builder = builder.header(HOST, host).header(USER_AGENT, USER_AGENT_VALUE);
-        for (name, value) in self.headers.iter().map(|(name, value)| (name, value)).chain(credential) {
+        for (name, value) in self.headers.iter().map(|(name, value)| (name, value)).chain(auth_headers) {
             builder = builder.header(name, value);
         }
         let payload = match &self.payload {
@@ -132,12 +132,13 @@ pub(crate) struct Connection {
 impl Connection {
     async fn open(endpoint: &Endpoint) -> Result<Self> {
         let stream = endpoint.open().await?;
+        // `HalfClosed` keeps the response readable if the member closes the connection while a body is being sent.
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(HalfClosed::new(stream)))
             .await
             .map_err(|e| Error::transport(format!("connect to {endpoint}"), e))?;
         let mut driver = JoinSet::new();
         driver.spawn(async move {
-            // The pending request fails with the same error; nothing else waits for it.
+            // A connection error can be ignored here, because the pending request fails with the same error.
             let _ = connection.await;
         });
         Ok(Self { sender, _driver: driver, idle_since: Instant::now() })
@@ -160,11 +161,11 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    pub(crate) fn new(endpoint: Endpoint, credential: HeaderMap) -> Self {
-        Self { endpoint, auth_headers: credential, idle_connections: Mutex::default(), observer: None }
+    pub(crate) fn new(endpoint: Endpoint, auth_headers: HeaderMap) -> Self {
+        Self { endpoint, auth_headers, idle_connections: Mutex::default(), observer: None }
     }
 
-    /// Returns the same transport with separate connections, which reports requests and warnings to `observer`.
+    /// Returns a copy of this transport that has its own connections, and reports requests and warnings to `observer`.
     pub(crate) fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..Self::new(self.endpoint.clone(), self.auth_headers.clone()) }
     }

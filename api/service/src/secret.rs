@@ -1,5 +1,6 @@
-//! Secrets of images, each valid for one download or upload without a certificate. They are held in memory by the
-//! member that issued them, like operations; the first part of a secret identifies that member.
+//! Secrets that each permit one download or upload of an image without a client certificate. They are held in memory by
+//! the member that issued them. A secret starts with a UUID that encodes that member's id, in the format of operation
+//! ids.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const SECRET_LIFETIME: Duration = Duration::from_secs(3600);
 /// Maximum number of unused secrets.
 const MAX_SECRETS: usize = 1000;
 
-/// Digits at the start of a secret that identify the issuing member.
+/// Number of hexadecimal digits in the UUID at the start of a secret.
 const ISSUER_DIGITS: usize = 32;
 
 /// Action that a secret permits.
@@ -109,12 +110,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn good_once_and_only_while_it_is_waited_for() {
+    async fn a_secret_is_valid_once_and_is_revoked_on_drop() {
         let secrets = ImageSecrets::default();
         let image = ImageKey::in_default(basalt_port::secret::sha256(b"x"));
         let pending = secrets.issue(NodeId(3), SecretPurpose::Download(image.clone())).unwrap();
         assert_eq!(issuing_member(&pending.text), Some(NodeId(3)));
-        assert!(matches!(secrets.peek(&pending.text), Some(SecretPurpose::Download(f)) if f == image));
+        assert!(matches!(secrets.peek(&pending.text), Some(SecretPurpose::Download(key)) if key == image));
         assert!(secrets.redeem(&pending.text).is_some());
         pending.wait_until_used().await.unwrap();
         assert!(secrets.redeem(&pending.text).is_none() && secrets.peek(&pending.text).is_none());

@@ -5,7 +5,10 @@
 //!  create, copy, edit, relocate, snapshot --> commands --> replicated state --> the owner's agent does the work
 //!  upload, state, files --------------------------------> the owner itself
 //! ```
-//! Different members can have volumes of the same name. A request must then select one with `?target=`.
+//! The requests in the second line (uploading content, reading the used space, and accessing files) are served directly
+//! by the volume's owner.
+//!
+//! Different members can have volumes of the same name. A request must then name the member with `?target=`.
 
 pub(crate) mod config;
 pub(crate) mod copy;
@@ -19,6 +22,7 @@ mod migrate;
 pub mod notes;
 // Chooses the member that will own a volume.
 pub mod owner;
+// Builds the record of a new volume for the replicated state.
 pub(crate) mod record;
 mod refresh;
 // Renames a volume, or moves it to another pool, project or member.

@@ -2,8 +2,10 @@
 //!
 //! ```text
 //!   call --> FileServers --> a new stream --> INIT --> requests, responses in the same order --> closed
-//!   open file or directory: the same, and the stream stays with it
 //! ```
+//! A call is a method call of [`Files`], and `FileServers` connects to the guest's server. A call that opens a file or
+//! directory keeps its stream until that file or directory is dropped.
+//!
 //! **Invariants.** Each call has its own stream, so an abandoned call cannot disturb another. Responses are not
 //! trusted: packets are bounded, and invalid ones end the stream. Some server functions do more than [`Files`] promises
 //! (`remove` also removes directories, `rename` replaces the target); those cases are checked first.
@@ -59,7 +61,8 @@ mod request_code {
     pub(super) const EXTENDED: u8 = 200;
 }
 
-/// Files of the guests whose SFTP servers `S` connects to. The `Tree` of a call selects the guest.
+/// Accesses the files of guests through their SFTP servers. `S` connects to these servers, and the `tree` argument of
+/// each call selects the guest.
 #[derive(Debug)]
 pub struct ServedFiles<S>(pub S);
 
@@ -73,7 +76,7 @@ enum Response {
     Attributes(FileAttributes),
 }
 
-/// Target of a request.
+/// The file that a request refers to.
 #[derive(Clone, Copy)]
 enum RequestTarget<'a> {
     Path(&'a Path),
@@ -97,7 +100,7 @@ fn unexpected_response() -> FileError {
     connection_lost("unexpected type of response")
 }
 
-/// Stream with buffered requests.
+/// A connection to an SFTP server, with the requests that are queued but not sent yet.
 struct Session {
     stream: BufReader<Box<dyn ByteStream>>,
     requests: PacketWriter,
@@ -222,8 +225,8 @@ impl Session {
         }
     }
 
-    /// Sets attributes one at a time, in a fixed order: changing the owner clears bits of the mode, and every change
-    /// updates the file's times.
+    /// Sets attributes one at a time, in a fixed order: the mode after the file owner, because changing the owner
+    /// clears the setuid and setgid bits, and the times last, because the other changes update them.
     async fn set_attributes(&mut self, target: RequestTarget<'_>, mut changes: SetAttributes) -> Result<(), FileError> {
         let (stat_code, setstat_code) = match target {
             RequestTarget::Path(_) => (request_code::STAT, request_code::SETSTAT),
@@ -276,7 +279,8 @@ impl Session {
                     return Ok(data.into());
                 }
                 data.extend_from_slice(&chunk);
-                // The data after a short chunk would not be contiguous with it.
+                // After a short chunk, the remaining responses would leave a gap. Discard them, and read the rest
+                // again.
                 if chunk.len() < CHUNK_BYTES {
                     break;
                 }
@@ -310,6 +314,7 @@ fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), M
     let kind = fields.byte()?;
     let id = fields.u32()?;
     // The types are `SSH_FXP_STATUS` (101), `HANDLE` (102), `DATA` (103), `NAME` (104) and `ATTRS` (105).
+    // The status codes 0 and 1 are `SSH_FX_OK` and `SSH_FX_EOF`.
     let response = match kind {
         101 => match fields.u32()? {
             0 => Ok(Response::Done),
@@ -336,7 +341,8 @@ fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), M
     Ok((id, response))
 }
 
-/// Converts an error. The protocol has only two specific codes; other reasons are found at the end of the text.
+/// Converts an error status. The protocol has only two specific codes, `SSH_FX_NO_SUCH_FILE` (2) and
+/// `SSH_FX_PERMISSION_DENIED` (3). Other errors are recognized by the end of the server's message.
 fn status_error(code: u32, text: &str) -> FileError {
     let ends_with_any = |suffixes: &[&str]| suffixes.iter().any(|suffix| text.to_ascii_lowercase().ends_with(suffix));
     match code {
@@ -428,7 +434,7 @@ impl OpenDir for RemoteDir {
             let has_dot_entries = self.buffered_entries.iter().any(|entry| is_dot_entry(&entry.name));
             self.buffered_entries.retain(|entry| is_valid_name(&entry.name) && !is_dot_entry(&entry.name));
             if self.buffered_entries.is_empty() {
-                // Otherwise a guest could keep this loop running forever.
+                // Limit the responses without a usable name, so that a guest cannot keep this loop running forever.
                 let responses_left = if has_dot_entries { self.dot_responses_left.checked_sub(1) } else { None };
                 self.dot_responses_left =
                     responses_left.ok_or_else(|| session.abandon("directory listing without file names"))?;

@@ -24,7 +24,8 @@ fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
 }
 
 fn header_items(headers: &HeaderMap, name: impl AsHeaderName, separator: u8) -> impl Iterator<Item = &str> {
-    // Split first: another site on this host may have set a cookie that is not text.
+    // Split the bytes before decoding them: another site on this host may have set a cookie that is not valid UTF-8,
+    // and only that cookie must be skipped.
     let items =
         headers.get_all(name).into_iter().flat_map(move |value| value.as_bytes().split(move |b| *b == separator));
     items.filter_map(|item| Some(std::str::from_utf8(item).ok()?.trim()))
@@ -41,7 +42,7 @@ fn read_proof(headers: &HeaderMap) -> Option<&str> {
     header_text(headers, PROOF_HEADER).or_else(proof_in_subprotocol).filter(|proof| !proof.is_empty())
 }
 
-/// Returns the login that a request names. It is not checked.
+/// Returns the login id in a request's proof, without verifying the proof or the cookie.
 pub(crate) fn unverified_login_id(headers: &HeaderMap) -> Option<LoginId> {
     login::split_login_id(read_proof(headers)?).map(|(id, _)| id)
 }
@@ -86,14 +87,17 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap, view: &StateView) -> bool {
             Some(("https", authority)) => {
                 is_same_host(authority) || keys::cluster::CORE_WEB_URL.of(&view.config).is_some_and(|url| url == origin)
             }
-            // An SSH tunnel preserves the browser's `Host`. Without a port, the origin is port 80 and not this server.
+            // Plain HTTP is accepted for a browser that connects through an SSH tunnel on its loopback address. The
+            // tunnel preserves the browser's `Host` header. An origin without a port means port 80, which is not this
+            // server.
             Some(("http", authority)) => {
                 let is_loopback = |(host, _)| matches!(host, "localhost" | "127.0.0.1" | "[::1]");
                 authority.rsplit_once(':').is_some_and(is_loopback) && is_same_host(authority)
             }
-            // No page has such an origin. pylxd sends the URL of the websocket.
+            // No web page has such an origin, so it is safe to accept. pylxd, the Python client of LXD, sends the URL
+            // of the websocket as its origin.
             Some(("ws" | "wss", _)) => true,
-            // Browsers send `Origin: null` for some requests of a page whose policy is `no-referrer`.
+            // Browsers send `Origin: null` for some requests of a page whose referrer policy is `no-referrer`.
             Some(_) | None => origin == "null" && site == Some("same-origin"),
         }
     };

@@ -7,6 +7,7 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+// `refine` adds what the wire types do not express, such as the known values of strings.
 use super::refine;
 use crate::route::{Access, Parameter, ResponseKind, Route, Verb};
 use crate::routes;
@@ -33,8 +34,9 @@ impl Schemas {
 
     /// Returns all named schemas. A type that is both sent and received has two: `…Input` is the one for requests.
     fn into_named_schemas(mut self, paths: &mut Value) -> Map<String, Value> {
-        let requests = self.requests.take_definitions(true);
-        let mut named_schemas = self.responses.take_definitions(true);
+        let applies_transforms = true;
+        let requests = self.requests.take_definitions(applies_transforms);
+        let mut named_schemas = self.responses.take_definitions(applies_transforms);
         let shared_names: Vec<String> =
             requests.keys().filter(|name| named_schemas.contains_key(*name)).cloned().collect();
         let mut requests = Value::Object(requests);
@@ -190,8 +192,8 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
                 .description
                 .request_bodies
                 .iter()
-                .map(|(media_type, shape)| {
-                    let schema = shape.map(|shape| json!((shape.schema)(&mut schemas.requests)));
+                .map(|(media_type, body_type)| {
+                    let schema = body_type.map(|body_type| json!((body_type.schema)(&mut schemas.requests)));
                     ((*media_type).to_owned(), json!({"schema": schema.unwrap_or_else(|| json!({}))}))
                 })
                 .collect();
@@ -328,7 +330,7 @@ fn responses(route: &Route, schemas: &mut Schemas) -> Map<String, Value> {
     for response_kind in &route.description.responses {
         let (code, response) = response(response_kind, schemas);
         match responses_by_code.get_mut(code) {
-            // Two kinds of 200, which differ in media type.
+            // A route can have two responses with status 200 that differ in their media types. Merge their contents.
             Some(existing_response) => {
                 for (media_type, schema) in response["content"].as_object().into_iter().flatten() {
                     existing_response["content"][media_type] = schema.clone();
@@ -348,8 +350,8 @@ fn responses(route: &Route, schemas: &mut Schemas) -> Map<String, Value> {
 fn response(response_kind: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Value) {
     let json_content = |schema: Value| json!({"application/json": {"schema": schema}});
     match response_kind {
-        ResponseKind::Object { schema: shape, editable } => {
-            let schema = sync_response_schema(&json!((shape.schema)(&mut schemas.responses)));
+        ResponseKind::Object { schema: object_type, editable } => {
+            let schema = sync_response_schema(&json!((object_type.schema)(&mut schemas.responses)));
             let mut response = json!({"description": "The object.", "content": json_content(schema)});
             if *editable {
                 response["headers"] =
@@ -357,9 +359,9 @@ fn response(response_kind: &ResponseKind, schemas: &mut Schemas) -> (&'static st
             }
             ("200", response)
         }
-        ResponseKind::List(shapes) => {
+        ResponseKind::List(item_types) => {
             let mut items = vec![json!({"type": "string"})];
-            items.extend(shapes.iter().map(|shape| json!((shape.schema)(&mut schemas.responses))));
+            items.extend(item_types.iter().map(|item_type| json!((item_type.schema)(&mut schemas.responses))));
             let lists: Vec<Value> = items.iter().map(|item| json!({"type": "array", "items": item})).collect();
             let schema = sync_response_schema(&json!({"anyOf": lists}));
             ("200", json!({"description": "URLs; objects with `recursion`.", "content": json_content(schema)}))
@@ -374,7 +376,7 @@ fn response(response_kind: &ResponseKind, schemas: &mut Schemas) -> (&'static st
             ("201", json!({"description": "Made.", "headers": headers, "content": json_content(schema)}))
         }
         ResponseKind::Operation => {
-            // The envelope refers to this schema by name.
+            // Register the schema of `Operation`, to which the `Async` envelope refers by name.
             let _ = schemas.responses.subschema_for::<Operation>();
             let headers = json!({"Location": header_schema("Path of the operation.")});
             let schema = json!({"$ref": format!("{SCHEMA_PREFIX}Async")});

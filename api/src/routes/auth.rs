@@ -1,5 +1,9 @@
 //! Routes for groups, identities and permissions. Routes with `Need::Nothing` require no right; they show each caller
 //! only the objects that it owns, or may manage or inspect.
+//!
+//! `Access::Projects` admits all trusted clients, including restricted ones. `Access::Admin` admits unrestricted
+//! clients and, on routes with `Need::Tenancy`, clients that have this right in some projects. `Access::AdminOrToken`
+//! also admits untrusted callers that present a token.
 
 mod credential;
 mod login;
@@ -76,6 +80,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             identity::update(call, method, name, body, replaces_groups)
         }
     };
+    let (replaces_groups_on_put, replaces_groups_on_patch) = (true, false);
     let delete = move |call: Call, name: String| identity::delete(call, method, name);
     // Any caller may delete the API tokens that it created.
     let (access, need) =
@@ -89,7 +94,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             &object_path,
             Access::Admin,
             Need::Tenancy,
-            update_handler(true),
+            update_handler(replaces_groups_on_put),
             "Replaces the groups of an identity, or disables it.",
         )
         // Retries the request if a concurrent change conflicts with it.
@@ -100,7 +105,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             &object_path,
             Access::Admin,
             Need::Tenancy,
-            update_handler(false),
+            update_handler(replaces_groups_on_patch),
             "Adds an identity to groups, or disables it.",
         )
         .takes_json::<wire::IdentityPut>()

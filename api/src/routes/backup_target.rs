@@ -1,4 +1,7 @@
 //! Routes for backup targets and the backups stored in them.
+//!
+//! `Access::Admin` admits unrestricted clients, and `Access::Projects` also restricted ones. `Access::ProjectWithOwn`
+//! admits a restricted client only if its project has its own volumes, instead of sharing those of the default project.
 
 use basalt_service::backup_target::{COLLECTION_URL, create, delete, find, get, list, patch, put, stored, verify};
 use basalt_types::backup_target as wire;
@@ -107,7 +110,8 @@ fn backup_routes() -> Vec<Route> {
 async fn get_file(call: HttpCall, name: String, backup: String) -> Reply {
     let target = find(&call, &name)?.name;
     let path = call.query("path").unwrap_or_default();
-    let open_result = call.ports.backup_targets.open(&target, &backup, false).await;
+    let verifies_data = false;
+    let open_result = call.ports.backup_targets.open(&target, &backup, verifies_data).await;
     // If the index cannot be read, reading the file fails too and reports the error.
     if let Ok(index) = open_result.map(|file| file.index().clone()) {
         // Write an audit record, under the instance or volume that was backed up.

@@ -1,4 +1,6 @@
-//! Past resource usage of instances, members and pools.
+//! Routes for the past resource usage of instances, members and pools.
+//!
+//! `Access::Admin` admits only unrestricted clients, and `Access::Projects` also restricted ones.
 
 use basalt_types::history::History;
 use basalt_watch::history::{self, Range};

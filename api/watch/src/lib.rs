@@ -5,11 +5,14 @@
 //!   samples of this member --------------------> history --> rings in memory, one file per object
 //! ```
 //!
-//! **Invariants.** Nothing here changes the replicated state. The table does no work without a listener. The memory of a
-//! listener and the size of a history file do not grow with time.
+//! A sample is a measurement of resource usage, a ring is a ring buffer of samples, and an object is an instance, a
+//! member or a pool. A listener is a client that receives the changes of the table.
 //!
-//! **Failure.** A listener that has lost its connection starts with a new snapshot. History that cannot be read or written
-//! becomes a gap.
+//! **Invariants.** Nothing here changes the replicated state. The table does no work without a listener. The memory
+//! used for a listener and the size of a history file do not grow with time.
+//!
+//! **Failure.** A listener that has lost its connection receives the whole table again when it reconnects. Samples that
+//! cannot be read or written appear as a gap in the history.
 
 pub mod history;
 pub mod table;

@@ -71,9 +71,9 @@ impl TemporarySnapshots {
         Ok(records)
     }
 
-    /// Removes a leftover snapshot from whichever of the `stores` has its volume. `are_all_pools` says that the member
-    /// has no other pools. The caller holds the volume's lock, so no transfer still needs the snapshot.
-    pub async fn remove_leftover(&self, volume: VolumeId, snapshot: SnapshotId, stores: &[Store], are_all_pools: bool) {
+    /// Removes a leftover snapshot from whichever of the `stores` has its volume. `has_all_pools` says that `stores`
+    /// includes every pool of this member. The caller holds the volume's lock, so no transfer still needs the snapshot.
+    pub async fn remove_leftover(&self, volume: VolumeId, snapshot: SnapshotId, stores: &[Store], has_all_pools: bool) {
         if !tokio::fs::try_exists(self.record_path(volume, snapshot)).await.unwrap_or(false) {
             return;
         }
@@ -82,8 +82,8 @@ impl TemporarySnapshots {
                 return self.remove_snapshot(store, volume, snapshot).await;
             }
         }
-        // The volume has been deleted, and its snapshots with it.
-        if are_all_pools {
+        // If no pool of this member has the volume, it was deleted with its snapshots, and only the record is left.
+        if has_all_pools {
             self.remove_record(volume, snapshot).await;
         }
     }

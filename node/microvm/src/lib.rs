@@ -9,11 +9,15 @@
 //!                 '--- pidfd of the monitor: signals that the guest has ended --> Event
 //! ```
 //!
-//! **Invariants.** No state exists only in `basaltd`. A VM runs only after its setup is complete; if `basaltd` crashes
-//! earlier, the VM never ran, and is removed. A monitor is not trusted, because its guest may have compromised it: the
-//! size of its answers is limited, and it is never asked for a path or a descriptor.
+//! `STATE` is the agent's state directory.
 //!
-//! **Failure.** A failed start leaves a stopped guest, and the monitor's own messages in the error and in the log.
+//! **Invariants.** No state exists only in the memory of `basaltd`. A VM runs only after its setup is complete. If
+//! `basaltd` crashes during the setup, the guest has not run yet, and the restarted agent removes it. A monitor is
+//! not trusted, because its guest may have compromised it: the size of its answers is limited, and the driver never
+//! takes a path or a file descriptor from it.
+//!
+//! **Failure.** After a failed start, the guest is stopped. The monitor's own messages are included in the error and
+//! in the log.
 
 mod driver;
 mod hardware;

@@ -3,17 +3,23 @@
 //! `ensure_bridge` works in this order: state directory (which marks the bridge as Basalt's), link, sysctls, addresses,
 //! firewall, dnsmasq, external interfaces, the user's tunnels, routes, and the span (the VXLAN tunnel that joins the
 //! bridge to the same bridge on other members). `remove_bridge` works in this order: dnsmasq, span, firewall, external
-//! interfaces, the user's tunnels, link, state directory. Changes are made one at a time. ACLs and the rules of
-//! interfaces take long to load, so they have locks of their own.
+//! interfaces, the user's tunnels, link, state directory. Changes are made one at a time. ACLs and the firewall rules
+//! of guest interfaces take long to load, so they have locks of their own.
+//!
+//! In this module, a port is an interface that is attached to a bridge. The user's tunnels are those that the user has
+//! configured on the network. The state directory of a bridge is its subdirectory of `state_dir`.
 
 mod acls;
 // Tells the host and its guests that an IP address has moved to another interface.
 mod announce;
+// Confines the guests of restricted projects to the destinations that they may reach.
 mod confiner;
 // Interfaces of the host that are ports of a bridge.
 mod external;
+// Lets guests reach themselves through a network forward or a proxy device.
 mod hairpin;
 mod routes;
+// Restores firewall tables from the nft scripts that last loaded them.
 mod saved_tables;
 mod span;
 mod tunnels;
@@ -39,6 +45,8 @@ use crate::{
 
 pub use confiner::{Confiner, UnsavedTables};
 pub use hairpin::Hairpin;
+// An `Assignment` has the addresses that the cluster has assigned to an interface. A `Relay` has the data that this
+// host needs to pass traffic to and from other members on a spanning bridge.
 pub use span::{Assignment, Relay};
 
 const MAC_FILE: &str = "mac";
@@ -69,8 +77,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// `state_dir` must be used by nothing else; it gets one directory per bridge. Other users should be able to reach
-    /// it (mode `x` on all parent directories), or dnsmasq has to run as root.
+    /// `state_dir` must be used by nothing else; it gets one directory per bridge. Unprivileged users should be able
+    /// to reach it (mode `x` on all parent directories); otherwise dnsmasq has to run as root.
     pub fn new(runner: Arc<dyn CommandRunner>, state_dir: PathBuf) -> Self {
         // The path must be absolute, because dnsmasq changes its working directory.
         let state_dir = std::path::absolute(&state_dir).unwrap_or(state_dir);
@@ -93,13 +101,13 @@ impl Host {
         let _lock = self.bridge_lock.lock().await;
         let state = StateDirectory::new(&self.state_dir, &spec.name);
         if spec.span.is_none() {
-            // This comes first: the rules that keep the gateway's frames out of the tunnel match its hardware address,
-            // which is about to change.
+            // Remove any span before `ensure_link` changes the bridge's hardware address. The bridge is the guests'
+            // gateway, and the rules that keep the gateway's frames out of the VXLAN tunnel match that address.
             self.release_span(&state, &spec.name).await?;
         }
         let link = self.ensure_link(&state, spec).await?;
         // Make the bridge's ACLs, if it has any, see the traffic between its ports.
-        let filter_result = self.apply_acls_between_ports(&spec.name).await;
+        let acl_result = self.apply_acls_between_ports(&spec.name).await;
         sysctl::apply(spec)?;
         ensure_addresses(&link, spec).await?;
         firewall::ensure(&*self.runner, &state, spec).await?;
@@ -109,7 +117,7 @@ impl Host {
         let tunnels_result = tunnels::ensure(&state, &link, spec).await;
         let routes_result = routes::ensure(&state, &link, spec).await;
         self.ensure_span(&state, &link, spec).await;
-        filter_result
+        acl_result
             .and(raw_dnsmasq_result)
             .and(external_interfaces_result)
             .and(tunnels_result)
@@ -165,6 +173,7 @@ impl Host {
         dnsmasq::stop(&state, name).await?;
         self.release_span(&state, name).await?;
         firewall::remove(&*self.runner, &state, name).await?;
+        // The empty lists mean that no external interface and no tunnel is kept.
         external::release(&state, link.as_ref(), &[]).await?;
         tunnels::release(&state, &[]).await?;
         if let Some(link) = link {
@@ -215,7 +224,8 @@ impl Host {
         proxy_nat::ensure(&*self.runner, &StateDirectory::for_proxies(&self.state_dir), translations).await
     }
 
-    /// Returns a predicate that tests whether a translation was in the last applied set, even by an earlier process.
+    /// Returns a predicate that tests whether the last [`Host::ensure_proxy_nat`] has applied a NAT translation, even
+    /// if that call was made before the agent restarted.
     pub fn was_applied_predicate(&self) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
         proxy_nat::was_applied_predicate(&StateDirectory::for_proxies(&self.state_dir))
     }
@@ -388,6 +398,7 @@ fn hardware_address(state: &StateDirectory, spec: &BridgeSpec) -> Result<HwAddr,
         let digits: String = uuid.chars().filter(char::is_ascii_hexdigit).take(6).collect();
         let number = u32::from_str_radix(&digits, 16).map_err(io::Error::other)?;
         let [_, a, b, c] = number.to_be_bytes();
+        // 00:16:3e is the prefix that LXD and Incus use for generated addresses.
         Ok(HwAddr([0x00, 0x16, 0x3e, a, b, c]))
     });
     let mac = random_mac.map_err(|source| Error::File { step: "read", path: uuid_file.to_owned(), source })?;

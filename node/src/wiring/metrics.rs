@@ -12,10 +12,11 @@ use http::StatusCode;
 use super::optional_port::Service;
 
 const METRICS_PATH: &str = "/1.0/metrics";
-/// Maximum number of concurrent connections. Monitoring needs few, and the API must not run out of file descriptors.
+/// Maximum number of concurrent connections. Monitoring needs few, and these connections must not use up the file
+/// descriptors that the API needs in the same process.
 const MAX_CONNECTIONS: usize = 64;
 
-/// Returns the service for the metrics page of `router`.
+/// Returns the description of the metrics listener, which serves only the metrics path of the API's `router`.
 pub(super) fn service(router: Router, accept_settings: AcceptSettings, limits: Limits) -> Service {
     Service {
         address_key: &CORE_METRICS_ADDRESS,

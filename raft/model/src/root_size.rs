@@ -1,4 +1,5 @@
-//! Root disks that only grow: file systems in shared pools, and the disks of tenants with a quota.
+//! Root disks that may grow but not shrink: those of containers in shared pools, and those in restricted projects with
+//! a disk quota.
 //!
 //! A smaller size would count for the quota at once, but the owner may be unable to shrink the disk. The instance could
 //! then store more than its project is charged for.
@@ -60,7 +61,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns `spec` for new content of an instance, with a root device of its own if the disk would shrink otherwise.
+    /// Adjusts the `spec` that an instance gets from a restore or refresh. If `spec` would shrink a root disk that must
+    /// not shrink, the current size is set in the instance's own root device, which overrides that of a profile.
     pub fn with_root_size_kept(&self, instance: &Instance, mut spec: Spec) -> Spec {
         let Some((min_size, _)) = self.min_root_size(instance, &instance.project) else { return spec };
         if self.is_root_below(&instance.project, &spec, min_size)

@@ -2,7 +2,7 @@
 //!
 //! Most of the cost of a commit (syncs, messages, wake-ups) is the same for one entry as for many. A command that
 //! arrives while no commit is in progress is submitted at once, unless many callers have just been writing
-//! concurrently.
+//! concurrently. In that case, the batch waits briefly for the next commands of these callers.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use crate::types::{Fatal, LeaderId, Request, TypeConfig};
 /// Longest wait for the commit in progress before the next batch starts. With slow disks or links, commits therefore
 /// overlap.
 const COMMIT_WAIT: Duration = Duration::from_millis(3);
-/// Longest wait after a commit for the next commands of its callers. Timers round it up to at most 2 ms.
+/// Longest wait after a commit for the next commands of its callers. Because of the timer's resolution, the actual wait
+/// can be up to 2 ms.
 const GATHER_TIMEOUT: Duration = Duration::from_millis(1);
 /// Minimum number of concurrent callers for waiting `GATHER_TIMEOUT`. A single caller's sequential commands, such as
 /// those of one launch or move, must not be delayed.
@@ -43,7 +44,8 @@ pub(crate) struct Batcher {
 impl Batcher {
     pub(super) fn start(thread: &EngineThread, raft: Raft) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        // Runs on the engine's thread, so that the engine cannot run before the whole batch is submitted.
+        // The task shares the single thread of the Raft engine (openraft), so that the engine cannot run before the
+        // whole batch is submitted.
         Batcher { queue, _task: thread.spawn("raft-batches", submit_batches(raft, receiver)) }
     }
 
@@ -76,6 +78,7 @@ async fn submit_batches(raft: Raft, mut receiver: mpsc::Receiver<QueuedCommand>)
         pending_writes.extend(batch.drain(..).map(|(request, leader, reply)| write(&raft, request, leader, reply)));
         // Writes that take longer continue concurrently with the next batch.
         let _ = timeout(COMMIT_WAIT, async { while pending_writes.next().await.is_some() {} }).await;
+        // Estimate the number of concurrent callers: those of this batch, and those that have queued a command since.
         caller_count = batch_size + receiver.len();
         last_commit_at = Instant::now();
     }
@@ -119,7 +122,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_many_callers_are_waited_for_and_only_until_all_have_come() {
-        for (callers, more, size, waited) in [
+        for (callers, queued_count, expected_batch_size, expected_wait) in [
             (MIN_CONCURRENT_CALLERS - 1, 2, 1, Duration::ZERO),
             (MIN_CONCURRENT_CALLERS, 2, 3, GATHER_TIMEOUT),
             (MIN_CONCURRENT_CALLERS, MIN_CONCURRENT_CALLERS - 1, MIN_CONCURRENT_CALLERS, Duration::ZERO),
@@ -127,9 +130,9 @@ mod tests {
             let (queue, mut queued) = mpsc::channel(QUEUE_CAPACITY);
             let mut batch = vec![()];
             let begun = Instant::now();
-            (0..more).for_each(|_| queue.try_send(()).unwrap());
+            (0..queued_count).for_each(|_| queue.try_send(()).unwrap());
             wait_for_callers(&mut queued, &mut batch, callers, begun + GATHER_TIMEOUT).await;
-            assert_eq!((batch.len(), begun.elapsed()), (size, waited), "{callers} callers");
+            assert_eq!((batch.len(), begun.elapsed()), (expected_batch_size, expected_wait), "{callers} callers");
         }
     }
 }

@@ -27,7 +27,7 @@ impl Core {
             // `depart` is the call that carries the notice; it has no body.
             client.depart(self.dialer.message(id, Bytes::new())).await
         });
-        // Without a notice, the leader replaces this member once it is offline.
+        // A lost notice is harmless: the leader then reassigns the vote once it detects that this member is offline.
         let answers = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(calls)).await;
         debug!(?answers, "notified the voters of the shutdown");
     }

@@ -9,10 +9,11 @@
 //!
 //! **Invariants.** A frozen layer, which is any layer below the top one, never changes. QEMU's programs are given the
 //! whole chain with explicit formats, so they probe no format and follow no backing file name in a header. A new top
-//! layer is listed before QEMU opens it: while it is empty, the chain has the same content even if QEMU still writes to
-//! the layer below.
+//! layer is added to `list.json` before QEMU opens it. This is safe because the new layer is empty, so reads through it
+//! return the current content of the layer below, even while QEMU still writes to that layer.
 
 mod chain;
+// Runs `qemu-storage-daemon` to export a chain as a raw file, and to merge layers.
 mod daemon;
 // Chooses which frozen layers of a volume's chains to merge.
 mod family;
@@ -33,8 +34,8 @@ pub use nodes::{Cache, is_layer_node};
 /// The instance driver whose running guests have layers open.
 #[async_trait]
 pub trait Engine: Send + Sync + Debug {
-    /// Switches the guest of a root volume to the currently listed layers. Idempotent. A guest that starts concurrently
-    /// also gets these layers.
+    /// Switches the guest of a root volume to the layers that are currently in `list.json`. Idempotent. A guest that
+    /// starts concurrently also gets these layers.
     async fn switch_to_listed_layers(&self, volume: VolumeId) -> Result<LayerSwitch, BoxError>;
 }
 

@@ -34,6 +34,7 @@ impl SharedPool {
             }
         };
         let cached_space = self.capacity.cached.lock().filter(|(_, expires_at)| Instant::now() < *expires_at);
+        // Do not use the cached value during an outage of the storage (`fault`).
         if let Some((space, _)) = cached_space
             && self.backend.link().fault().is_none()
         {

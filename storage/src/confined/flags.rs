@@ -1,4 +1,4 @@
-//! The flags of files and directories that `chattr` sets.
+//! The flags of files and directories that `chattr` sets. A `Node` is a handle to one entry of a directory tree.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -35,7 +35,7 @@ pub fn read(file: impl AsFd) -> io::Result<Flags> {
 pub fn write(file: impl AsFd, new_flags: Flags) -> io::Result<bool> {
     let needs_no_protection = !new_flags.intersects(PROTECTION);
     let Some(current_flags) = read_all(&file)? else { return Ok(needs_no_protection) };
-    // ZFS refuses all flags of a call if it lacks one of them.
+    // ZFS fails the whole ioctl if it does not support one of the flags, so retry with smaller sets of flags.
     for flag_mask in [PRESERVED, PROTECTION | Flags::NODUMP, PROTECTION] {
         let flags = current_flags.difference(PRESERVED) | (new_flags & flag_mask);
         if flags == current_flags {

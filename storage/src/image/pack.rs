@@ -20,7 +20,8 @@ use crate::properties::Properties;
 use crate::shift::Unshift;
 use crate::{Error, Progress};
 
-/// Maximum number of extents per file that readers accept. Beyond that, the smallest holes are stored as zeros.
+/// Maximum number of data extents per sparse file that readers of the archive accept. If a file has more extents, its
+/// smallest holes are stored as zeros.
 pub(super) const MAX_EXTENTS: usize = 4096;
 
 /// Selects which parts of a tree an archive includes.
@@ -35,7 +36,7 @@ pub struct Fidelity {
 }
 
 impl Fidelity {
-    /// Includes only what is valid in any guest.
+    /// The selection for images, which contain only what is valid in any guest.
     pub const IMAGE: Self =
         Fidelity { includes_devices: false, includes_xattr: is_guest_xattr, includes_flags_and_subvolumes: false };
 }
@@ -119,8 +120,8 @@ impl<'a, W: Write> Packer<'a, W> {
 
     fn pack_regular_file(&mut self, entry: &Entry, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
-        // Open for reading only.
-        let file = node.reopen(true, false, false)?;
+        let (read, write, append) = (true, false, false);
+        let file = node.reopen(read, write, append)?;
         let layout = if attributes.allocated_bytes >= attributes.size {
             dense_layout(attributes.size)
         } else {
@@ -182,7 +183,7 @@ fn copy_extent(file: &File, mut offset: u64, end: u64, out: &mut dyn Write) -> i
     Ok(())
 }
 
-/// Whether an error says that this pool or host cannot have an extended attribute. SELinux refuses labels that its
+/// Whether an error says that this pool or host cannot store an extended attribute. SELinux refuses labels that its
 /// policy does not know.
 pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
     match Errno::from_io_error(error) {
@@ -202,7 +203,8 @@ pub(crate) enum Loss<'a> {
 }
 
 impl Loss<'_> {
-    /// Returns the error for a move to `pool`. A move must not drop any metadata of the file at `path`.
+    /// Returns the error for a move to `pool`, which cannot store this metadata of the file at `path`. A move must not
+    /// drop any metadata.
     pub(crate) fn move_error(self, pool: &str, path: &Path) -> Error {
         let path = path.display();
         Error::invalid(

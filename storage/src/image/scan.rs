@@ -21,7 +21,7 @@ pub(super) struct ScanResult {
     pub(super) kind: Kind,
 }
 
-/// Data of the member that is being visited.
+/// Data of the tar member that is being visited.
 #[expect(missing_debug_implementations, reason = "its codec has no `Debug`")]
 pub struct Data<'a> {
     pub reader: &'a mut TarReader<Box<dyn Read + Send>>,
@@ -49,7 +49,7 @@ impl Data<'_> {
     /// Parses the member as `metadata.yaml`.
     pub(super) fn parse_metadata(&mut self) -> Result<ImageMetadata, Error> {
         let mut bytes = Vec::new();
-        // Keep more than the allowed size, so that the parser below detects an oversized file.
+        // Keep about 2 MiB, which is more than the parser below allows (1 MiB), so that it detects an oversized file.
         let read_result = self.for_each_extent(&mut |_, extent| {
             if bytes.len() <= 2 << 20 {
                 bytes.extend_from_slice(extent);
@@ -74,7 +74,7 @@ pub(super) fn read_tarball(
 ) -> Result<(), Error> {
     let progress = progress.clone();
     let stream = codec::open_tarball(path, move |bytes| progress.add(bytes))?;
-    // Headers count too, so a stream may be somewhat longer than its files.
+    // The tar stream contains headers as well as file data, so its limit is higher than the limit for the files.
     let max_bytes = rules.allowed_bytes().saturating_mul(2).saturating_add(64 << 20);
     let stream: Box<dyn Read + Send> = Box::new(BoundedReader { inner: stream, remaining: max_bytes });
     let mut reader = TarReader::new(stream);
@@ -178,7 +178,7 @@ impl<R: Read> Read for BoundedReader<R> {
     }
 }
 
-/// Reads a whole image, and returns its metadata. Blocks.
+/// Reads a whole image, and returns its metadata. This function does blocking I/O.
 pub fn inspect(files: &ImageFiles) -> Result<ImageMetadata, Error> {
     Ok(scan_image(files, &Limits::default())?.metadata)
 }

@@ -1,9 +1,15 @@
 //! Conformance tests for [`Build`], which writes a volume one state at a time: the content of each snapshot, then the
-//! current content. The first argument of `begin_state` says whether the previous state's content is kept.
+//! current content. The first argument of `begin_state` says whether the previous state's content is kept. The second
+//! is the size of a disk, which these tests do not need.
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
 //! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
-//! new volume id.
+//! new volume id. `root_of` unwraps a result and returns the volume's root directory.
+//!
+//! `create_origin` creates a volume with two snapshots, marked `a` and `b`, whose current content has `CURRENT_MARKER`.
+//! `check_snapshots` asserts that a volume has two snapshots with these markers. The last argument of
+//! `new_container_volume` and `make_container_volume` is an optional size. `snapshot_id.into()` is the GUID that a
+//! snapshot gets when it is taken locally.
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
@@ -96,7 +102,8 @@ async fn snapshots_share_a_state(store: &Store) {
     ok(store.volumes.destroy(target.id).await);
 }
 
-/// Performs the first `steps` steps of a build that adds the snapshot `snapshot_id`.
+/// Performs the first `steps` of these steps of a build: write a state, take the snapshot `snapshot_id`, and write
+/// another state.
 pub(super) async fn advance(build: &mut dyn Build, snapshot_id: SnapshotId, steps: usize) {
     for step in 0..steps {
         match step {
@@ -167,7 +174,7 @@ async fn refreshes(store: &Store) {
     ] {
         assert_eq!(read_marker(&root_of(store.snapshots.restore(id, snapshot).await).path), expected);
     }
-    // The next refresh starts from that snapshot. With no new state, the base becomes the volume's content.
+    // A refresh can start from the added snapshot. If it begins no new state, that base becomes the volume's content.
     let root = root_of(begin(store, &target, Some(added_snapshot)).await.finish().await);
     assert_eq!(read_marker(&root.path), "c: only-a only-c");
     // A refresh that has nothing in common with the volume still keeps its snapshots.

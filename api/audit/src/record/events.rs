@@ -1,4 +1,5 @@
-//! Records from the events of this member.
+//! Builds audit records from the events of this member. `Kind::Cluster` marks the records of actions that the cluster
+//! takes by itself, or as a side effect of a request.
 
 use std::net::SocketAddr;
 
@@ -13,6 +14,9 @@ use serde::de::DeserializeOwned;
 use crate::request::caller;
 use crate::request::scrub::{Scrubber, truncate};
 
+/// Length to which an object's path or an event's reason is truncated in a record.
+const MAX_TEXT_LENGTH: usize = 256;
+
 fn parse_metadata<T: DeserializeOwned>(event: &SerializedEvent) -> Option<T> {
     serde_json::from_value(serde_json::from_str::<Event>(&event.json).ok()?.metadata).ok()
 }
@@ -21,7 +25,7 @@ fn object_path(url: &str) -> String {
     basalt_types::percent_decode(url.split('?').next().unwrap_or_default())
 }
 
-/// Returns the record for an event that ends an operation. The caller's fields are empty.
+/// Returns the record for an event that ends an operation. The fields that describe the caller are left empty.
 pub(crate) fn operation_end_record(event: &SerializedEvent) -> Option<Record> {
     let operation = parse_metadata::<Operation>(event).filter(Operation::is_final)?;
     let resources = operation.resources.unwrap_or_default();
@@ -37,6 +41,7 @@ pub(crate) fn operation_end_record(event: &SerializedEvent) -> Option<Record> {
         operation: operation.id,
         ..Record::default()
     };
+    // Error texts often repeat a value from the request, which may be secret. `Scrubber` removes such values.
     record.error = Scrubber::default().scrub(&operation.err, &record);
     Some(record)
 }
@@ -52,7 +57,7 @@ pub(crate) fn side_effect_record(trace: &AuditTrace, view: &StateView) -> Record
         address: address.map(|address| address.ip().to_canonical().to_string()).unwrap_or_default(),
         project: trace.project.clone(),
         project_created_at: trace.project_created_at.clone(),
-        object: truncate(&object_path(&trace.object_url), 256),
+        object: truncate(&object_path(&trace.object_url), MAX_TEXT_LENGTH),
         action: trace.action.into(),
         ..caller::base_record(&trace.caller, view)
     }
@@ -63,12 +68,12 @@ pub(crate) fn automatic_action_record(event: &SerializedEvent) -> Option<Record>
     if event.has_requestor {
         return None;
     }
-    // A guest can repeat `instance-ready` as often as it likes.
+    // `instance-ready` is not recorded, because a guest can trigger that event at will, and could flood the log.
     let lifecycle = parse_metadata::<Lifecycle>(event).filter(|e| e.action != "instance-ready")?;
     let context = |key: &str| lifecycle.context.get(key).and_then(|value| value.as_str()).unwrap_or_default();
     let (action, detail) = match context("reason") {
         "failover" => ("instance-failover".into(), format!("from {} to {}", context("from"), context("to"))),
-        reason => (lifecycle.action.clone(), truncate(reason, 256)),
+        reason => (lifecycle.action.clone(), truncate(reason, MAX_TEXT_LENGTH)),
     };
     let project = event.project.clone();
     let object = object_path(&lifecycle.source);

@@ -14,7 +14,7 @@ impl Conf {
     fn credentials(&self) -> Result<BTreeMap<String, Credential>> {
         let path = self.directory()?.join(FILE);
         match basalt_client::text::read(&path) {
-            // The parser's message would quote a secret.
+            // The parser's error is not shown, because it quotes the file, which contains secrets.
             Ok(text) => toml::from_str(&text)
                 .map_err(|_| anyhow!("cannot parse {}: delete it, and run `basalt login`", path.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),

@@ -31,7 +31,8 @@ impl Call {
     }
 }
 
-/// Waits until every member that is online has opened a pool. The error has the reasons of those that cannot.
+/// Waits until every member that is online has opened a pool. Returns the members that have not reported yet, because
+/// they are offline or the wait has timed out. The error has the reasons of the members that cannot open the pool.
 async fn wait_until_opened(service: &Service, name: &PoolName) -> Result<PendingMembers, String> {
     let mut view = service.latest_view();
     let all_reports = async {

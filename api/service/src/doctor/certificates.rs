@@ -1,4 +1,5 @@
-//! Findings about certificates that have expired or expire soon. The web certificate is covered by a warning instead.
+//! Findings about certificates that have expired or expire soon. The web certificate, which is served to browsers, is
+//! not checked here, because a cluster warning reports its expiry.
 
 use basalt_model::{ClusterState, Timestamp};
 use basalt_types::diagnosis::Finding;
@@ -9,12 +10,13 @@ use basalt_types::manual;
 const EXPIRY_NOTICE_SECS: u64 = 30 * 86_400;
 
 pub(crate) fn find_expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
-    let check_expiry = |pem: &str, name: &str, severity: &str, remedy: &str| {
+    let check_expiry = |pem: &str, name: &str, severity_if_expired: &str, remedy: &str| {
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
         let not_after = pem.parse_x509().ok()?.validity().not_after;
         let expiry_secs = u64::try_from(not_after.timestamp()).unwrap_or_default();
         let day = not_after.to_datetime().date();
-        let (severity, verb) = if expiry_secs < now.secs() { (severity, "expired") } else { (WARNING, "expires") };
+        let (severity, verb) =
+            if expiry_secs < now.secs() { (severity_if_expired, "expired") } else { (WARNING, "expires") };
         let message = format!("{name} {verb} on {day}");
         (expiry_secs < now.secs() + EXPIRY_NOTICE_SECS).then(|| Finding::new(severity, "certificates", message, remedy))
     };

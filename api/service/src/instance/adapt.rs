@@ -7,8 +7,8 @@ use basalt_model::instance::Spec;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ProfileName, ProjectName, StateView};
 
-/// Gives `spec` the root disk of `current_spec`. This is needed if the instance has since moved to another pool, or if
-/// `spec` lacks the profile that provided the disk.
+/// Gives `spec` the root disk of `current_spec`. This is needed if the instance has moved to another pool since `spec`
+/// was stored, or if `spec` lacks the profile that provided the disk.
 pub(crate) fn keep_root_disk(view: &StateView, project: &ProjectName, current_spec: &Spec, spec: &mut Spec) {
     if let Some((old_name, _)) = view.root_device(project, spec) {
         spec.devices.remove(&old_name);
@@ -36,7 +36,7 @@ pub(crate) fn devices_with_deleted_targets(
         .collect()
 }
 
-/// Returns the profiles of a snapshot that were deleted since.
+/// Returns the profiles of a snapshot that were deleted after it was taken.
 pub(crate) fn deleted_profiles(view: &StateView, project: &ProjectName, spec: &Spec) -> Vec<ProfileName> {
     spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
 }

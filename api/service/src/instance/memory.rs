@@ -19,7 +19,8 @@ pub(crate) fn check_can_save(state: &ClusterState, instance: &Instance) -> Resul
     Err(Error::invalid("stateful", why))
 }
 
-/// Returns what becomes of an instance's memory when its state changes.
+/// Returns how a request to start or stop an instance treats its memory. With `Memory::Usual`, a stop does not save the
+/// memory, and a start resumes from saved memory if there is any.
 ///
 /// # Errors
 /// The memory cannot be saved, or `stateful` does not apply to this action.
@@ -34,7 +35,7 @@ pub(crate) fn requested_memory_handling(
             "is not supported for ephemeral instances, which are deleted when they stop",
         )),
         (Some(Action::Stop), true) => check_can_save(state, instance).map(|()| Memory::Save),
-        // Clients set `stateful` if they have seen saved memory and want to resume from it.
+        // Clients set `stateful` to resume from saved memory, so a start without it discards that memory.
         (Some(Action::Start), false) if instance.spec.saved_memory_id().is_some() => Ok(Memory::DiscardSaved),
         (Some(Action::Start), _) | (_, false) => Ok(Memory::Usual),
         (_, true) => Err(Error::invalid("stateful", "applies only to start and stop")),

@@ -19,10 +19,10 @@ pub fn host_interfaces() -> Vec<String> {
 /// Whether an interface was created by Basalt. The name of a guest's or an uplink's interface is `bs`, a letter, and
 /// ten hexadecimal digits. That of a tunnel between members is `bsx` and a number.
 pub(super) fn is_created_by_basalt(name: &str) -> bool {
-    let digest = name.strip_prefix("bs").and_then(|rest| rest.get(1..));
+    let suffix = name.strip_prefix("bs").and_then(|rest| rest.get(1..));
     let is_tunnel = name.strip_prefix("bsx").is_some_and(|number| number.parse::<u64>().is_ok());
     is_tunnel
-        || digest.is_some_and(|digest| digest.len() == 10 && digest.bytes().all(|digit| digit.is_ascii_hexdigit()))
+        || suffix.is_some_and(|suffix| suffix.len() == 10 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 /// Returns the bridge that an interface is a port of.
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_of_guests_and_uplinks_are_ours() {
+    fn interfaces_created_by_basalt_are_recognized_by_name() {
         assert!(["bst0123456789", "bsuabcdef0123", "bsx7"].into_iter().all(is_created_by_basalt));
         assert!(!["eth0", "bst0", "bs", "bstorage-lan0", "enx0123456789"].into_iter().any(is_created_by_basalt));
     }

@@ -1,4 +1,5 @@
-//! Peerings of a network. Each side is created separately; traffic flows once both exist.
+//! Peerings between logical networks. Each of the two networks needs a `Peer` whose `target` is the other network. The
+//! two are created separately, and traffic flows once both exist.
 
 use basalt_model::command::{Expect, NetworkCommand};
 use basalt_model::network::Network;
@@ -27,8 +28,8 @@ fn to_wire(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
     }
 }
 
-/// Returns a network with only the peerings that the caller may see. Peerings of a shared network may name the networks
-/// of other tenants.
+/// Returns a network with only the peerings that the caller may see. A network that is shared with other projects may
+/// have peerings that name the networks of other tenants.
 fn with_visible_peers(call: &Call, network_name: &str) -> Result<Network, Error> {
     let mut network = call.find_network(network_name)?;
     if super::shared::lacks_role_in(call, &network.project) {

@@ -28,7 +28,7 @@ pub(super) fn warnings(
         let Some(network) = nic.network().and_then(|network| state.find_network(project, network)) else { continue };
         let old_nic = old_devices.get(&name).and_then(Device::nic);
         let had_address = |ip: &IpAddr| old_nic.is_some_and(|old_nic| old_nic.addresses().any(|old_ip| old_ip == *ip));
-        // A new interface has no address that it could keep.
+        // A running guest keeps the DHCP lease of an existing interface. A new interface requests its address at once.
         let keeps_old_lease = is_running && old_nic.is_some_and(|old_nic| old_nic.parent == nic.parent);
         for ip in nic.addresses().filter(|ip| network.kind == NetworkKind::Bridge && !had_address(ip)) {
             let advice = match can_assign(network, ip) {
@@ -69,26 +69,26 @@ mod tests {
         let config = map(&[("ipv4.address", "10.1.0.1/24"), ("ipv6.address", "fd42::1/64")]);
         state.networks.insert(network.id(), Network { config, ..network });
         let nic = |key: &str, ip: &str| map(&[("type", "nic"), ("network", "lab"), (key, ip)]);
-        let mut present = testing::instance("c1");
-        present.spec.devices.insert("eth0".into(), nic("ipv4.address", "10.1.0.5"));
-        let reported = |present: &Instance, device: &str, key: &str, ip: &str| {
-            let mut spec = present.spec.clone();
+        let mut instance = testing::instance("c1");
+        instance.spec.devices.insert("eth0".into(), nic("ipv4.address", "10.1.0.5"));
+        let warning_for = |instance: &Instance, device: &str, key: &str, ip: &str| {
+            let mut spec = instance.spec.clone();
             spec.devices.insert(device.into(), nic(key, ip));
-            warnings(&state, &present.project, &spec, Some(present)).concat()
+            warnings(&state, &instance.project, &spec, Some(instance)).concat()
         };
-        let v6 = reported(&present, "eth1", "ipv6.address", "fd42::5");
-        assert_eq!(v6, "device eth1: network lab does not assign fd42::5: set it in the instance");
-        assert_eq!(reported(&present, "eth0", "ipv4.address", "10.1.0.6"), "", "it does not run");
+        let ipv6_warning = warning_for(&instance, "eth1", "ipv6.address", "fd42::5");
+        assert_eq!(ipv6_warning, "device eth1: network lab does not assign fd42::5: set it in the instance");
+        assert_eq!(warning_for(&instance, "eth0", "ipv4.address", "10.1.0.6"), "", "it does not run");
         let epoch = Epoch(1);
         let generation = Generation(1);
         let phase = Phase::Running;
-        present.placement = Placement::On { node: NodeId(1), epoch };
+        instance.placement = Placement::On { node: NodeId(1), epoch };
         let at = Timestamp(1);
-        present.report =
+        instance.report =
             Some(Report { epoch, generation, phase, is_root_created: true, request_number: 0, reason: None, at });
-        let late = reported(&present, "eth0", "ipv4.address", "10.1.0.6");
-        assert!(late.starts_with("device eth0: the instance gets 10.1.0.6 with its next DHCP request"), "{late}");
-        assert_eq!(reported(&present, "eth0", "ipv4.address", "10.1.0.5"), "", "it has that");
-        assert_eq!(reported(&present, "eth1", "ipv4.address", "10.1.0.7"), "", "a new interface asks at once");
+        let warning = warning_for(&instance, "eth0", "ipv4.address", "10.1.0.6");
+        assert!(warning.starts_with("device eth0: the instance gets 10.1.0.6 with its next DHCP request"), "{warning}");
+        assert_eq!(warning_for(&instance, "eth0", "ipv4.address", "10.1.0.5"), "", "it has that");
+        assert_eq!(warning_for(&instance, "eth1", "ipv4.address", "10.1.0.7"), "", "a new interface asks at once");
     }
 }

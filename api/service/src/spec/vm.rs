@@ -1,6 +1,6 @@
 //! Refuses keys and devices with which no member could start a virtual machine. They may come from the VM and from its
-//! profiles. Each is a `Fault`: the path of the field and the error message. Members repeat the checks when they start
-//! a VM, for configurations that were stored earlier.
+//! profiles. Each problem is described by a `Fault`: the path of the field and the error message. Members repeat the
+//! checks when they start a VM, because configurations that were stored earlier may not have been checked.
 
 use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus, SATA_PORTS, USB_PORTS};
 use basalt_model::instance::{Instance, Kind, Origin, Spec};
@@ -24,10 +24,11 @@ pub(super) fn check(
 ) -> Result<(), Error> {
     match current_spec {
         Some(current_spec) => refuse_new_fault(&faults(state, project, current_spec), faults(state, project, spec)),
-        // A backup can be fixed only after it is imported.
+        // Accept the faults of an imported VM, because the user can correct its configuration only after the import.
         None if spec.origin == Origin::External => Ok(()),
         None => refuse_new_fault(&[], faults(state, project, spec)),
     }?;
+    // Refuse devices that would prevent saving the memory of a VM with `migration.stateful`.
     saved_memory::check(state, project, spec, current_spec)
 }
 
@@ -51,14 +52,14 @@ pub fn check_profile_users(
         };
         refuse_new_fault(&faults(state, &user.project, &user.spec), faults(&new_state, &user.project, &user.spec))
             .and_then(|()| saved_memory::check_profile_user(state, &new_state, user))
-            // A running microVM holds its disks and interfaces until it stops.
+            // Refuse to remove a disk or an interface from a running microVM, which cannot detach them until it stops.
             .and_then(|()| held_device::check_profile_user(state, &new_state, user).map_err(Error::from))
             .map_err(add_instance_name)
     })
 }
 
-/// Returns a warning if a VM's root disk would shrink while its member is offline. This is not an error: only the owner
-/// knows whether the disk ever had the larger size, and a mistyped size must be correctable.
+/// Returns a warning if a VM's root disk would shrink while its owner is offline. This is not an error: only the owner
+/// knows whether the disk has already been grown to the larger size, and users must be able to correct a mistyped size.
 pub(super) fn shrinking_root_warning(state: &ClusterState, spec: &Spec, current_instance: &Instance) -> Option<String> {
     let root_size_of = |spec: &Spec| state.root_disk(&current_instance.project, spec)?.size;
     let is_owner_offline = current_instance.placement.owner().is_some_and(|(owner, _)| !state.is_online(owner));
@@ -165,8 +166,8 @@ mod tests {
         Spec { kind: Kind::VirtualMachine, origin: Origin::Empty, config: map(config), devices, ..spec }
     }
 
-    fn refusal(spec: &Spec, present: Option<&Spec>) -> String {
-        let checked = check(&ClusterState::default(), &ProjectName::default_project(), spec, present);
+    fn refusal(spec: &Spec, current_spec: Option<&Spec>) -> String {
+        let checked = check(&ClusterState::default(), &ProjectName::default_project(), spec, current_spec);
         checked.err().map(|error| error.to_string()).unwrap_or_default()
     }
 
@@ -176,7 +177,7 @@ mod tests {
         let usb: Pairs<'_> = &[("source", "/dev/sdb"), ("io.bus", "usb"), ("readonly", "true")];
         let readonly = |source| [("source", source), ("io.bus", "sata"), ("readonly", "true")];
         let volume = [&readonly("data")[..], &[("pool", "p")]].concat();
-        for (spec, reported) in [
+        for (spec, expected) in [
             (vm(&[], &[&readonly("/dev/sdb")]), "devices.d0.readonly: only CDs on sata"),
             (vm(&[], &[&volume]), "devices.d0.readonly: only CDs on sata"),
             (vm(&[], &[&readonly("/srv/a.ISO"), &readonly("cloud-init:config"), usb]), ""),
@@ -192,7 +193,7 @@ mod tests {
             ),
         ] {
             let why = refusal(&spec, None);
-            assert!(why.starts_with(reported) && why.is_empty() == reported.is_empty(), "{reported}: {why}");
+            assert!(why.starts_with(expected) && why.is_empty() == expected.is_empty(), "{expected}: {why}");
             assert_eq!(refusal(&spec, Some(&vm(&[], &[]))), why);
             assert_eq!(refusal(&spec, Some(&spec)), "", "it was there before");
             assert_eq!(refusal(&Spec { origin: Origin::External, ..spec.clone() }, None), "");
@@ -204,16 +205,16 @@ mod tests {
     #[test]
     fn a_profile_keeps_its_vms_able_to_start() {
         let mut state = ClusterState::default();
-        let present = testing::profile("default");
+        let profile = testing::profile("default");
         let user = Instance { spec: vm(&[], &[&[("source", "/dev/sdb")]]), ..testing::instance("v1") };
         state.instances.insert(user.id, user);
-        state.profiles.insert((present.project.clone(), present.name.clone()), present.clone());
+        state.profiles.insert((profile.project.clone(), profile.name.clone()), profile.clone());
         for (key, field) in [("migration.stateful", "devices.d0: "), ("security.csm", "config.security.csm: ")] {
-            let changed = Profile { config: map(&[(key, "true")]), ..present.clone() };
-            let why = check_profile_users(&state, &present, &changed).unwrap_err().to_string();
+            let changed = Profile { config: map(&[(key, "true")]), ..profile.clone() };
+            let why = check_profile_users(&state, &profile, &changed).unwrap_err().to_string();
             assert!(why.starts_with(field) && why.ends_with("(instance v1)"), "{why}");
         }
-        assert!(check_profile_users(&state, &present, &present).is_ok());
+        assert!(check_profile_users(&state, &profile, &profile).is_ok());
     }
 
     #[test]
@@ -221,8 +222,8 @@ mod tests {
         let sized = |size| vm(&[], &[&[("path", "/"), ("pool", "p"), ("size", size)]]);
         let placement =
             basalt_model::instance::Placement::On { node: basalt_model::NodeId(9), epoch: basalt_model::Epoch(1) };
-        let present = Instance { spec: sized("2GiB"), placement, ..testing::instance("v1") };
-        let warns = |size| shrinking_root_warning(&ClusterState::default(), &sized(size), &present).is_some();
+        let instance = Instance { spec: sized("2GiB"), placement, ..testing::instance("v1") };
+        let warns = |size| shrinking_root_warning(&ClusterState::default(), &sized(size), &instance).is_some();
         assert_eq!(["1GiB", "2GiB", "3GiB"].map(warns), [true, false, false]);
     }
 }

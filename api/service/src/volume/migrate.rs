@@ -1,4 +1,7 @@
-//! Volumes in transit to or from another server.
+//! Sends storage volumes to a server outside this cluster, and receives them from such a server.
+//!
+//! A `Target` identifies the other server's operation, whether that server sends or receives: it has the operation's
+//! URL, the server's certificate and the secrets of the websockets. `Mode` says which side opens the connection.
 
 mod request;
 
@@ -46,10 +49,11 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
     receive::receive(call, mode, request).await
 }
 
-/// Returns the earlier copy of that name. The first refresh has none.
+/// Returns the existing volume `name` that a refresh will update, or `None` if the refresh has to create the volume.
 fn find_earlier_copy(call: &Call, pool: &Pool, name: &str) -> Result<Option<CustomVolume>, Error> {
     let project = call.project()?;
-    match find::by_name(&call.view, &pool.name, &project, name, call.target()) {
+    let requested_member = call.target();
+    match find::by_name(&call.view, &pool.name, &project, name, requested_member) {
         Ok(volume) => Ok(Some(volume.clone())),
         Err(Error::NotFound(_)) => Ok(None),
         Err(error) => Err(error),

@@ -61,7 +61,7 @@ pub async fn created_or_abandon<'a>(
 /// transfers its content. Deletes the volume if the transfer or the creation fails.
 ///
 /// # Errors
-/// The content could not be delivered, or the volume could not be made of it.
+/// The content could not be delivered, or the volume could not be created from it.
 pub async fn delivered_or_abandon(
     tasks: &TaskContext,
     id: VolumeId,
@@ -77,7 +77,8 @@ pub async fn delivered_or_abandon(
 }
 
 /// Abandons a volume that is not ready yet and deletes its remains, which frees its name at once. A volume that has
-/// become ready meanwhile is kept, as it may have replaced another one. Returns whether the volume was abandoned.
+/// become ready meanwhile is kept, because it may already have replaced another volume, whose data would then be lost.
+/// Returns whether the volume was abandoned.
 async fn abandon(tasks: &TaskContext, id: VolumeId) -> bool {
     if let Some(CustomVolume { epoch, stage: Stage::Pending, .. }) = tasks.view().volumes.get(&id) {
         let report = Report::Failed { reason: "the request was abandoned".into() };

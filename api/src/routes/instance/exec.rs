@@ -1,4 +1,7 @@
 //! Runs programs in guests (`exec`). The operations run on the instance's owner.
+//!
+//! `Access::Projects` admits all trusted clients, including restricted ones. An operation's metadata key `return` holds
+//! the program's exit code, or -1 if the operation has failed.
 
 use basalt_model::instance::Instance;
 use basalt_model::keys;
@@ -109,17 +112,18 @@ fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request
     let operation_spec = exec_operation(call, instance, Class::Websocket, body);
     let api = call.api.clone();
     let id = instance.id;
-    // Ends the program's streams when the caller loses its rights.
+    // `rights_lease` watches the caller's rights, and ends the program's streams when the caller loses them.
     let rights_lease = call.rights_lease();
     let descriptor_names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
     let operation = call.start_operation(operation_spec, |handle| {
-        // Created before the response is sent: the client attaches with these secrets.
+        // Each websocket gets a secret. The secrets are created before the response is sent, because the client reads
+        // them from the response to attach the websockets.
         let mut fds = Map::new();
-        let mut data = Vec::new();
+        let mut data_sockets = Vec::new();
         for name in descriptor_names {
             let (secret, socket) = handle.expect_socket();
             fds.insert((*name).to_owned(), json!(secret));
-            data.push(socket);
+            data_sockets.push(socket);
         }
         let (secret, control) = handle.expect_socket();
         fds.insert("control".into(), json!(secret));
@@ -127,7 +131,7 @@ fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request
         set_private_metadata(&handle, &request);
         async move {
             let access_revoked = CancellationToken::new();
-            let sockets = Sockets { data, control, access_revoked: access_revoked.clone() };
+            let sockets = Sockets { data: data_sockets, control, access_revoked: access_revoked.clone() };
             let program = exec::run(&*api.ports.guests, api.tasks.spawner.clone(), id, request, sockets);
             let outcome = rights_lease.run_stream(&access_revoked, program).await;
             if outcome.is_err() {

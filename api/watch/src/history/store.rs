@@ -1,6 +1,10 @@
 //! Stores the usage history of the objects on one member: the last hour in memory, older points in one archive file per
 //! object. Times are seconds since 1970.
 //!
+//! A `Point` has eight values for one interval: CPU, peak CPU, memory, disk space, and the bytes per second read,
+//! written, received and sent. A `Ring` is a ring buffer of points at a fixed interval, in which slot `n` is the `n`th
+//! interval since 1970. An `Archive` has three rings, with intervals of 5 minutes, one hour and one day.
+//!
 //! All methods may block on the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,6 +126,7 @@ impl Store {
     /// Returns the history of an object in a time range, from the ring whose interval suits that range.
     pub(super) fn read(&self, object: &Object, range: Range, now: u64) -> History {
         let (samples, Archive { rings: [five_minutes, hours, days] }) = self.load(object);
+        // `count` is the number of the ring's intervals in the range.
         let (ring, count) = match range {
             Range::Hour => (samples, 360),
             Range::Day => (five_minutes, 288),
@@ -171,7 +176,11 @@ impl Store {
             self.recent_samples.lock().entry(object.clone()).or_default().ring.fill_gaps_from(&samples, now);
         }
         let fill_gaps = |local_archive: &mut Archive| {
-            local_archive.rings.iter_mut().zip(&imported_archive.rings).for_each(|(a, b)| a.fill_gaps_from(b, now))
+            local_archive
+                .rings
+                .iter_mut()
+                .zip(&imported_archive.rings)
+                .for_each(|(local, imported)| local.fill_gaps_from(imported, now))
         };
         Archive::update(&self.path(&object), fill_gaps)
     }
@@ -199,16 +208,18 @@ mod tests {
     use super::*;
 
     const MIDNIGHT: u64 = 20_000 * 86_400;
+    /// The fixed size of an archive file.
+    const ARCHIVE_BYTES: usize = 58_144;
 
     fn known(values: &[Option<f32>]) -> Vec<f32> {
         values.iter().flatten().copied().collect()
     }
 
     #[test]
-    fn samples_are_folded_and_outlive_the_process() {
+    fn samples_are_aggregated_and_survive_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::new(directory.path().join("history"));
-        // One CPU for an hour, then three for 10 minutes, with one sample of 33.
+        // The CPU usage is 1 for an hour, and then 3 for 10 minutes, with a single peak of 33.
         for time in (0..4200).step_by(10) {
             let cpu = if time < 3600 {
                 1.0
@@ -222,7 +233,7 @@ mod tests {
         let now = MIDNIGHT + 4200;
         assert_eq!(known(&store.read(&Object::Member, Range::Day, now).cpu)[11..], [1.0, 4.0, 3.0]);
         store.record(now, Vec::new()).unwrap();
-        assert_eq!(std::fs::metadata(store.path(&Object::Member)).unwrap().len(), 58_144);
+        assert_eq!(std::fs::metadata(store.path(&Object::Member)).unwrap().len(), ARCHIVE_BYTES as u64);
         let restarted = Store::new(store.directory.clone());
         let month = restarted.read(&Object::Member, Range::Month, now);
         assert_eq!((month.start + 719 * month.step, known(&month.cpu)), (MIDNIGHT + 3600, vec![1.0, 3.5]));
@@ -235,7 +246,7 @@ mod tests {
     #[test]
     fn a_damaged_file_starts_empty() {
         let directory = tempfile::tempdir().unwrap();
-        for damage in [b"BASALTH1 cut short".to_vec(), vec![0; 58_144], vec![7; 100_000]] {
+        for damage in [b"BASALTH1 cut short".to_vec(), vec![0; ARCHIVE_BYTES], vec![7; 100_000]] {
             let store = Store::new(directory.path().into());
             std::fs::write(store.path(&Object::Member), damage).unwrap();
             assert!(known(&store.read(&Object::Member, Range::Year, MIDNIGHT).cpu).is_empty());

@@ -29,9 +29,9 @@ pub type MessageStream = Pin<Box<dyn Stream<Item = io::Result<Message>> + Send>>
 
 /// Both directions of a socket.
 pub struct Socket {
-    /// To the other side.
+    /// Sends messages to the other side.
     pub out: MessageSink,
-    /// From the other side.
+    /// Receives messages from the other side.
     pub input: MessageStream,
 }
 
@@ -114,7 +114,7 @@ pub async fn receive_stream(
             Message::End => break,
             Message::Bytes(piece) => {
                 on_bytes(piece.len() as u64);
-                // A write error is ignored: the program's exit status has the cause.
+                // A write error is ignored: it means that the program has failed, which its exit status reports.
                 is_open = is_open && to.write_all(&piece).await.is_ok();
             }
         }

@@ -1,4 +1,5 @@
-//! Checks that the host paths and interfaces behind devices exist. A start needs them; a running instance does not.
+//! Checks that the host paths and interfaces behind devices exist. An instance needs them to start, but keeps
+//! running if they disappear.
 
 use basalt_driver::GuestSpec;
 use basalt_driver::host::interface_exists;
@@ -43,9 +44,10 @@ fn check_parent_interfaces(
     must_exist: impl Fn(&Parent) -> bool,
 ) -> Result<(), StepError> {
     for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
-        // The guest may lack a device from a profile, if that is for the other instance type.
+        // The guest may lack a device from a profile, if the device is meant only for containers or only for VMs.
         let is_used = guest.nics.iter().any(|nic| nic.device == name);
-        // The agent creates the bridges of managed networks, whichever key of the device names them.
+        // Managed networks are not checked, because the agent creates their bridges. It does not matter whether the
+        // device names such a network with `network` or with `parent`.
         let is_managed = |nic: &Nic| view.network_of_nic(&instance.project, nic).is_some();
         let nic = device.nic().filter(|nic| is_used && !is_managed(nic));
         let link = nic.filter(|nic| must_exist(&nic.parent)).and_then(required_parent);

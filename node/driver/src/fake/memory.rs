@@ -34,15 +34,15 @@ pub(super) fn take(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
 
 #[async_trait]
 impl Stateful for FakeDriver {
-    async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error> {
-        self.run_operation(id, Op::Save, |slot| {
-            let guest = slot.as_mut().ok_or(Error::NotFound { id })?;
+    async fn save(&self, id: InstanceId, name: Uuid, max_bytes: Option<u64>) -> Result<(), Error> {
+        self.run_operation(id, Op::Save, |stored_guest| {
+            let guest = stored_guest.as_mut().ok_or(Error::NotFound { id })?;
             match guest.state {
                 State::Stopped => return Err(Error::NotRunning { id }),
                 State::Frozen => return Err(Error::Unsupported("it is paused: resume it first".into())),
                 State::Running => {}
             }
-            if limit.is_some_and(|limit| limit < MEMORY_BYTES) {
+            if max_bytes.is_some_and(|max_bytes| max_bytes < MEMORY_BYTES) {
                 return Err(Error::OverLimit("its memory exceeds the size limit".into()));
             }
             let Some(directory) = &guest.state_directory else {

@@ -5,6 +5,8 @@
 //!   all ones         | length     | state      the last frame. Numbers are little-endian
 //!   <-- one byte                               the other monitor has accepted the state
 //! ```
+//!
+//! The offset is a position in the guest's memory. The state consists of the serialized processors and devices.
 
 use std::io::{BufReader, BufWriter, Read, Write};
 
@@ -35,7 +37,8 @@ pub(crate) fn send_state_and_await_ack(state: &[u8], mut connection: impl Read +
     connection.read_exact(&mut [0]).context("the other monitor did not accept the VM")
 }
 
-/// Fills memory that is still zero, and passes the state (the serialized processors and devices) to `accept`.
+/// Writes the received pages into `memory`, and passes the state to `accept`. `memory` must be all zeros at first,
+/// because the sender skips pages that are zero.
 pub(crate) fn receive(
     memory: &Memory,
     connection: impl Read + Write,

@@ -35,8 +35,8 @@ impl Role {
     }
 
     /// Returns the needs that the role grants in each project to which it applies. Needs are ordered, and a role has
-    /// all of them up to its highest. `Protect` covers snapshots and backups, `Recover` rebuilds, and `Tenancy` the
-    /// management of restricted projects.
+    /// all of them up to its highest. `Need::Protect` is the right to create and restore snapshots and backups,
+    /// `Need::Recover` the right to rebuild instances, and `Need::Tenancy` the right to manage restricted projects.
     pub fn needs(self) -> Needs {
         Needs::up_to(match self {
             Role::Admin => Need::Cluster,
@@ -50,7 +50,7 @@ impl Role {
     }
 }
 
-/// A role on a project, or else on the server.
+/// A role on a project or, if `project` is `None`, on the server, which means the whole cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Permission {
     pub project: Option<ProjectName>,

@@ -1,5 +1,6 @@
 //! Applies the commands for backup targets, and for the backups that are sent to them. A series tracks the backups of
-//! one volume to one target.
+//! one volume to one target. The owner of a backup target is the member that has the target's directory. A backup is
+//! made from a temporary snapshot, whose id is also the id of the backup.
 
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
@@ -24,12 +25,12 @@ impl Change for BackupTargetCommand {
             BackupTargetCommand::Begin { backup_target, volume, id, at } => {
                 begin(state, (*volume, backup_target.clone()), *id, *at)
             }
-            BackupTargetCommand::End { backup_target, volume, id, at, failure: failed } => {
-                let run = Run { id: *id, ended_at: *at, failure: failed.clone() };
-                end(state, &(*volume, backup_target.clone()), run);
+            BackupTargetCommand::End { backup_target, volume, id, at, failure } => {
+                let attempt = Run { id: *id, ended_at: *at, failure: failure.clone() };
+                end(state, &(*volume, backup_target.clone()), attempt);
                 Ok(())
             }
-            // The volume's owner has checked what the target contains of the series.
+            // The volume's owner reports what it has found when it checked the series' backups in the backup target.
             BackupTargetCommand::RecordContents { backup_target, volume, contents } => {
                 // The volume may have been deleted meanwhile.
                 if let Some(series) = state.backup_series.get_mut(&(*volume, backup_target.clone())) {
@@ -37,19 +38,19 @@ impl Change for BackupTargetCommand {
                 }
                 Ok(())
             }
-            // The result of a trial restore.
-            BackupTargetCommand::RecordTrialRestore { backup_target, trial_result: verified, series } => {
+            // A trial restore tests a backup by restoring it into a temporary instance.
+            BackupTargetCommand::RecordTrialRestore { backup_target, trial_result, series } => {
                 let target =
                     state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(OBJECT_TYPE, backup_target))?;
-                target.last_trial_restore = Some(verified.clone());
+                target.last_trial_restore = Some(trial_result.clone());
                 let entry = state.backup_series.iter().find(|((_, target_name), candidate)| {
                     target_name == backup_target && Some(candidate.id) == *series
                 });
                 let key = entry.map(|(key, _)| key.clone());
                 if let Some(verified_series) = key.and_then(|key| state.backup_series.get_mut(&key)) {
-                    verified_series.last_trial_restore = Some(verified.clone());
-                    if verified.failure.is_none() {
-                        verified_series.last_trial_success_at = Some(verified.ended_at);
+                    verified_series.last_trial_restore = Some(trial_result.clone());
+                    if trial_result.failure.is_none() {
+                        verified_series.last_trial_success_at = Some(trial_result.ended_at);
                     }
                 }
                 Ok(())
@@ -64,6 +65,7 @@ impl Change for BackupTargetCommand {
         if matches!(self, BackupTargetCommand::RecordTrialRestore { series: Some(_), .. }) { LEVEL_10 } else { LEVEL_9 }
     }
 
+    /// Returns no objects, because backup targets belong to no project.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
@@ -92,6 +94,7 @@ fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -
     let old_target = state.backup_targets.get(&backup_target.name);
     let generation =
         next_generation(OBJECT_TYPE, &backup_target.name, old_target.map(|old_target| old_target.generation), expect)?;
+    // A backup target may get a new owner only if its former owner has been removed from the cluster.
     let may_move = |old_target: &BackupTarget| state.feature_level >= LEVEL_9 && old_target.has_lost_owner(state);
     let has_new_owner = old_target.is_none_or(|old_target| old_target.owner != backup_target.owner);
     if let Some(old_target) = old_target
@@ -104,11 +107,10 @@ fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -
     }
     backup_target::check(backup_target, state.feature_level)
         .map_err(|error| invalid(&format!("config.{}", error.key), error.why))?;
-    let verified = old_target.and_then(|old_target| old_target.last_trial_restore.clone());
-    state.backup_targets.insert(
-        backup_target.name.clone(),
-        BackupTarget { generation, last_trial_restore: verified, ..backup_target.clone() },
-    );
+    let last_trial_restore = old_target.and_then(|old_target| old_target.last_trial_restore.clone());
+    state
+        .backup_targets
+        .insert(backup_target.name.clone(), BackupTarget { generation, last_trial_restore, ..backup_target.clone() });
     Ok(())
 }
 
@@ -137,16 +139,16 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
         return Err(not_found(OBJECT_TYPE, backup_target));
     }
     let series = state.backup_series.get(&key).cloned();
-    if let Some(Series { running_backup_id: current, last_attempt: last, .. }) = &series {
-        // The proposer retries because the first reply was lost.
-        if *current == Some(id) || last.as_ref().is_some_and(|run| run.id == id) {
+    if let Some(Series { running_backup_id, last_attempt, .. }) = &series {
+        // A known id means that this command is a retry after a lost reply, which must succeed.
+        if *running_backup_id == Some(id) || last_attempt.as_ref().is_some_and(|run| run.id == id) {
             return Ok(());
         }
-        if current.is_some() {
+        if running_backup_id.is_some() {
             return Err(Rejected::Busy(format!("the last backup to {backup_target} is still being made")));
         }
     }
-    // The id makes the name unique.
+    // The id makes the name unique. In the error, `vault` is the stored name of the command's field `backup_target`.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
     let options =
         Options { omits_snapshots: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
@@ -173,12 +175,12 @@ fn end(state: &mut ClusterState, key: &Key, run: Run) {
     request_snapshot_deletion(state, (key.0, id));
 }
 
-/// Makes the owner remove the snapshot of a backup.
-fn request_snapshot_deletion(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
-    if let Some(backup) = state.backups.get_mut(&key) {
+/// Makes the volume's owner remove the snapshot of a backup.
+fn request_snapshot_deletion(state: &mut ClusterState, (volume, snapshot): (VolumeId, SnapshotId)) {
+    if let Some(backup) = state.backups.get_mut(&(volume, snapshot)) {
         backup.stage = Stage::Deleting;
         // A root disk has the id of its instance.
-        state.instances.mark_changed(InstanceId(key.0.0));
+        state.instances.mark_changed(InstanceId(volume.0));
     }
 }
 

@@ -20,9 +20,9 @@ impl Change for PoolCommand {
                 state.pools.insert(pool.name.clone(), Pool { generation: Generation(1), ..pool.clone() });
                 Ok(())
             }
-            PoolCommand::Update { name, expected_generation: expect, description, config } => {
+            PoolCommand::Update { name, expected_generation, description, config } => {
                 let pool = find_pool_mut(state, name)?;
-                check_generation("storage pool", *expect, pool.generation)?;
+                check_generation("storage pool", *expected_generation, pool.generation)?;
                 pool.description = description.clone();
                 pool.config = config.clone();
                 pool.generation = pool.generation.next();
@@ -72,6 +72,7 @@ impl Change for PoolCommand {
         }
     }
 
+    /// Returns no objects, because pools belong to no project.
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }

@@ -26,6 +26,7 @@ impl Change for SnapshotCommand {
             SnapshotCommand::Delete { instance, id } => {
                 snapshot_stage::request_deletion(state, ((*instance).into(), *id))
             }
+            // `find_at_epoch` refuses a report from a former owner of the instance.
             SnapshotCommand::Taken { instance, id, epoch, size } => {
                 find_at_epoch(state, *instance, *epoch)?;
                 record_result(state, *instance, *id, Stage::Ready, *size)
@@ -102,7 +103,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
         return Ok(());
     };
     if let Some(existing_snapshot) = state.snapshots.get(&(*instance, *id)) {
-        // The proposer retries because the first reply was lost.
+        // The same creation time means that this command is a retry after a lost reply, which must succeed.
         return if existing_snapshot.created_at == *created_at {
             Ok(())
         } else {
@@ -130,10 +131,10 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     }
     if matches!(command, SnapshotCommand::CreateWithVolumes { .. }) {
         // Add a snapshot of each storage volume of the instance. If one is refused, the state stays unchanged.
-        super::snapshot_group::begin(state, *instance, *id, |state, part| {
+        super::snapshot_group::begin(state, *instance, *id, |state, included| {
             let snapshot = Snapshot {
-                id: part.snapshot,
-                volume: part.volume,
+                id: included.snapshot,
+                volume: included.volume,
                 name: name.clone(),
                 spec: VolumeSpec {
                     description: format!("Taken with instance {}", source_instance.name),
@@ -144,10 +145,10 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
                 stage: Stage::Pending,
                 size: 0,
             };
-            let is_taken = state
-                .snapshots_of_volume(part.volume)
+            let is_name_in_use = state
+                .snapshots_of_volume(included.volume)
                 .any(|other| other.is_ready_or_being_created() && other.name == *name);
-            if is_taken && let Some(volume) = state.volumes.get(&part.volume) {
+            if is_name_in_use && let Some(volume) = state.volumes.get(&included.volume) {
                 let why =
                     format!("storage volume {} has a snapshot {name}: delete it, or choose another name", volume.name);
                 return Err(super::invalid("name", why));
@@ -158,6 +159,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     let mut spec = source_instance.spec.clone();
     if has_memory {
         crate::quota::record_memory_size(state, &source_instance, &mut spec.config);
+        // This key identifies the saved memory to resume from. The memory is saved under the snapshot's id.
         spec.config.insert(VOLATILE_LAST_STATE_MEMORY.to_string(), id.to_string());
     }
     let snapshot = Snapshot {
@@ -180,7 +182,8 @@ fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: 
         return Err(Rejected::Busy(format!("snapshot {} is not ready", snapshot.name)));
     }
     if state.instances.get(&instance).is_some_and(|i| i.pending.refresh.is_some()) {
-        // If the refresh fails, the snapshots that it was going to replace need their names back.
+        // If the refresh fails, the snapshots that it was going to replace are kept, so a rename must not take their
+        // names meanwhile.
         return Err(Rejected::Busy("the instance is being refreshed".into()));
     }
     check_name_free(state, instance.into(), name)?;
@@ -190,7 +193,8 @@ fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: 
 
 fn record_result(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, stage: Stage, size: u64) -> Outcome {
     let key = (instance.into(), id);
-    // The owner reports the snapshot of a backup with the same commands.
+    // The owner also uses `Taken` and `Failed` for the snapshot from which a backup is made. Such a snapshot is
+    // recorded in `state.backups`, and not in `state.snapshots`.
     if !state.backups.contains_key(&key) {
         find_snapshot_mut(state, instance, id)?;
     }

@@ -37,7 +37,7 @@ fn excessive_limit(state: &ClusterState, container: &Instance) -> Option<u64> {
 }
 
 /// Refuses a `limits.processes` above the maximum, which would have no effect. A value that the container already had
-/// in `old_state` is accepted, because an upgrade can leave such values.
+/// in `old_state` is accepted, because an earlier release may have stored it without this check.
 pub(super) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     if state.feature_level < LEVEL_11 || !is_capped(project) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Options and reports of `rbd`, and its command `map`.
+//! Helpers for Ceph's `rbd` program: the options for new RBD images, the output of `rbd du`, and `rbd map`.
 
 use async_trait::async_trait;
 use basalt_storage::Error;
@@ -35,16 +35,17 @@ impl Ceph {
 #[async_trait]
 impl KernelClient for Ceph {
     async fn map(&self, image: &str) -> Result<String, Error> {
-        // Without `noshare`, all images of the host would have one address, and be fenced together.
+        // Without `noshare`, all images mapped on this host would share one Ceph client address. Ceph fences a client
+        // by blocklisting its address, so fencing one image would cut off all of them.
         let map_command = |extra_options| {
             self.rbd_command(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{extra_options}")])
         };
-        // Bypass `run`: a kernel client that cannot connect does not mean that the pool is unreachable. `link` tracks
-        // whether the storage is reachable, and limits concurrent calls.
+        // `link` tracks whether the storage is reachable, and its permits limit concurrent commands. This code does not
+        // use `Ceph::run`, which would mark the pool as unreachable if only the kernel client cannot connect.
         let _permit = self.link.acquire_permit(&map_command("")).await?;
         let result = match self.link.runner.run(map_command("")).await {
-            // The monitors support only msgr2. The option is not passed at first, as it would override the mode in
-            // `ceph.conf`.
+            // This error means that the Ceph monitors support only the msgr2 protocol, which needs `ms_mode`. The first
+            // attempt omits that option, because it would override the mode in `ceph.conf`.
             Err(error) if error.stderr().contains("ms_mode mismatch") => {
                 self.link.runner.run(map_command(",ms_mode=prefer-secure")).await
             }

@@ -33,7 +33,7 @@ use crate::volume::edit;
 use crate::volume::import::build_records;
 use crate::{instance_resource, volume_resource, wait};
 
-/// Length of a generated name, without its number.
+/// Maximum length of a generated volume name, without the number that may be appended to make it unique.
 const MAX_NAME_STEM_CHARS: usize = 56;
 
 /// An instance to restore: its record, those of its snapshots, and the content.
@@ -62,28 +62,29 @@ pub(crate) struct NewVolumes {
 }
 
 impl NewVolumes {
-    /// Chooses names and pools for the volumes that `index` lists, whose `files` are in that order. Nothing is changed yet.
+    /// Chooses names and pools for the volumes that `index` lists. `files` are the backups of these volumes, in the
+    /// same order. Nothing is changed yet.
     pub(crate) fn plan(
         call: &Call,
         options: &ImportOptions,
         index: Index,
         files: Vec<Box<dyn BackupFile>>,
-        alternative_command: &'static str,
+        command_without_volumes: &'static str,
     ) -> Result<Self, Error> {
         let saved_volumes = index.volumes.clone();
-        let preview = call.clone();
+        let simulated_call = call.clone();
         let addresses = if coexists_with_original(&call.view, options, &index) {
             Addresses::new()
         } else {
             index.addresses.clone()
         };
         let mut new_volumes = NewVolumes {
-            simulated_call: preview,
+            simulated_call,
             index,
             addresses,
             volumes: Vec::new(),
             warnings: Vec::new(),
-            command_without_volumes: alternative_command,
+            command_without_volumes,
         };
         for (volume, file) in saved_volumes.iter().zip(files) {
             new_volumes.plan_volume(options, volume, file)?;
@@ -91,13 +92,15 @@ impl NewVolumes {
         let saved_and_new_volumes =
             || saved_volumes.iter().zip(new_volumes.volumes.iter().map(|volume| &volume.record));
         let config = &mut new_volumes.index.config;
+        // In the backup format, `container` describes the instance, even if that is a VM.
         if let Some(saved_instance) = &mut config.container {
             let find_new_volume = |name: &String, _: &Map| {
                 saved_and_new_volumes().find(|(saved_volume, _)| saved_volume.devices.contains(name))
             };
             redirect_devices(&mut saved_instance.devices, &mut saved_instance.expanded_devices, find_new_volume);
         }
-        // A snapshot may have the volume under another device, or another volume under the same device.
+        // Match the devices of snapshots by pool and volume name. Their device names are not reliable: when the
+        // snapshot was taken, a device of the same name may have referred to another volume.
         for saved_snapshot in &mut config.snapshots {
             let find_new_volume = |_: &String, device_config: &Map| {
                 saved_and_new_volumes().find(|(saved_volume, _)| refers_to(device_config, saved_volume))
@@ -159,7 +162,8 @@ impl NewVolumes {
         let new_volume_ids: Vec<VolumeId> = self.volumes.iter().map(|volume| volume.record.id).collect();
         let (mut instance, snapshots, mut warnings) =
             records_without_shared_disks(&self.simulated_call, options, &self.index, &new_volume_ids)?;
-        // Interfaces that had to be disconnected get their addresses back when they are connected again.
+        // The restore disables (sets aside) interfaces whose saved settings have become invalid. Record their
+        // addresses, so that they get them back when they are connected again.
         set_aside::remember_addresses(&mut instance.spec, &self.addresses);
         warnings.extend_from_slice(&self.warnings);
         Ok((instance, snapshots, warnings))
@@ -207,7 +211,7 @@ impl NewVolumes {
         call: &Call,
         handle: &OperationHandle,
     ) -> Result<Vec<VolumeId>, Error> {
-        let NewVolumes { volumes, addresses, command_without_volumes: alternative_command, .. } = self;
+        let NewVolumes { volumes, addresses, command_without_volumes, .. } = self;
         let mut created_volumes = Vec::new();
         let restore_steps = async {
             let (instance, snapshots, file) = instance_to_restore;
@@ -218,7 +222,7 @@ impl NewVolumes {
                 restore
                     .run(call, handle)
                     .await
-                    .map_err(|error| volume_restore_error(&saved, &error, alternative_command))?;
+                    .map_err(|error| volume_restore_error(&saved, &error, command_without_volumes))?;
             }
             Restore { record: RestoredRecord::Instance(Box::new(instance), snapshots, addresses), file }
                 .run(call, handle)
@@ -269,18 +273,18 @@ fn redirect_devices<'a>(
     for (name, device_config) in expanded_devices {
         let Some((_, volume)) = find_new_volume(name, device_config) else { continue };
         device::set_volume(device_config, &volume.pool, &volume.name);
-        // This overrides a device of a profile, which refers to the original.
+        // If the device comes from a profile, that profile refers to the original volume. A local device overrides it.
         local_devices.insert(name.clone(), device_config.clone());
     }
 }
 
 /// Returns the error for a volume that cannot be restored. It uses the name in the backup, because the new volume does
 /// not exist after a failure.
-pub(crate) fn volume_restore_error(volume: &AttachedVolume, error: &Error, alternative_command: &str) -> Error {
+pub(crate) fn volume_restore_error(volume: &AttachedVolume, error: &Error, command_without_volumes: &str) -> Error {
     let AttachedVolume { pool, name, devices, .. } = volume;
     let device = devices.first().map(|device| format!(" of device {device}")).unwrap_or_default();
     error.to_refusal(format!(
-        "storage volume {pool}/{name}{device}: {error} (`{alternative_command}` omits the volumes)"
+        "storage volume {pool}/{name}{device}: {error} (`{command_without_volumes}` omits the volumes)"
     ))
 }
 

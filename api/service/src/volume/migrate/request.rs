@@ -1,5 +1,6 @@
-//! Builds the records of a volume that another server sends. Clients copy the configuration into the request, so it is
-//! handled like that of a backup file: keys that this cluster does not accept are omitted, with a warning.
+//! Builds the records of a volume that another server sends. Clients copy the volume's configuration from that server
+//! into the request, so the configuration is handled like that of a backup file: keys that this cluster does not accept
+//! are omitted, with a warning.
 
 use async_trait::async_trait;
 use basalt_model::command::VolumeCommand;
@@ -96,7 +97,8 @@ impl ReceiveRequest {
     }
 
     /// Returns the records of the volume and of the snapshots in `names`, as `source_config` describes them, and
-    /// warnings about omitted settings. The code that imports backup files builds them, from an index made up here.
+    /// warnings about omitted settings. This function constructs a backup index, so that the code that imports backup
+    /// files can build the records.
     fn build_records(&self, call: &Call, source_config: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
         let size = source_config.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
@@ -111,6 +113,7 @@ impl ReceiveRequest {
             ..Config::default()
         };
         let index = Index { snapshots: names, config, ..Index::default() };
+        // With an empty name, the volume keeps the name that it has in the index.
         let (volume, mut snapshots, warnings) = import::build_records(call, &self.pool, "", &index)?;
         let Some(earlier_copy) = &self.earlier_copy else { return Ok((volume, snapshots, warnings)) };
         for snapshot in &mut snapshots {
@@ -168,7 +171,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
         call: &Call,
         incoming: &mut dyn IncomingCopy,
     ) -> Result<PendingRecords<Record>, Error> {
-        // Clients send the move of a volume as a copy, and then delete the original.
+        // Clients move a volume by copying it and then deleting the original, so any copy may be part of a move. The
+        // transfer of a move fails, instead of dropping a file attribute that the pool cannot store.
         incoming.mark_as_move();
         let offered_snapshots = incoming.snapshots().to_vec();
         let selection = if self.omits_snapshots {
@@ -176,7 +180,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
         } else {
             self.choose_snapshots(call, offered_snapshots)?
         };
-        let source_config = incoming.request_snapshots(&selection.names, self.earlier_copy.is_some()).await?;
+        let is_refresh = self.earlier_copy.is_some();
+        let source_config = incoming.request_snapshots(&selection.names, is_refresh).await?;
         let (volume, mut snapshots, mut warnings) = self.build_records(call, &source_config, selection.names)?;
         for (snapshot, provisional_record) in snapshots.iter_mut().zip(selection.records) {
             snapshot.name = provisional_record.name;
@@ -206,17 +211,17 @@ impl receive::ReceiveRequest for ReceiveRequest {
     async fn await_content(
         call: &Call,
         record: Record,
-        delivery: Delivery<'_>,
+        content_transfer: Delivery<'_>,
         handle: &OperationHandle,
     ) -> Result<(), Error> {
         let Record { volume, job_number: job } = record;
         let event = match job {
             Some(job) => {
-                wait::job::received(&call.tasks, volume.id, job, delivery).await?;
+                wait::job::received(&call.tasks, volume.id, job, content_transfer).await?;
                 "storage-volume-updated"
             }
             None => {
-                wait::volume::delivered_or_abandon(&call.tasks, volume.id, delivery, handle).await?;
+                wait::volume::delivered_or_abandon(&call.tasks, volume.id, content_transfer, handle).await?;
                 "storage-volume-created"
             }
         };
@@ -225,7 +230,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
     }
 }
 
-/// Returns what is known of a snapshot before the other server describes it.
+/// Returns a provisional record with the name and creation time of an offered snapshot. The other server sends the
+/// snapshot's configuration only after the snapshot is requested.
 fn provisional_snapshot(offered_snapshot: &OfferedSnapshot) -> Result<Snapshot<VolumeSpec>, Error> {
     Ok(Snapshot {
         id: SnapshotId(uuid::Uuid::now_v7()),

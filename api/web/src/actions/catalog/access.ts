@@ -1,4 +1,13 @@
-// Actions on groups, roles, identities, API tokens and logins. `../define.ts` documents the properties of an action.
+// Actions on groups, roles, identities, API tokens and logins.
+//
+// In an action, `need` is the required right: `tenancy` to manage restricted projects with their groups and identities,
+// and `cluster` to change objects that belong to no project. `extension` is the required entry of `api_extensions`.
+// `applies` decides whether the action is shown, and `blocked` returns the reason why it cannot run. `done` is the
+// notification after success, `reveal` extracts a secret that a dialog shows once, and `next` is the page to open
+// afterwards. A test uses `example` to check that `command` and `request` send the same request.
+//
+// In a confirmation, `lost` lists what the action destroys, and `typed` makes the user type the object's name. In a
+// form field, `half` halves the width, and `free` allows any text besides the options.
 import {
   Ban,
   CircleCheck,
@@ -234,7 +243,7 @@ const exampleIdentity = {
 };
 const identityArg = ({ authentication_method, id }: Identity) => `${authentication_method}/${id}`;
 
-/** The routes of the four authentication methods differ only in the `method` segment. */
+/** Returns the URL of an identity. `method` is its authentication method: `tls`, `oidc`, `local` or `bearer`. */
 export function identityUrl(method: string, id: string): string {
   return `/1.0/auth/identities/${encodeURIComponent(method)}/${encodeURIComponent(id)}`;
 }
@@ -422,6 +431,7 @@ export const endLogin = actionsOn<Pick<Schema<"Login">, "id" | "name" | "current
   example: { target: { id: "6916c8a6-9b7d-4abd-90b3-aedfec7ec7da", name: "alice", current: false } },
 });
 
+/** A provider group is a group at the OpenID Connect identity provider, whose users get the groups it is mapped to. */
 export const mapProviderGroup = onServer({
   label: "Map provider group",
   icon: Plus,

@@ -1,4 +1,8 @@
 // Actions on the snapshots of an instance.
+//
+// An action's target is the snapshot that it acts on. The need `protect` is the right to create and restore snapshots
+// and backups. `lost` lists the data that the action destroys, `done` is the notification after success, and `next` is
+// the page to open afterwards. A test uses `example` to check that `command` and `request` send the same request.
 import { Copy, History, Pencil, Trash2 } from "lucide-react";
 import { actionsOn, flag, href, request } from "../define.ts";
 
@@ -6,6 +10,7 @@ export interface SnapshotTarget {
   name: string;
   instance: string;
   project: string;
+  /** Whether the snapshot includes the guest's saved memory. */
   stateful: boolean;
   /** Whether the instance has storage volumes attached. */
   hasVolumes: boolean;

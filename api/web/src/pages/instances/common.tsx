@@ -32,6 +32,7 @@ export function kindOf({ type, microvm }: { type: string; microvm?: boolean }) {
   return microvm ? { label: "MicroVM", icon: Zap } : { label: "VM", icon: Monitor };
 }
 
+/** The color in which each status is shown. */
 const TONES: Record<string, Tone> = { Running: "good", Frozen: "info", Error: "bad", Unknown: "warning" };
 
 /** Returns the activity in progress, such as "Moving", or else the status. */

@@ -1,5 +1,5 @@
-// The login page: by password, by single sign-on, or through a link. It is also shown as a dialog when a login has
-// ended.
+// The login page: by password, by single sign-on, or through a one-time link. It is also shown as a dialog when a login
+// has ended (`isRelogin`).
 import { useEffect, useState } from "react";
 import { recheckSession, request, storeProof, useRequest, useSession } from "../../api";
 
@@ -39,7 +39,9 @@ function useLinkSecret(): string {
   return link;
 }
 
-/** `proof` is the secret that later requests must send in addition to the login cookie. */
+/**
+ * Stores `proof`, the secret that later requests must send in addition to the login cookie, and leaves the login page.
+ */
 async function completeLogin(proof: string, isRelogin?: boolean) {
   storeProof(proof);
   if (isRelogin || currentPath() !== "/login") return recheckSession();
@@ -115,10 +117,12 @@ function LoginMethods({ isRelogin = false }: { isRelogin?: boolean }) {
   );
 }
 
+/** Logs in with a one-time link, or lets an invited user choose a password. `link` is the secret in the URL. */
 function LinkLogin({ link }: { link: string }) {
+  // `every: false` turns off the periodic repetition of the request.
   const { data, error } = useRequest(request("post", "/1.0/auth/links/inspect", {}, { link }), { every: false });
-  // Only a login that this tab has started is completed without a click. Otherwise any site could log the user in as
-  // somebody else.
+  // Single sign-on returns to this page with a one-time link. Such a login is completed without a click only if this
+  // tab has started it. Otherwise any site could log the user in as somebody else.
   const isAutomatic = useSearchParam("via")[0] === "oidc" && sessionStorage.getItem(RETURN_PATH_KEY) !== null;
   if (error) {
     return (

@@ -8,13 +8,15 @@ import { ObjectTable } from "../objects/ObjectTable";
 import { usePoolSpace } from "./space";
 
 export default function PoolsPage() {
-  const spaceOf = usePoolSpace();
+  const spacePerMember = usePoolSpace();
+  // `distinctSpaces` counts a disk only once if several members share it.
   const sumBytes = (pool: string, field: "used" | "total") =>
-    distinctSpaces(spaceOf(pool).map((space) => space.pool)).reduce((total, space) => total + space[field], 0);
+    distinctSpaces(spacePerMember(pool).map(({ pool: poolState }) => poolState)).reduce((total, space) => total + space[field], 0);
   const renderSpace = ({ name }: Schema<"Pool">) =>
     sumBytes(name, "total") > 0 && (
       <Meter inline label="Space" value={sumBytes(name, "used")} max={sumBytes(name, "total")} format={bytes} />
     );
+  // The usage comes from the members' state. Reading it requires `inspect`, the right to view cluster-wide objects.
   const canInspect = useAccess().can("inspect");
   return (
     <Page title="Storage">

@@ -1,5 +1,5 @@
-//! Plans for an instance whose user's latest request is settled (completed): reactions to the guest's own state changes
-//! and to host boots.
+//! Plans the steps for a settled instance, which has no pending request from its user. The steps react to the guest's
+//! own state changes and to host boots.
 //!
 //! ```text
 //!   the guest has ended     --> start it if boot.autorestart is set, else report it as stopped
@@ -14,8 +14,7 @@ use basalt_model::reason::Cause;
 
 use super::{Actual, Desired, HostStep, Message, Step, report, start_steps, steps_after_stop};
 
-/// Returns the steps that follow the guest's own state changes, and that apply configuration changes to it. In a
-/// report, `made` says that the instance's root volume has been created.
+/// Returns the steps that follow the guest's own state changes, and that apply configuration changes to it.
 pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let Some(last_report) = &desired.last_report else { return Vec::new() };
     let mut steps = Vec::new();
@@ -43,8 +42,10 @@ pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<S
     if actual.guest.as_ref().is_some_and(|g| g.generation != desired.combined_generation) {
         // Limits and devices apply to a running guest at once; other changes wait for its next start.
         steps.insert(0, HostStep::UpdateRunning.into());
-        if steps.len() == 1 && (last_report.reason.is_some() || last_report.generation < desired.generation) {
-            // If this succeeds, a reported problem is resolved, and the user's change is applied.
+        let has_planned_report = steps.len() > 1;
+        if !has_planned_report && (last_report.reason.is_some() || last_report.generation < desired.generation) {
+            // After a successful update, a new report clears the problem in the last report, and confirms that the
+            // user's change has been applied.
             steps.push(report(last_report.phase));
         }
     }
@@ -61,7 +62,7 @@ fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -
     should_start && actual.guest.as_ref().is_some_and(ended_before_boot)
 }
 
-/// Whether the guest has not run since the host has booted, but did before.
+/// Whether the guest ran before the host's latest boot, and has not run since.
 pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
     // `guest.start_number` is the number of the guest's last start, or 0 if it never started.
     guest.state == State::Stopped && !guest.started_in_this_boot && guest.start_number > 0
@@ -70,11 +71,9 @@ pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
 /// Plans for a guest that has ended without a request to stop.
 fn plan_after_exit(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let should_run = desired.run_request.intent == Intent::Running;
-    let should_restart = if actual.ended_with_host() {
-        desired.autostart.unwrap_or(should_run)
-    } else {
-        should_run && desired.may_autorestart
-    };
+    let has_host_rebooted = actual.ended_with_host();
+    let should_restart =
+        if has_host_rebooted { desired.autostart.unwrap_or(should_run) } else { should_run && desired.may_autorestart };
     let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
     match (should_restart, failure) {
         (true, _) => start_steps(),

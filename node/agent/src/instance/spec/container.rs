@@ -1,9 +1,11 @@
 //! The container parts of a guest's specification: its root file system and its ID map.
 //!
 //! If the file system has id-mapped mounts, the files on disk have the guest's uids and gids. Otherwise they have those
-//! of the container's host range, and `shift` changes them at the next start after that range has changed.
+//! of the container's range, the host ids to which its ids are mapped. If that range changes, the files are shifted at
+//! the next start.
 //!
-//! A running guest keeps its range or its privilege, and its files keep their owners, whatever the configuration says.
+//! Whatever the configuration says, a running guest keeps its range, stays privileged or unprivileged, and its files
+//! keep their uids and gids.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +23,9 @@ use crate::instance::id_map::{self, IdMapOptions};
 use crate::volatile::VolatileChanges;
 use crate::{Agent, Context};
 
-/// Seccomp rules against the four ioctls that create a Btrfs subvolume or snapshot. They fail as on any other file
-/// system, where programs make a directory instead. The mask is needed because the kernel ignores the upper half of a
-/// request.
+/// Seccomp rules against the four ioctls that create a Btrfs subvolume or snapshot. The ioctls fail with `ENOTTY` (25),
+/// as on other file systems, so programs fall back to making a directory. Each rule compares only the lower 16 bits of
+/// argument 1, the request number. An exact comparison could be bypassed, because the kernel ignores the upper 32 bits.
 const DENY_SUBVOLUME_RULES: &str = "\
 ioctl errno 25 [1,0x9401,SCMP_CMP_MASKED_EQ,0xffff]
 ioctl errno 25 [1,0x940e,SCMP_CMP_MASKED_EQ,0xffff]
@@ -39,8 +41,8 @@ pub(super) struct RootAndIdMap {
     is_running: bool,
 }
 
-/// Chooses the container's ID map, which must be recorded before it is used. `running_guest` is its status, if it
-/// runs.
+/// Chooses the container's ID map, and adds it to `volatile_changes`: the `volatile.*` keys that the caller must record
+/// in the replicated state before it uses the map. `running_guest` is the container's status, if it runs.
 pub(super) async fn choose_id_map(
     agent: &Agent,
     view: &StateView,
@@ -61,7 +63,7 @@ pub(super) async fn choose_id_map(
     {
         check_may_change_owners(config)?;
     }
-    // A running guest keeps its privilege, and the devices that depend on it.
+    // A running guest stays privileged or unprivileged until it stops, and keeps the devices that depend on that mode.
     if has_privilege.unwrap_or(wants_privilege) {
         return Ok(RootAndIdMap { root, id_map: None, is_running });
     }
@@ -69,7 +71,8 @@ pub(super) async fn choose_id_map(
         let reason = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
         return Err(StepError::Refused(reason));
     }
-    let options = IdMapOptions::from_config(config, !root.supports_idmap_mounts);
+    let shifts_on_disk = !root.supports_idmap_mounts;
+    let options = IdMapOptions::from_config(config, shifts_on_disk);
     let mut id_range = agent.id_maps.choose(view, ctx.local_member, instance, &options)?;
     if is_running
         && let Some(recorded_range) =
@@ -119,7 +122,7 @@ pub(super) async fn build(
     let low_level = LowLevelSettings {
         host_ids,
         syscalls,
-        // Without effect on other architectures, as in LXD and Incus.
+        // This key has an effect only on x86_64, as in LXD and Incus.
         denies_compat_syscalls: keys::SECURITY_SYSCALLS_DENY_COMPAT.of(config)
             && instance.spec.architecture == "x86_64",
         raw_apparmor: keys::RAW_APPARMOR.of(config),
@@ -140,9 +143,10 @@ fn environment(config: &Config) -> BTreeMap<String, String> {
     keys::ENVIRONMENT.of(config).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// Whether the container of a tenant could exceed its quota through subvolumes: Btrfs puts no limit on a new one, and the agent
-/// needs seconds to notice it. Any pool counts, as a volume can be attached later. Nested container engines need subvolumes,
-/// and an administrator has to allow them.
+/// Whether the container must be kept from creating Btrfs subvolumes, with which a tenant could exceed its disk quota:
+/// Btrfs puts no limit on a new subvolume, and the agent needs seconds to notice it. Every pool that the project may
+/// use is considered, because a volume can be attached later. A container with `security.nesting` is exempt, because
+/// nested container engines need subvolumes, and an administrator has to allow nesting.
 fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) -> bool {
     let Some(project) = view.projects.get(&instance.project) else { return false };
     let has_quota = |pool: &Pool| quota::has_disk_quota(project, &pool.name) && !quota::hides_pool(project, &pool.name);
@@ -166,7 +170,8 @@ fn syscall_filter(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls,
     let imposed_rules = if forbids_subvolumes { DENY_SUBVOLUME_RULES } else { "" };
     Ok(match (raw_key.of(config), allow_key.of(config)) {
         (Some(profile), _) => Syscalls::Profile(profile),
-        // In libseccomp, a rule that allows all of a call overrides those that deny a part of it.
+        // In libseccomp, a rule that allows `ioctl` as a whole overrides the rules that deny single requests, so an
+        // allow list cannot be combined with `DENY_SUBVOLUME_RULES`.
         (None, Some(_)) if forbids_subvolumes => {
             let reason = "the container could create Btrfs subvolumes beyond its project's quota";
             return Err(StepError::Refused(format!("{allow_key}: {reason}: use {deny_key} instead")));
@@ -187,7 +192,8 @@ async fn shift_root_files(
     RootAndIdMap { root, id_map: ids, is_running }: RootAndIdMap,
 ) -> Result<(RootFs, Option<IdMap>), StepError> {
     let path = root.path;
-    // An upgrade of the file system may have added id-mapped mounts since the files were shifted.
+    // With id-mapped mounts, the files must not be shifted. They may nevertheless be, if the file system has gained
+    // support for such mounts in an upgrade.
     let desired_shift = if root.supports_idmap_mounts { None } else { ids };
     // `None` if a shift was interrupted, and `Some(None)` if the files are not shifted.
     let shift_on_disk = shift::current_map(&path)

@@ -41,17 +41,18 @@ pub(super) fn by_block_device(
         }
         let parsed_device = device::parse(&device_config).ok();
         let pool = parsed_device.as_ref().and_then(|device| view.pools.get(pool_of_device(device)?));
-        // The pool cannot apply the limit. Only configurations stored by earlier releases have one.
+        // Skip a limit that the pool cannot enforce. Only configurations stored by earlier releases have such limits.
         if pool.is_some_and(|pool| !pool.kind.can_limit_container_io()) {
             continue;
         }
-        // Earlier releases ignored these limits, and the container must still start. A maximum that the project imposes
-        // is never ignored.
-        let has_ceiling = view
+        // If the host cannot throttle, skip the limits in pools that treat them as optional (Btrfs): earlier releases
+        // ignored limits there, and existing containers must still start. A maximum that the project imposes is never
+        // ignored.
+        let has_project_maximum = view
             .projects
             .get(&instance.project)
             .is_some_and(|project| project.config.contains_key(RESTRICTED_DEVICES_DISK_LIMIT.name()));
-        if !can_throttle && !has_ceiling && pool.is_some_and(|pool| pool.kind.has_optional_io_limits()) {
+        if !can_throttle && !has_project_maximum && pool.is_some_and(|pool| pool.kind.has_optional_io_limits()) {
             continue;
         }
         let is_root = parsed_device.is_some_and(|device| device.root().is_some());
@@ -61,8 +62,10 @@ pub(super) fn by_block_device(
             None => continue,
         };
         match disks_of(directory) {
-            Ok(disks) => disks.into_iter().for_each(|disk| limits_by_device.entry(disk).or_default().push(limits)),
-            // The engine reports the missing source.
+            Ok(block_devices) => block_devices
+                .into_iter()
+                .for_each(|block_device| limits_by_device.entry(block_device).or_default().push(limits)),
+            // The disk's source directory is missing. The engine reports that error when it starts the container.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 let keys = [LIMITS_MAX, LIMITS_READ, LIMITS_WRITE];
@@ -71,7 +74,7 @@ pub(super) fn by_block_device(
             }
         }
     }
-    Ok(limits_by_device.into_iter().map(|(disk, limits)| (disk, mean_limits(&limits))).collect())
+    Ok(limits_by_device.into_iter().map(|(block_device, limits)| (block_device, mean_limits(&limits))).collect())
 }
 
 /// Returns the storage pool that a disk lies in.
@@ -80,7 +83,8 @@ fn pool_of_device(device: &Device) -> Option<&PoolName> {
     root_pool.or_else(|| device.volume().map(|disk| &disk.pool))
 }
 
-/// Returns the mean of several limits, as Incus does. One that is not set does not count.
+/// Combines the limits of disks that share a block device by taking their mean, as Incus does. Unset limits are left
+/// out of the mean.
 fn mean_limits(device_limits: &[DiskLimits]) -> DiskLimits {
     let mean_of = |limit: fn(&DiskLimits) -> Option<u64>| {
         let values: Vec<u64> = device_limits.iter().filter_map(limit).collect();
@@ -118,31 +122,33 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_cannot_hold_is_refused() {
+    fn an_unenforceable_limit_is_refused() {
         let disk = |source: &str| Disk {
             device: "data".into(),
             source: source.into(),
             path: Some("/data".into()),
             ..Disk::default()
         };
-        let asked = |kind, source: &str| {
+        let limits_for = |kind, source: &str| {
             let (state, instance) = state(kind, source);
-            by_block_device(&state, &instance, Path::new("/proc"), &[disk(source)], true)
+            let can_throttle = true;
+            by_block_device(&state, &instance, Path::new("/proc"), &[disk(source)], can_throttle)
         };
         let refused = |device: &str| {
             let why = "limits.read: its file system (proc) is not on a disk of its own";
             Err(StepError::Refused(format!("device {device}: {why}")))
         };
-        assert_eq!(asked(PoolKind::Zfs, "/proc"), refused("data"));
-        assert_eq!(asked(PoolKind::Dir, "/no/such"), refused("disk"));
-        assert_eq!(asked(PoolKind::Btrfs, "/no/such"), refused("disk"));
-        assert_eq!(asked(PoolKind::Zfs, "/no/such"), Ok(BTreeMap::new()));
+        assert_eq!(limits_for(PoolKind::Zfs, "/proc"), refused("data"));
+        assert_eq!(limits_for(PoolKind::Dir, "/no/such"), refused("disk"));
+        assert_eq!(limits_for(PoolKind::Btrfs, "/no/such"), refused("disk"));
+        assert_eq!(limits_for(PoolKind::Zfs, "/no/such"), Ok(BTreeMap::new()));
         let (state, instance) = state(PoolKind::Btrfs, "/no/such");
-        assert_eq!(by_block_device(&state, &instance, Path::new("/proc"), &[], false), Ok(BTreeMap::new()));
+        let can_throttle = false;
+        assert_eq!(by_block_device(&state, &instance, Path::new("/proc"), &[], can_throttle), Ok(BTreeMap::new()));
     }
 
     #[test]
-    fn disks_on_one_of_the_host_share_the_mean() {
+    fn disks_on_one_block_device_share_the_mean_of_their_limits() {
         let limits = |read_bytes, reads| DiskLimits { read_bytes, read_requests: reads, ..DiskLimits::default() };
         assert_eq!(mean_limits(&[limits(Some(10), None), limits(Some(20), Some(7))]), limits(Some(15), Some(7)));
     }

@@ -1,4 +1,4 @@
-//! The memory of a running VM.
+//! Resizes the memory of a running VM. Its boot memory is the amount with which it was started.
 //!
 //! ```text
 //!   limits.memory below the boot memory   the guest returns the difference through the balloon
@@ -6,8 +6,8 @@
 //! ```
 //! The headroom is the most that virtio-mem can add: see `hardware::headroom`.
 //!
-//! A guest kernel may leave new memory offline until it is told to online it, and a reboot resets that setting. The
-//! memory is onlined as movable, so that the guest can return it.
+//! A guest kernel may leave new memory offline until it is told to online it, and a reboot of the guest resets that
+//! setting (`auto_online_blocks`). The memory is onlined as movable, so that the guest can return it.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ const STEP: &str = "apply limits.memory";
 /// Time limit for a resize that makes no progress, and the interval at which progress is checked.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Delays between attempts to reach the agent of a guest that reboots.
+/// Delays between attempts to reach the guest agent of a VM that reboots.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Script that onlines all memory blocks of the guest, including future ones.
@@ -56,8 +56,8 @@ impl MemoryTarget {
         self.boot_bytes + self.hotplugged_bytes
     }
 
-    /// Whether a guest with `actual_bytes` has the requested amount. Guests take and return whole blocks, and not
-    /// always the last one.
+    /// Whether a guest with `actual_bytes` has the requested amount. A difference of 1% is tolerated, because guests
+    /// take and return memory in whole blocks, and may stop a block short of the requested size.
     fn is_reached(self, actual_bytes: u64) -> bool {
         actual_bytes.abs_diff(self.total()) <= self.total() / 100
     }
@@ -75,6 +75,7 @@ impl QemuDriver {
     /// Asks a running guest to resize its memory to its limit, as far as its headroom allows.
     pub(in crate::driver) async fn request_memory_resize(&self, guest: &GuestSpec) -> Result<PendingResize, Error> {
         let id = guest.id;
+        // The new limit is the memory with which the guest would boot under its current specification.
         let limit_bytes = hardware::boot_memory_bytes(guest);
         let record = self.host.read_vm_record(id)?;
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
@@ -88,7 +89,8 @@ impl QemuDriver {
         let mut reason_prefix = "";
         let mut time_phrase = "at";
         if let Some(device) = device {
-            // Without onlining, the new memory would stay unused, and Linux even refuses most of it.
+            // Without onlining, the new memory would stay unused, and Linux even refuses most of it. If the script
+            // does not exit with 0, the guest therefore keeps its current size.
             if target.hotplugged_bytes > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0)
             {
                 target.hotplugged_bytes = device.size;
@@ -188,19 +190,22 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_guest_keeps_its_own_memory_and_takes_the_rest() {
+    fn memory_beyond_the_boot_memory_is_hotplugged_up_to_the_headroom() {
         let headroom = Some(Headroom { max_vcpu_count: 1, max_hotplug_bytes: 3072 * MIB });
-        let of = |wanted: u64, headroom| {
+        let split_mib = |limit_mib: u64, headroom| {
             let MemoryTarget { boot_bytes: boot, hotplugged_bytes: hotplugged } =
-                MemoryTarget::for_limit(wanted * MIB, 1024 * MIB, headroom);
+                MemoryTarget::for_limit(limit_mib * MIB, 1024 * MIB, headroom);
             (boot / MIB, hotplugged / MIB)
         };
-        assert_eq!([of(512, headroom), of(1024, headroom), of(2048, headroom)], [(512, 0), (1024, 0), (1024, 1024)]);
-        assert_eq!([of(9000, headroom), of(2048, None)], [(1024, 3072), (1024, 0)]);
+        assert_eq!(
+            [split_mib(512, headroom), split_mib(1024, headroom), split_mib(2048, headroom)],
+            [(512, 0), (1024, 0), (1024, 1024)]
+        );
+        assert_eq!([split_mib(9000, headroom), split_mib(2048, None)], [(1024, 3072), (1024, 0)]);
     }
 
     #[test]
-    fn what_does_not_happen_is_reported() {
+    fn an_incomplete_resize_is_detected_and_explained() {
         let target = MemoryTarget { boot_bytes: 1024 * MIB, hotplugged_bytes: 1024 * MIB };
         assert!(target.is_reached(2040 * MIB) && target.is_reached(2050 * MIB));
         assert!(!target.is_reached(1024 * MIB) && !target.is_reached(3072 * MIB));

@@ -14,7 +14,7 @@ type Key = (VolumeId, SnapshotId);
 pub(super) fn add(state: &mut ClusterState, snapshot_request: &Snapshot<VolumeSpec>) -> Outcome {
     let key = (snapshot_request.volume, snapshot_request.id);
     if let Some(existing_snapshot) = state.volume_snapshots.get(&key) {
-        // The proposer retries because the first reply was lost.
+        // The same creation time means that this command is a retry after a lost reply, which must succeed.
         return if existing_snapshot.created_at == snapshot_request.created_at {
             Ok(())
         } else {
@@ -29,7 +29,7 @@ pub(super) fn add(state: &mut ClusterState, snapshot_request: &Snapshot<VolumeSp
     Ok(())
 }
 
-/// Checks that the id is new, and the name free.
+/// Checks that the snapshot's id is new, and that its name is free. A tombstone records a recently removed snapshot.
 fn check_new(state: &ClusterState, snapshot: &Snapshot<VolumeSpec>) -> Outcome {
     let id = snapshot.id;
     if state.snapshot_tombstones.contains_key(&id) {
@@ -57,8 +57,9 @@ pub(super) fn update(
         return Err(Rejected::Busy(format!("snapshot {} is not ready", old_snapshot.name)));
     }
     if old_snapshot.name != *name {
-        // If a refresh fails, the snapshots that it was going to remove (stage `Obsolete`) need their names back. Custom
-        // volumes have such snapshots only from level 11.
+        // A refresh marks the snapshots that it is going to remove as `Obsolete`. If the refresh fails, they are kept,
+        // so a rename must not take their names meanwhile. Custom volumes have such snapshots only from feature level
+        // 11.
         if state.snapshots_of_volume(key.0).any(|snapshot| snapshot.stage == Stage::Obsolete) {
             return Err(Rejected::Busy("the storage volume is being refreshed".into()));
         }
@@ -71,7 +72,7 @@ pub(super) fn update(
     Ok(())
 }
 
-/// Returns the snapshots that will arrive with the content of a volume.
+/// Validates the snapshots that will be received with the content of a volume, and returns their records.
 pub(super) fn incoming_snapshots(
     state: &ClusterState,
     volume: VolumeId,
