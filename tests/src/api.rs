@@ -194,9 +194,10 @@ impl Api {
     pub fn finish(&self, response: &Answer) -> Result<Value> {
         let metadata = response.metadata()?;
         let body = response.json();
-        let Some(operation) = body["operation"].as_str().filter(|_| body["type"] == "async") else {
+        if body["type"] != "async" {
             return Ok(metadata);
-        };
+        }
+        let Some(operation) = body["operation"].as_str() else { return Ok(metadata) };
         let done = self.get(&format!("{operation}/wait?timeout={}", self.timeout.as_secs()))?;
         match done["status_code"].as_u64() {
             Some(200) => Ok(done),

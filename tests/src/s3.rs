@@ -203,8 +203,13 @@ fn list(request: &Request, state: &State) -> String {
     let after = value("continuation-token");
     let found = state.objects.keys().filter_map(|key| {
         let rest = key.strip_prefix(prefix.as_str())?;
-        let directory = rest.split_once('/').filter(|_| !delimiter.is_empty());
-        Some(directory.map_or_else(|| key.clone(), |(directory, _)| format!("{prefix}{directory}/")))
+        if !delimiter.is_empty()
+            && let Some((directory, _)) = rest.split_once('/')
+        {
+            Some(format!("{prefix}{directory}/"))
+        } else {
+            Some(key.clone())
+        }
     });
     let found: BTreeSet<String> = found.filter(|name| *name > after).collect();
     let page: Vec<&String> = found.iter().take(PAGE).collect();
@@ -219,11 +224,13 @@ fn list(request: &Request, state: &State) -> String {
         })
         .collect();
     let is_cut = found.len() > page.len();
-    let next =
-        page.last().filter(|_| is_cut).map(|last| format!("<NextContinuationToken>{last}</NextContinuationToken>"));
+    let next = if is_cut && let Some(last) = page.last() {
+        format!("<NextContinuationToken>{last}</NextContinuationToken>")
+    } else {
+        String::new()
+    };
     format!(
         "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><MaxKeys>{PAGE}</MaxKeys>\
-         <IsTruncated>{is_cut}</IsTruncated>{}{entries}</ListBucketResult>",
-        next.unwrap_or_default()
+         <IsTruncated>{is_cut}</IsTruncated>{next}{entries}</ListBucketResult>"
     )
 }

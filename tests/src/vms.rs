@@ -95,7 +95,10 @@ fn programs(directory: &Path) -> Vec<String> {
     let directory = directory.display().to_string();
     let described = |pid: i32| {
         let line = census::command_line(pid);
-        let program = line.split(' ').next().filter(|_| line.contains(&directory))?;
+        if !line.contains(&directory) {
+            return None;
+        }
+        let program = line.split(' ').next()?;
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
         let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
         let names: Vec<String> = names.map(|name| name.trim().to_owned()).collect();

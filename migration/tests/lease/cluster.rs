@@ -281,7 +281,9 @@ impl Cluster {
         let here = grantor.instant(now);
         let confirmed = grantor.instant(grantor.confirmed);
         let granted = grantor.grants.grant(node(at), term, here - confirmed, here);
-        if let Some(grant) = granted.filter(|_| !is_lost) {
+        if let Some(grant) = granted
+            && !is_lost
+        {
             self.members[at].lease.renew(grant, asked);
         }
     }

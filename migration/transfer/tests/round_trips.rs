@@ -232,7 +232,7 @@ impl Case<'_> {
         let scratch = TemporarySnapshots::new(self.directory);
         let exporter = Arc::new(Exporter(self.near.clone(), freeze, Arc::default()));
         let link = LocalLink(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
-        let snapshots = self.states.iter().filter(|_| !is_move).map(|(id, _)| (*id, *id)).collect();
+        let snapshots = if is_move { Vec::new() } else { self.states.iter().map(|(id, _)| (*id, *id)).collect() };
         let selection = Selection { content_point: Point::Now, snapshots };
         let options =
             FetchOptions { source_volume: self.source, epoch: Epoch(1), target_epoch, selection, rate_limit: None };

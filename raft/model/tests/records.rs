@@ -101,7 +101,7 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         let after = world.get("a");
         let is_undone = level == LEVEL_9 && why.is_some();
         assert_eq!(after.spec, if is_undone { before } else { wanted }, "level {level}: {why:?}");
-        assert_eq!(after.pending.restore_failure.as_deref(), why.filter(|_| is_undone));
+        assert_eq!(after.pending.restore_failure.as_deref(), if is_undone { why } else { None });
         assert!(after.pending.spec_before_restore.is_none() && !after.is_settled(), "it has to start again");
     }
 }

@@ -172,7 +172,9 @@ async fn only_changed_blocks_are_read_on_zfs() {
             _ => {}
         }
         let changed = scatter(&open().await, &mut seed);
-        ever.extend(changed.iter().copied().filter(|_| step != "first"));
+        if step != "first" {
+            ever.extend(changed.iter().copied());
+        }
         let read = back_up(&store, &plain, &repository, id, at).await;
         // Changes pass through `zfs send`, and are read for their checksums. Those since the base backup are read again.
         // ZFS also reports earlier holes near a change, and each of them is in two pieces.

@@ -60,7 +60,9 @@ fn round(world: &mut World) -> Result<(), String> {
             agent::advance(world, id, instance)?;
         }
     }
-    if let Some(leader) = world.log.leader.filter(|_| world.client.idle()) {
+    if let Some(leader) = world.log.leader
+        && world.client.idle()
+    {
         client::clean_up(world, leader);
     }
     Ok(())

@@ -61,8 +61,10 @@ fn no_seed_fails() {
     }
     println!("{seeds} seeds passed in {:?}: {seen:?}", begun.elapsed());
     let least = if seeds >= 200 { 10 } else { 1 };
-    for what in EVENTS.iter().filter(|_| seeds >= 50) {
-        assert!(seen.get(what).is_some_and(|count| *count >= least), "too few {what}: {seen:?}");
+    if seeds >= 50 {
+        for what in &EVENTS {
+            assert!(seen.get(what).is_some_and(|count| *count >= least), "too few {what}: {seen:?}");
+        }
     }
 }
 

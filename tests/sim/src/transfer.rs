@@ -33,7 +33,10 @@ pub(super) fn make_volume(world: &mut World, at: NodeId, wanted: &Desired) -> Re
     let origin = view.instances.get(&wanted.id).map(|i| i.spec.origin.clone());
     let done = world.nodes[&at].host.volumes.get(&wanted.id).is_some_and(|v| v.complete);
     let begun = world.nodes[&at].host.volumes.contains_key(&wanted.id);
-    let Some(Origin::Copy(copy)) = origin.filter(|_| begun && !done) else {
+    let is_unfinished = begun && !done;
+    let copy = if is_unfinished && let Some(Origin::Copy(copy)) = origin {
+        copy
+    } else {
         return Ok(world.node(at).host.ensure_volume(wanted));
     };
     let volume = copied(world, at, &copy)?;

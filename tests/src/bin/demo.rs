@@ -88,7 +88,7 @@ fn up(directory: &Path) -> Result<()> {
         }
     }
     fail_over(&bed, running)?;
-    let hindrance = facility::live_migration().filter(|_| vm);
+    let hindrance = if vm { facility::live_migration() } else { None };
     if let Some(why) = &hindrance {
         heading(&format!("Not moving the virtual machine: {why}"));
     }

@@ -104,8 +104,11 @@ fn multifd(node: &Node) -> Result<Option<(u64, String)>> {
     let capabilities = monitor.ask("query-migrate-capabilities", json!({}))?;
     let parameters = monitor.ask("query-migrate-parameters", json!({}))?;
     let is_on = capabilities.as_array().context("a list")?.contains(&json!({"capability": "multifd", "state": true}));
+    if !is_on {
+        return Ok(None);
+    }
     let compression = parameters["multifd-compression"].as_str().map(str::to_owned);
-    Ok(parameters["multifd-channels"].as_u64().zip(compression).filter(|_| is_on))
+    Ok(parameters["multifd-channels"].as_u64().zip(compression))
 }
 
 /// Moves the VM, and checks that the progress of its memory is shown. Returns the operation.

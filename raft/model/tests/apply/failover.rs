@@ -62,7 +62,8 @@ fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timesta
                 let moving = i.placement.current_move().filter(|moving| moving.stage() == Some(LiveStage::Lost))?;
                 Some((i.id, moving.target_epoch))
             });
-            let (id, target_epoch) = lost.filter(|_| e % 8 != 0).unwrap_or((id, epoch));
+            let prefers_lost = e % 8 != 0;
+            let (id, target_epoch) = if prefers_lost && let Some(lost) = lost { lost } else { (id, epoch) };
             let snapshots =
                 state.snapshots_of_instance(id).map(|snapshot| snapshot.id).skip(usize::from(b % 2)).collect();
             FailoverCommand::Complete { id, target_epoch, kept_snapshots: snapshots, at }

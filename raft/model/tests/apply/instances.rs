@@ -104,7 +104,8 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
     let target_epoch = if e % 4 == 0 { Epoch(u64::from(d % 4)) } else { target_epoch };
     match kind {
         57 if d % 4 == 1 => {
-            let expect = chosen.and_then(|i| i.pending.evacuation.clone()).filter(|_| e % 8 != 0);
+            let expects_current = e % 8 != 0;
+            let expect = if expects_current { chosen.and_then(|i| i.pending.evacuation.clone()) } else { None };
             let stage = *pick(
                 &[
                     Stage::Leaving { from: node(c), moves_away: c % 2 == 0 },
@@ -190,17 +191,20 @@ fn abort_rebuild(state: &ClusterState, id: InstanceId, [c, e]: [u8; 2], at: Time
 
 /// A root made again: of an image, of nothing, or of another instance with its snapshots.
 pub(crate) fn rebuild(state: &ClusterState, id: InstanceId, [b, c, d, e]: [u8; 4], at: Timestamp) -> InstanceCommand {
-    let mut wanted = state.instances.get(&id).filter(|_| e % 4 != 0).map_or(spec(c, d), |i| i.spec.clone());
+    let keeps_spec = e % 4 != 0;
+    let mut wanted =
+        if keeps_spec && let Some(held) = state.instances.get(&id) { held.spec.clone() } else { spec(c, d) };
     let source = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(d / 4 % 3));
-    wanted.origin = match source.filter(|_| b % 16 == 1) {
-        Some(source) => {
-            let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
-            let snapshots = state.snapshots_of_instance(source.id).filter(|s| s.is_ready()).enumerate();
-            let snapshots = snapshots.map(|(n, s)| (s.id, fresh(n))).collect();
-            Origin::Copy(Box::new(CopyOf { source: source.id, source_snapshot: None, snapshot_id_pairs: snapshots }))
-        }
-        None if c % 2 == 0 => Origin::Image(fingerprint(c)),
-        None => Origin::Empty,
+    let is_copy = b % 16 == 1;
+    wanted.origin = if is_copy && let Some(source) = source {
+        let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
+        let snapshots = state.snapshots_of_instance(source.id).filter(|s| s.is_ready()).enumerate();
+        let snapshots = snapshots.map(|(n, s)| (s.id, fresh(n))).collect();
+        Origin::Copy(Box::new(CopyOf { source: source.id, source_snapshot: None, snapshot_id_pairs: snapshots }))
+    } else if c % 2 == 0 {
+        Origin::Image(fingerprint(c))
+    } else {
+        Origin::Empty
     };
     InstanceCommand::Rebuild {
         id,
@@ -220,7 +224,9 @@ pub(crate) fn refreshing(state: &ClusterState, op: Op, now: u64) -> Command {
             let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
             let ready = state.snapshots_of_instance(source).filter(|s| s.is_ready() && c % 4 != 0).enumerate();
             let snapshots = ready.map(|(n, s)| (s.id, fresh(n))).collect();
-            let obsolete = state.snapshots_of_instance(id).filter(|_| d % 4 != 0).map(|s| s.id).collect();
+            let drops_snapshots = d % 4 != 0;
+            let obsolete =
+                if drops_snapshots { state.snapshots_of_instance(id).map(|s| s.id).collect() } else { Vec::new() };
             let source = Box::new(CopyOf { source, source_snapshot: None, snapshot_id_pairs: snapshots });
             Command::Instance(InstanceCommand::Refresh {
                 id,

@@ -15,7 +15,8 @@ pub(crate) fn member_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
     let name = group(b);
     match kind {
         3 | 13 => {
-            let token = state.tokens.values().nth(usize::from(a % 2)).filter(|_| b % 8 != 0);
+            let uses_issued_token = b % 8 != 0;
+            let token = if uses_issued_token { state.tokens.values().nth(usize::from(a % 2)) } else { None };
             let name = match token.map(|t| &t.grant) {
                 Some(Grant::Join(name)) if c % 8 != 0 => name.clone(),
                 Some(Grant::Join(_) | Grant::Trust { .. }) | None => member_name(c),

@@ -110,7 +110,8 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
     let expect = if d % 2 == 0 { Expect::Absent } else { Expect::Present(expect(e)) };
     // Something to remove, more often than chance would find it.
     let some = |of: fn(&Network) -> Option<std::net::IpAddr>| {
-        state.networks.values().filter(|_| a % 2 == 0).find_map(|n| Some((n.id(), of(n)?)))
+        let prefers_existing = a % 2 == 0;
+        if prefers_existing { state.networks.values().find_map(|n| Some((n.id(), of(n)?))) } else { None }
     };
     let protocol = *pick(&[Transport::Tcp, Transport::Udp], e);
     let port = pick(&["80", "80-82", "x"], e / 2).to_string();
@@ -147,9 +148,9 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
             NetworkCommand::PutBalancer { network, balancer, expect }
         }
         70 if d % 4 >= 2 => {
-            let mut peers = state.networks.values().filter(|_| a % 4 != 0);
-            let found = peers.find_map(|n| Some((n.id(), n.peers.keys().next()?.clone())));
-            let (network, name) = found.unwrap_or((network, peer()));
+            let prefers_existing = a % 4 != 0;
+            let found = state.networks.values().find_map(|n| Some((n.id(), n.peers.keys().next()?.clone())));
+            let (network, name) = if prefers_existing && let Some(found) = found { found } else { (network, peer()) };
             NetworkCommand::RemovePeer { network, name }
         }
         70 => NetworkCommand::PutPeer {
@@ -192,7 +193,8 @@ pub(crate) fn set_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 
         }
         _ => {
             // Mostly one that is there.
-            let held = state.address_sets.keys().next().filter(|_| e % 4 != 0).cloned();
+            let prefers_existing = e % 4 != 0;
+            let held = if prefers_existing { state.address_sets.keys().next().cloned() } else { None };
             let name = held.unwrap_or_else(|| name(a));
             let to = SetName::new(*pick(&["office", "home"], b)).unwrap();
             if d % 2 == 0 { AddressSetCommand::Rename { name, to } } else { AddressSetCommand::Remove(name) }
@@ -224,12 +226,14 @@ pub(crate) fn zone_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
             let entries = [entry(c), entry(c / 4)].into_iter().take(1 + usize::from(b % 4 == 3)).collect();
             let record = Box::new(zone::Record { name: record, description, config, entries, generation });
             // Mostly of a zone that is there.
-            let held = state.zones.keys().next().filter(|_| e % 4 != 0).cloned();
+            let prefers_existing = e % 4 != 0;
+            let held = if prefers_existing { state.zones.keys().next().cloned() } else { None };
             ZoneCommand::PutRecord { zone: held.unwrap_or_else(|| name(a)), record, expect }
         }
         _ => {
             let first = |zone: &Zone| Some((zone.name.clone(), zone.records.keys().next()?.clone()));
-            let held = state.zones.values().find_map(first).filter(|_| e % 4 != 0);
+            let prefers_existing = e % 4 != 0;
+            let held = if prefers_existing { state.zones.values().find_map(first) } else { None };
             let (zone, name) = held.unwrap_or_else(|| (name(a), record));
             ZoneCommand::RemoveRecord { zone, name }
         }

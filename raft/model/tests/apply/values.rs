@@ -69,8 +69,11 @@ pub(crate) fn owned<N>(state: &ClusterState, name: N, by: u8) -> InProject<N> {
 /// A project with its own resources, if one is requested and exists; otherwise the default project.
 pub(crate) fn owner(state: &ClusterState, feature: &str, own: bool) -> ProjectName {
     let has = |p: &&Project| p.config.contains_key(feature);
-    let own = state.projects.values().find(has).filter(|_| own);
-    own.map_or_else(ProjectName::default_project, |p| p.name.clone())
+    if own && let Some(project) = state.projects.values().find(has) {
+        project.name.clone()
+    } else {
+        ProjectName::default_project()
+    }
 }
 
 pub(crate) fn alias(by: u8) -> AliasName {
@@ -205,7 +208,8 @@ pub(crate) fn copy(state: &ClusterState, fields: [u8; 5]) -> Instance {
         SnapshotId(Uuid::from_u128(s.id.0.as_u128() ^ copy.id.0.as_u128() << 64))
     };
     let snapshots: Vec<_> = ready.map(|s| (s.id, fresh(s))).collect();
-    let point = snapshots.first().map(|(old, _)| *old).filter(|_| fields[3] % 2 == 0);
+    let is_from_snapshot = fields[3] % 2 == 0;
+    let point = if is_from_snapshot { snapshots.first().map(|(old, _)| *old) } else { None };
     copy.spec = source.spec.clone();
     copy.spec.origin =
         Origin::Copy(Box::new(CopyOf { source: source.id, source_snapshot: point, snapshot_id_pairs: snapshots }));

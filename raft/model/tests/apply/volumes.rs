@@ -105,7 +105,8 @@ fn copy(
     let snapshots: Vec<_> = taken.map(|(number, s)| (s.id, fresh(at, number))).collect();
     let incoming = snapshots.iter().enumerate();
     let incoming = incoming.map(|(number, (_, new))| snapshot(to, *new, &format!("c{}-{number}", at.0), at)).collect();
-    let point = snapshots.first().map(|(old, _)| *old).filter(|_| c % 4 == 1);
+    let is_from_snapshot = c % 4 == 1;
+    let point = if is_from_snapshot { snapshots.first().map(|(old, _)| *old) } else { None };
     let id = source.id;
     Some((
         source,
@@ -192,7 +193,8 @@ fn report(state: &ClusterState, held: Option<&CustomVolume>, taken: SnapshotId, 
         Report::SnapshotFailed { snapshot: taken, reason: reason() },
         Report::SnapshotRemoved(taken),
     ];
-    due.filter(|_| b % 4 != 0).unwrap_or_else(|| pick(&any, c).clone())
+    let prefers_due = b % 4 != 0;
+    if prefers_due && let Some(due) = due { due } else { pick(&any, c).clone() }
 }
 
 /// Gives a volume to an instance or the default profile, or takes it away; or imports an instance.
@@ -220,7 +222,8 @@ fn user_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) 
         properties.insert("path".into(), "/mnt".into());
     }
     let found = state.instances.values().nth(usize::from(a % 3));
-    if let Some(found) = found.filter(|_| kind % KINDS != 14) {
+    let is_for_instance = kind % KINDS != 14;
+    if is_for_instance && let Some(found) = found {
         let mut spec = found.spec.clone();
         match d % 4 {
             0 => drop(spec.devices.remove("data")),

@@ -38,9 +38,12 @@ pub(super) fn evacuate_or_restore(world: &mut World) {
     let members: Vec<NodeId> = head.members.keys().copied().collect();
     let evacuated: Vec<NodeId> = head.members.values().filter(|m| m.duty == Duty::Evacuated).map(|m| m.id).collect();
     let modes = [Mode::PerInstance, Mode::PerInstance, Mode::Migrate, Mode::Stop];
-    let wanted = match world.pick(&evacuated).filter(|_| world.chance(60)) {
-        Some(id) => Some((id, Task::Restore)),
-        None => world.pick(&members).zip(world.pick(&modes).map(Task::Evacuate)),
+    let wanted = if let Some(id) = world.pick(&evacuated)
+        && world.chance(60)
+    {
+        Some((id, Task::Restore))
+    } else {
+        world.pick(&members).zip(world.pick(&modes).map(Task::Evacuate))
     };
     let Some((id, task)) = wanted else { return };
     let order = Order { task, ordered_at: Timestamp(world.now) };

@@ -107,13 +107,17 @@ pub(super) fn relocate(world: &mut World, at: NodeId) {
 fn origin(world: &mut World, at: NodeId) -> Origin {
     let made: Vec<InstanceId> =
         world.nodes[&at].replica.state.instances.values().filter(|i| i.has_root_volume()).map(|i| i.id).collect();
-    let source = world.pick(&made).filter(|_| world.chance(25));
-    let Some(source) = source else {
+    let source = if let Some(picked) = world.pick(&made)
+        && world.chance(25)
+    {
+        picked
+    } else {
         return if world.chance(30) { Origin::Image(fingerprint(world.rng.random_range(0..8))) } else { Origin::Empty };
     };
     let ready: Vec<SnapshotId> =
         world.nodes[&at].replica.state.snapshots_of_instance(source).filter(|s| s.is_ready()).map(|s| s.id).collect();
-    let point = world.pick(&ready).filter(|_| world.chance(30));
+    let picked = world.pick(&ready);
+    let point = if picked.is_some() && world.chance(30) { picked } else { None };
     let fresh = |old| (old, SnapshotId(uuid::Uuid::from_u128(u128::from(world.rng.random::<u64>()))));
     let snapshots = if point.is_some() { Vec::new() } else { ready.into_iter().map(fresh).collect() };
     Origin::Copy(Box::new(CopyOf { source, source_snapshot: point, snapshot_id_pairs: snapshots }))

@@ -114,7 +114,10 @@ fn asked_to_run(command: &Command) -> Option<(InstanceId, bool)> {
 fn check_evacuations(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     for member in before.members.values() {
         let done = after.members.get(&member.id).is_some_and(|m| m.evacuation_order.is_none());
-        let Some(order) = member.evacuation_order.filter(|_| done) else { continue };
+        if !done {
+            continue;
+        }
+        let Some(order) = member.evacuation_order else { continue };
         let kept = |i: &&Instance| i.desired_run.intent != Intent::Deleted;
         for instance in after.instances.values().filter(kept) {
             let trip = instance.pending.evacuation.as_ref();
