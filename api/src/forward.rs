@@ -1,5 +1,5 @@
-//! Forwards a request, including websockets, to the member that can answer it. Redirects are never used: clients would
-//! lose the certificate that they pinned.
+//! Forwards a request, including websockets, to the member that can answer it. Redirects are never used, because a
+//! client has pinned the server certificate only for the address that it knows.
 //!
 //! A response to a change is passed on only once this member has applied the change too: see [`crate::applied`].
 
@@ -16,6 +16,9 @@ use crate::applied::{self, APPLIED_VERSION_HEADER, SENDER_VERSION_HEADER};
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::rules::{Consistency, Rules};
+
+/// Size of the buffer for each direction of a forwarded stream.
+const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
 impl Api {
     /// Forwards the `request` of `caller` to `node`. If the request changes the cluster's state, waits until this
@@ -45,7 +48,8 @@ impl Api {
         Ok(response)
     }
 
-    /// Returns the response, and the version that `node` had applied if the request asks for it.
+    /// Sends the request to `node`, and relays the stream if the connection is upgraded. Returns the response and, if
+    /// the request asks for it, the state version that `node` had applied.
     async fn proxy_to_member(
         &self,
         caller: &Identity,
@@ -53,8 +57,9 @@ impl Api {
         mut request: Request,
     ) -> Result<(Response, Option<Version>), Error> {
         let client = request.extensions_mut().remove::<OnUpgrade>();
-        // Only requests from clients have `Rules`, which the router attaches. Requests that this member makes itself
-        // have short deadlines, so they do not make the other member wait for a version.
+        // This header makes the other member wait until it has applied this member's state version. It is set only for
+        // requests from clients, to which the router attaches `Rules`. Requests that this member makes itself have
+        // short deadlines, and cannot afford the wait.
         if request.extensions().get::<Rules>().is_some() {
             request.headers_mut().insert(SENDER_VERSION_HEADER, HeaderValue::from(self.tasks.view().version.0));
         }
@@ -64,15 +69,24 @@ impl Api {
             && let Some(client) = client
         {
             let server = hyper::upgrade::on(&mut response);
+            // A local login exists only in this member's memory, so this member must end the stream when the login
+            // ends.
             let login = caller.local_login.clone();
             self.tasks.spawner.spawn("api proxied stream", async move {
                 match tokio::try_join!(client, server) {
                     Ok((client, server)) => {
                         let mut client = TokioIo::new(client);
                         let mut server = TokioIo::new(server);
-                        // The stream ends when either side disconnects; no client is left to notify.
+                        // The stream ends when either side disconnects. An error is ignored, because it cannot be
+                        // reported to the client.
+                        let copy = tokio::io::copy_bidirectional_with_sizes(
+                            &mut client,
+                            &mut server,
+                            STREAM_BUFFER_BYTES,
+                            STREAM_BUFFER_BYTES,
+                        );
                         tokio::select! {
-                            _ = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, 65536, 65536) => {}
+                            _ = copy => {}
                             () = local_login::wait_until_ended(login) => {}
                         }
                     }
@@ -84,8 +98,8 @@ impl Api {
     }
 }
 
-/// Whether a request may change the cluster's state. Routes with `Consistency::Local` never do. A request without the
-/// `Rules` of a route was made by this member itself.
+/// Whether a request may change the cluster's state. Routes with `Consistency::Local`, which only read this member's
+/// copy of the state, never do. A request without the `Rules` of a route was made by this member itself.
 fn may_change_state(request: &Request) -> bool {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let is_local = request.extensions().get::<Rules>().is_some_and(|rules| rules.consistency == Consistency::Local);

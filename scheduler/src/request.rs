@@ -1,4 +1,5 @@
-//! Requirements that an instance has for a member.
+//! The requirements that a member must meet to run an instance. They are read from `Layers`: the instance's own
+//! configuration and devices, on top of those of its profiles.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,8 @@ pub struct Request {
     pub cpu_limit: Option<Cpu>,
     /// QEMU machine type that the virtual machine keeps across restarts.
     pub machine_type: Option<String>,
-    /// Whether a VM is emulated. Only set for live migration, which needs a target that runs it the same way.
+    /// Whether a VM is emulated rather than run by KVM. Only set for live migration, which needs a target that runs the
+    /// VM in the same way.
     pub is_emulated: Option<bool>,
     /// The CPU of a running VM. Also only set for live migration.
     pub cpu_model: Option<CpuModel>,
@@ -70,9 +72,9 @@ impl Request {
         Self::from_layers(view, instance, &Profiles::of(view).layers(instance))
     }
 
-    /// Like `of`. `layers` are the instance's own configuration and devices, on top of those of its profiles.
+    /// Like [`Request::of`], for a caller that already has the instance's `layers`.
     pub(crate) fn from_layers(view: &ClusterState, instance: &Instance, layers: &Layers<'_>) -> Request {
-        let (pool, disk) = layers.root().map_or((None, None), |root| (Some(root.pool.clone()), root.size));
+        let (pool, root_disk_bytes) = layers.root().map_or((None, None), |root| (Some(root.pool.clone()), root.size));
         let devices: Vec<Device> = layers.devices().filter_map(|(_, device)| device::parse(device).ok()).collect();
         let networks = devices.iter().filter_map(|device| device.nic()?.network());
         let volumes = devices.iter().filter_map(Device::volume);
@@ -85,7 +87,7 @@ impl Request {
             placement_target: instance.placement_target.clone(),
             allowed_groups: view.projects.get(&instance.project).and_then(restriction::allowed_groups),
             pool,
-            root_disk_bytes: disk,
+            root_disk_bytes,
             networks: networks.map(|name| view.resolve_network_name(&instance.project, name)).collect(),
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
             moving_volumes: BTreeSet::new(),
@@ -145,13 +147,15 @@ pub(crate) fn with_retained(limit: Option<Memory>, instance: &Instance) -> Optio
     }
 }
 
-/// Whether an instance is a virtual machine that has this key set. Containers ignore it in their profiles.
+/// Whether an instance is a virtual machine for which `key` is true. A container ignores such a key if it inherits the
+/// key from a profile.
 pub(crate) fn is_enabled_for_vm(kind: Kind, layers: &Layers<'_>, key: &Key<bool>) -> bool {
     kind == Kind::VirtualMachine && key.read(layers.value(key.name()))
 }
 
-/// Returns the machine type that a VM keeps, unless it will get new hardware for this `hardware.version`. The stored
-/// definition begins with the machine type, and is current only if it matches that version.
+/// Returns the QEMU machine type to which a VM is pinned. `volatile.vm.definition` holds the machine type, followed by
+/// the `hardware.version` under which it was pinned. If `hardware_version` differs from that version, the VM will get
+/// new virtual hardware, and the result is `None`.
 fn machine_type(config: &Config, hardware_version: Option<&str>) -> Option<String> {
     let stored_definition = instance::VOLATILE_VM_DEFINITION.text(config)?;
     let machine_type = stored_definition.split(' ').next()?;

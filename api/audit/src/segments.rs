@@ -1,6 +1,7 @@
 //! Writes and lists the files of the audit log, called segments. A segment is named after the sequence number of its
 //! first record. The number of each further record is that number plus the record's byte offset, so a reader finds any
-//! record without searching.
+//! record without searching. A segment's first sequence number is its creation time in microseconds, unless that would
+//! be too close to the numbers of the previous segment.
 //!
 //! A process appends only to segments that it has created. So a line that a crash has torn is always the last of its file,
 //! and needs no repair: readers skip it.
@@ -17,8 +18,9 @@ use basalt_types::audit::Record;
 
 /// Maximum size of a segment. A log whose size limit is less than `MIN_SEGMENTS` times this size uses smaller segments.
 const MAX_SEGMENT_BYTES: u64 = 16 << 20;
+/// The least number of segments into which the size limit is divided.
 const MIN_SEGMENTS: u64 = 16;
-/// Size of the smallest log, in bytes.
+/// The lowest size limit of the log, in bytes.
 const MIN_LOG_BYTES: u64 = 1 << 20;
 
 /// Records to write, each with the id that this member had when the record was queued.
@@ -101,8 +103,8 @@ impl Writer {
         }
     }
 
-    /// Sets the size limit. Unless `is_current` is set, the limit comes from a state that may be outdated, as after a
-    /// restart, and is raised so that it causes no deletion.
+    /// Sets the size limit. Unless `is_current` is set, `configured_bytes` comes from a replicated state that may be
+    /// outdated, as after a restart. The limit is then raised far enough that it causes no additional deletion.
     pub(crate) fn set_size_limit(&mut self, configured_bytes: u64, is_current: bool) -> io::Result<()> {
         let minimum_bytes = match self.size_limit {
             _ if is_current => 0,
@@ -138,7 +140,8 @@ impl Writer {
     fn append(&mut self) -> io::Result<bool> {
         let limit = self.segment_size();
         let Some(segment) = &mut self.open_segment else { return Ok(false) };
-        if segment.file.metadata()?.nlink() == 0 {
+        let is_deleted = segment.file.metadata()?.nlink() == 0;
+        if is_deleted {
             self.open_segment = None;
             return Ok(false);
         }
@@ -150,6 +153,7 @@ impl Writer {
             record.id = format!("{}-{}", member.0, segment.first_sequence + offset);
             serde_json::to_writer(&mut lines, record)?;
             lines.push(b'\n');
+            // The first record of a segment is always written, even if it exceeds the limit.
             if offset > 0 && segment.len + lines.len() as u64 > limit {
                 lines.truncate(previous_len);
                 break;
@@ -215,6 +219,8 @@ impl Writer {
             none_if_not_found(std::fs::remove_file(&oldest_segment.path))?;
             used_bytes -= oldest_segment.len;
         }
+        // The log is full if the segment after the open one cannot be created without a deletion. A segment's first
+        // sequence number serves as the time of its first record.
         let is_full = used_bytes + 2 * self.segment_size() > self.size_limit;
         self.oldest_record_if_full = if is_full {
             closed_segments.front().map(|oldest_segment| Timestamp(oldest_segment.first_sequence))

@@ -6,8 +6,9 @@
 //!   browser ----code-----------> browser --+
 //! ```
 //!
-//! **Invariants.** No token of the provider is stored. An identity is its issuer and subject. Its record has the name and
-//! the groups of the token that was checked last, and is written only when they change.
+//! **Invariants.** No token of the provider is stored. An issuer and a subject together determine an identity. The
+//! identity's record in the replicated state has the user name and the groups from the token that was checked last, and
+//! is written only when they change.
 //!
 //! **Failure.** A bad token is [`Error::Unauthenticated`], and a fault of the provider is [`Error::Unavailable`].
 
@@ -47,6 +48,7 @@ pub struct Oidc(Mutex<Option<Arc<Caches>>>);
 struct Caches {
     provider: Provider,
     tokens: TokenCache,
+    /// Limits the failed attempts to exchange a browser's authorization code for tokens.
     code_exchange_budget: FailureBudget,
 }
 
@@ -84,7 +86,8 @@ impl Oidc {
         Ok(id)
     }
 
-    /// Begins the login of a browser. Returns the URL to send it to, and the value of its cookie.
+    /// Begins the login of a browser. Returns the provider's URL to which the browser is redirected, and the value of
+    /// the cookie that the browser must present to `finish_browser_login`.
     ///
     /// # Errors
     /// The configuration is incomplete, or the provider is unavailable.
@@ -94,7 +97,7 @@ impl Oidc {
     }
 
     /// Completes the login of a browser with the provider's code or refusal. `state` is the OAuth parameter of that
-    /// name. Returns the secret of a one-time login link.
+    /// name. Returns the secret of a one-time link with which the browser then logs in to Basalt.
     ///
     /// # Errors
     /// The cookie does not match `state`, or the provider refuses or is unavailable.

@@ -1,4 +1,5 @@
-//! Shell completion, with names of objects, and with configuration keys from the tables that every member serves.
+//! Shell completion of object names and configuration keys. Both are fetched from a member; the key tables list the
+//! configuration keys of each kind of object.
 //!
 //! ```text
 //!   Tab ──> shell function ──> BASALT_COMPLETE=bash basalt -- WORDS ──> candidates
@@ -55,12 +56,13 @@ const COMMANDS: &[(&str, ObjectKinds)] = &[
     ("profile device", DEVICE_KEYS),
 ];
 
-/// IDs of the arguments that take configuration keys.
+/// The clap IDs of the arguments that take configuration keys.
 const KEY_ARGUMENTS: [&str; 4] = ["config", "key", "pairs", "words"];
 
 /// The command line with completion of names and configuration keys.
 pub(crate) fn command() -> Command {
-    names::add_name_completion(Cli::command(), "").mut_subcommands(|command| {
+    let root_command_path = "";
+    names::add_name_completion(Cli::command(), root_command_path).mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         add_key_completion(command, &name, None)
     })
@@ -120,6 +122,7 @@ impl ValueCompleter for KeyCompleter {
     fn complete(&self, current_word: &OsStr) -> Vec<CompletionCandidate> {
         let words = typed_words();
         let earlier_words = &words[..words.len().saturating_sub(1)];
+        // If an earlier word is a name of the form `REMOTE:NAME`, ask that remote for the keys.
         let remote = match target::classify_last_word(&Cli::command(), &words) {
             LastWord::NotAName(remote) => remote,
             LastWord::ObjectName => None,
@@ -163,26 +166,27 @@ impl KeyCompleter {
     ) -> Vec<CompletionCandidate> {
         // `config` takes keys of the server, or the name of an instance and its keys.
         let instance_kinds = to_strings(INSTANCE_KEYS);
-        let objects = if self.object_kinds == SERVER_KEYS && !self.is_first_argument(earlier_words) {
+        let offered_kinds = if self.object_kinds == SERVER_KEYS && !self.is_first_argument(earlier_words) {
             &instance_kinds
         } else {
             &self.object_kinds
         };
         // After a key, as in `KEY VALUE`, the current word is a value.
-        if keys(key_tables, objects)
+        if keys(key_tables, offered_kinds)
             .chain(keys(key_tables, &self.object_kinds))
             .any(|(name, _)| earlier_words.last() == Some(name))
         {
             return Vec::new();
         }
-        let mut matching_keys: Vec<(&String, &Key)> =
-            keys(key_tables, objects).filter(|(name, _)| name.starts_with(prefix) && !name.contains('*')).collect();
+        let mut matching_keys: Vec<(&String, &Key)> = keys(key_tables, offered_kinds)
+            .filter(|(name, _)| name.starts_with(prefix) && !name.contains('*'))
+            .collect();
         matching_keys.sort_by_key(|(name, _)| *name);
         matching_keys.dedup_by_key(|(name, _)| *name);
         let to_candidate = |(name, key): (&String, &Key)| {
             let help = match key.condition.as_str() {
                 "" => key.shortdesc.clone(),
-                kind => format!("{} ({kind})", key.shortdesc),
+                instance_type => format!("{} ({instance_type})", key.shortdesc),
             };
             CompletionCandidate::new(format!("{name}{}", self.suffix)).help(Some(help.into()))
         };

@@ -38,26 +38,26 @@ pub(crate) struct Reply {
 
 impl Reply {
     /// Decodes a response; an error envelope becomes [`Error::Api`].
-    pub(crate) fn decode(action: String, response: &RawResponse) -> Result<Self> {
+    pub(crate) fn decode(request_description: String, response: &RawResponse) -> Result<Self> {
         let envelope: Envelope<'_> = match serde_json::from_slice(&response.body) {
             Ok(envelope) => envelope,
             Err(_) if !response.status.is_success() => {
-                return Err(response_error(&action, response.status, &response.body));
+                return Err(response_error(&request_description, response.status, &response.body));
             }
-            Err(error) => return Err(Error::protocol(action, format!("not an API response: {error}"))),
+            Err(error) => return Err(Error::protocol(request_description, format!("not an API response: {error}"))),
         };
         if envelope.kind == "error" || !response.status.is_success() {
-            return Err(response_error(&action, response.status, &response.body));
+            return Err(response_error(&request_description, response.status, &response.body));
         }
         let etag = response.headers.get(http::header::ETAG).and_then(|v| v.to_str().ok()).map(str::to_owned);
         let metadata = envelope.metadata.map_or("null", RawValue::get).to_owned();
-        Ok(Self { operation: envelope.operation, etag, request_description: action, metadata })
+        Ok(Self { operation: envelope.operation, etag, request_description, metadata })
     }
 
     /// The metadata as `T`. LXD and Incus write an empty list or map as `null`: such a field counts as missing.
     pub(crate) fn metadata<T: DeserializeOwned>(&self) -> Result<T> {
-        // Null fields are removed only in a second attempt: that is slower, and would change what `basalt query`
-        // prints.
+        // Null fields are removed only if parsing fails with them. The removal is slow, and `basalt query`, which
+        // prints the metadata as it is, must show them.
         let parse_without_nulls = |_| {
             let mut value: Value = serde_json::from_str(&self.metadata)?;
             remove_null_fields(&mut value);
@@ -80,13 +80,13 @@ fn remove_null_fields(value: &mut Value) {
 }
 
 /// The error of an unsuccessful response. The body may be truncated or have no envelope.
-pub(crate) fn response_error(action: &str, status: StatusCode, body: &[u8]) -> Error {
+pub(crate) fn response_error(request_description: &str, status: StatusCode, body: &[u8]) -> Error {
     match serde_json::from_slice::<Envelope<'_>>(body) {
         Ok(envelope) if !envelope.error.is_empty() => {
             let code = if envelope.error_code == 0 { status.as_u16() } else { envelope.error_code };
             Error::Api { code, text: envelope.error, cause: envelope.error_cause }
         }
-        _ => Error::Api { code: status.as_u16(), text: format!("{action}: {status}"), cause: None },
+        _ => Error::Api { code: status.as_u16(), text: format!("{request_description}: {status}"), cause: None },
     }
 }
 

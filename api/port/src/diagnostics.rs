@@ -51,7 +51,7 @@ pub enum Payload {
 pub struct TraceRequest {
     /// Logical port that the packet comes from.
     pub source_logical_port: String,
-    /// Number of the port's network.
+    /// The number that identifies the port's network in the names of OVN's rows.
     pub network_number: u32,
     pub destination: IpAddr,
     pub payload: Payload,
@@ -89,8 +89,8 @@ pub trait HostDiagnostics: Send + Sync {
     ) -> Result<Vec<HealthCheck>, PortError>;
     /// Returns the state of Open vSwitch on this host.
     async fn switch_state(&self) -> Host;
-    /// Diagnoses a network. `hosts` has each member's `switch_state`. Problems come first in the result, and the call
-    /// takes some seconds if there are any.
+    /// Diagnoses a network. `hosts` has each member's `switch_state`. The findings that report a problem come first in
+    /// the result. The call takes some seconds if it finds a problem.
     async fn diagnose(&self, network: &Network, hosts: &BTreeMap<String, Host>) -> Vec<Finding>;
     /// Whether this member meets the requirements of [`HostDiagnostics::trace`].
     async fn can_trace(&self) -> bool;

@@ -29,8 +29,8 @@ pub struct Rounds {
 /// Queries the progress of transfers on any member.
 #[async_trait]
 pub trait Transfers: Debug + Send + Sync {
-    /// Returns the progress of member `node` in receiving a volume or sending the memory of its VM; `None` if it does
-    /// neither, or is unreachable.
+    /// Returns the progress of member `node` in receiving a volume or sending the memory of its VM; `None` if the
+    /// member does neither, or is unreachable. A VM is identified by the id of its root volume.
     async fn progress(&self, node: NodeId, volume: VolumeId) -> Option<Transfer>;
 
     /// Returns the rounds of a move to member `node`. They remain available for a while after the move has ended.

@@ -1,16 +1,17 @@
 //! Downloads images from other servers, adds them to projects and keeps them up to date.
 //!
-//! A project never gets an image just because another project has it: a server can offer a fingerprint without having
-//! the image, and a project's images belong to that project alone. So each project downloads its own copy, unless the
-//! caller has shown that it may read the other project's image: see [`add_from_other_project`].
+//! A project never gets an image just because another project has one with the offered fingerprint. Otherwise a tenant
+//! could obtain another project's private image from a server that merely claims its fingerprint. So each project
+//! downloads its own copy, unless the caller may read the other project's image: see [`add_from_other_project`].
 //!
 //! An offer is the remote server's description of an image, and the facts are the metadata read from the downloaded
 //! files.
 //!
 //! ```text
-//!  request --look--> offer --in the project?--> that image
-//!                     |
-//!                     '--> download (shared) --facts--> each waiter proposes the record; the first one wins
+//!  request --look up--> offer --the project has the image--> use it
+//!                        |
+//!                        '--> one download for concurrent requests --facts--> each request proposes the image's
+//!                                                                             record; the first one wins
 //! ```
 
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ impl ImageOptions {
     }
 }
 
-/// Gets an image: the project's own copy if there is one, otherwise a download.
+/// Downloads an image and adds it to the project, unless the project already has it. Returns its fingerprint.
 ///
 /// # Errors
 /// The image cannot be downloaded or added; nothing is left behind.
@@ -104,6 +105,7 @@ pub async fn pull(
         handle.remove_metadata(PROGRESS_KEY);
         return Ok(existing_fingerprint.clone());
     }
+    // Refuse before the download if the offered files exceed the quota.
     options
         .quota(&tasks.view())
         .count_bytes(offer.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add))?;
@@ -123,6 +125,7 @@ pub async fn pull(
 /// # Errors
 /// No member can provide the files, or the image cannot be added.
 pub async fn add_from_other_project(tasks: &TaskContext, image: &Image, options: &ImageOptions) -> Result<(), Error> {
+    // Get the files onto this member, and protect them from removal until the record is added.
     tasks.images.fetch_and_protect(image).await?;
     let facts = ImageFacts {
         fingerprint: image.fingerprint.clone(),
@@ -184,7 +187,8 @@ pub async fn add_image_record(
         tenant_project: options.tenant_project.clone(),
     };
     let result = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
-    // If the outcome is unknown, the image may have been added, so its files are kept.
+    // After a refusal, allow the removal of the received files. If the outcome is unknown, the image may have been
+    // added, so its files stay protected.
     if result.as_ref().is_err_and(|error| !matches!(error, Error::NoQuorum(_) | Error::Unavailable(_))) {
         tasks.images.release(&fingerprint);
     }
@@ -219,8 +223,8 @@ pub async fn add_aliases(tasks: &TaskContext, fingerprint: &Fingerprint, options
     Ok(())
 }
 
-/// Returns the newest auto-updated image of the project from the same source as `remote_image`, so that no server needs
-/// to be asked.
+/// Returns the project's newest auto-updated image from the same source as `remote_image`, if `remote_image` is named
+/// by its alias. Such an image is kept current, so the caller need not ask the remote server.
 pub fn find_auto_updated(view: &StateView, project: &ProjectName, remote_image: &RemoteImage) -> Option<Fingerprint> {
     let has_same_source =
         |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&remote_image.source);
@@ -231,8 +235,8 @@ pub fn find_auto_updated(view: &StateView, project: &ProjectName, remote_image: 
 
 /// Looks for a newer version of an image at its source, and replaces the image with it. Returns the new fingerprint.
 ///
-/// If this is interrupted at any point, the next call completes it: the newer image exists, and aliases still point to
-/// the old one.
+/// If a refresh is interrupted, the next call completes it, because the steps can be repeated: the newer image is added
+/// first, then the aliases are moved to it, and the old image is removed last.
 ///
 /// # Errors
 /// The source cannot be queried, or the image has none.

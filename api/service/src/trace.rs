@@ -1,5 +1,8 @@
 //! Audit records for what a request does to objects other than the one at its path. The audit log lists each record
-//! under the affected object.
+//! (an `AuditTrace`) under the affected object.
+//!
+//! A record names its project together with the project's creation time, which distinguishes the project from a later
+//! one with the same name.
 
 use basalt_model::instance::Instance;
 use basalt_model::volume::CustomVolume;

@@ -4,6 +4,9 @@
 //!  packets -> decode -> one request at a time -> Files -> response, in order -> sent when no whole request is waiting
 //! ```
 //!
+//! When a client overwrites a file, the new content is written separately, as an *upload*. The upload is *committed*,
+//! and so replaces the old content, when the client closes the file. A session that breaks off discards its uploads.
+//!
 //! **Invariants.** Memory per client is bounded: one packet, [`MAX_HANDLES`] handles, and about a megabyte of
 //! responses. Requests are answered in the order in which they arrived, so a read or a close never overtakes a write.
 //!
@@ -162,7 +165,7 @@ struct Session {
     /// The guest or volume whose files are served.
     tree: Tree,
     handles: BTreeMap<u32, Handle>,
-    /// Uncommitted uploads, by the handle of their new content.
+    /// Uncommitted uploads, by the handle through which the client writes the new content.
     uploads: BTreeMap<u32, PendingUpload>,
     /// Last handle given out.
     last_handle: u32,
@@ -190,7 +193,7 @@ impl Session {
     async fn handle_packet(&mut self, packet: &[u8], responses: &mut PacketWriter) {
         let (id, request) = wire::decode(packet);
         let Some(id) = id else {
-            // Without an id, the client cannot identify which request was refused.
+            // The packet has no request id, so the response uses 0, and the client cannot tell which request failed.
             responses.status(0, StatusCode::BadMessage, "malformed packet");
             return;
         };
@@ -209,8 +212,8 @@ impl Session {
     }
 
     async fn perform(&mut self, id: u32, request: Request<'_>, responses: &mut PacketWriter) -> RequestResult {
-        // An upload's new content stays hidden until it is committed. Commit those that this request completes or
-        // depends on.
+        // An upload's new content stays hidden until it is committed. Commit the uploads that this request completes
+        // or depends on.
         self.commit_before(&request).await?;
         match request {
             Request::Open { path, flags, changes } => {

@@ -48,12 +48,13 @@ pub(super) async fn delete(call: Call, path: VolumePath, name: String) -> Outcom
     service::delete(&call, path.find(&call)?, &name).await
 }
 
-/// Streams the backup file. Any other member than the volume's owner forwards the request.
+/// Streams the backup file. A member that does not own the volume forwards the request to the owner.
 pub(super) async fn export(mut call: HttpCall, path: VolumePath, name: String) -> Reply {
     let volume_id = match &path {
         VolumePath::Instance(instance) => call.find_instance_or_forward(instance).await?.id.into(),
         VolumePath::Pool(volume_path) => {
             let volume = find::custom_volume_or_forward(&mut call, volume_path).await?;
+            // The request was not forwarded if the owner is offline. Refuse it in that case.
             find::check_local(&call, &volume)?;
             volume.id
         }

@@ -55,6 +55,8 @@ fn relative_routes() -> Vec<Route> {
         Route::get("/{name}", Access::Projects, Need::View, get, "An instance.")
             .with_parameters(&[Parameter::Recursion])
             .returns_editable::<basalt_types::instance::Instance>(),
+        // A PUT can also restore a snapshot, which needs only the right that is named here. For an edit, the handler
+        // also requires `Need::Edit`.
         Route::put("/{name}", Access::Projects, Need::Protect, put, "Replaces the editable fields of an instance.")
             .takes_json::<Put>()
             .edits_in_operation(),
@@ -122,7 +124,7 @@ async fn list(call: HttpCall) -> Reply {
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
     let kind = call.parameters.instance_kind;
     let instances_in = |project: &ProjectName| {
-        // The index is ordered by project and name.
+        // `instance_names` is ordered by project and name, so the result is sorted.
         call.view
             .instance_names
             .iter()
@@ -132,6 +134,7 @@ async fn list(call: HttpCall) -> Reply {
             .collect::<Vec<_>>()
     };
     let instances: Vec<&Instance> = projects.iter().flat_map(instances_in).collect();
+    // Recursion 0 lists URLs, 1 lists the instances, and 2 adds details such as their state and protection verdicts.
     match call.recursion() {
         0 => reply::sync(instance_urls(&call, &instances, &filter)),
         1 => {
@@ -173,13 +176,13 @@ fn instance_urls(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> V
     instances.iter().filter(|i| is_selected(i)).map(|i| url_of(i)).collect()
 }
 
-/// Time limit for asking the owner for a sample. The owner may have failed without being marked offline yet.
+/// Time limit for asking the owner for a guest's live state. The owner may have failed without being marked offline yet.
 const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance(&name)?;
-    // `Need::Guest` is the right to access the data of guests.
-    // The ETag includes a hash of secret values, which would let a viewer test guesses.
+    // The full ETag includes a hash of secret values, with which a caller could test guesses of those values. So a
+    // caller who may not read the secrets gets only the generation.
     let may_read_secrets = call.caller.has_right(Need::Guest, &instance.project);
     let etag = if may_read_secrets { volatile::compute_etag(&instance) } else { instance.generation.to_string() };
     if call.recursion() == 0 {
@@ -194,7 +197,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let mut samples =
         if remote_owner.is_some() { telemetry.live_states().await } else { telemetry.local_live_states() };
     let mut live_state = samples.remove(&instance.id);
-    // A container that has just started has not been sampled yet.
+    // A container that has just started has no live state yet. Measure it now, or forward the request to its owner.
     let is_unmeasured =
         live_state.as_ref().map_or(instance.is_running_or_frozen(), |live_state| live_state.process_count == 0);
     if is_unmeasured && instance.spec.kind == Kind::Container {
@@ -218,8 +221,8 @@ async fn get(call: HttpCall, name: String) -> Reply {
     reply::sync_with_etag(call.redact_guest_secrets(&instance.project, full_instance), &etag)
 }
 
-/// Whether a body removes all profiles: the LXD and Incus clients send `null` for that. Without the field, an instance
-/// gets the default profile.
+/// Whether a body removes all profiles: the LXD and Incus clients send `"profiles": null` for that. Without the
+/// field, an instance gets the default profile.
 fn removes_profiles(body: &[u8]) -> bool {
     let Ok(Value::Object(fields)) = parse_value(body) else { return false };
     fields.iter().any(|(name, value)| name.eq_ignore_ascii_case("profiles") && value.is_null())

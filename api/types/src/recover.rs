@@ -14,7 +14,7 @@ pub struct Post {
     pub pools: Vec<Pool>,
     /// Start instances that ran when their cluster was lost.
     pub start: bool,
-    /// Import the recoverable volumes even if dependencies of others are missing.
+    /// Import the recoverable volumes even if other volumes depend on objects that are missing.
     pub partial: bool,
 }
 
@@ -54,6 +54,7 @@ pub struct Volume {
     pub kind: String,
     pub name: String,
     pub pool: String,
+    /// The member that has the volume.
     pub location: String,
     #[serde(rename = "snapshotCount")]
     pub snapshots: usize,

@@ -1,4 +1,4 @@
-//! `GET /1.0`.
+//! The description of the server at `/1.0`. Fields without the prefix `basalt_` have the same meaning as in Incus.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ pub struct Environment {
     pub storage: String,
     pub storage_version: String,
     pub storage_supported_drivers: Vec<StorageDriver>,
-    /// Version of Basalt itself; `server` and `server_version` depend on the client.
+    /// Version of Basalt itself. `server` and `server_version` report the product and version that the client expects.
     pub basalt_version: String,
     /// Missing programs and devices of the host, each with a remedy.
     pub basalt_lacks: Vec<String>,

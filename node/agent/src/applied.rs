@@ -67,14 +67,15 @@ pub(super) struct PendingGuestUpdates(watch::Sender<PendingChanges>);
 
 #[derive(Debug, Default)]
 struct PendingChanges {
-    /// Version up to which changed guests are known.
+    /// The last state version that has been searched for changed instances.
     scanned_version: Version,
     /// For each guest, the state versions whose changes may not have been applied to it yet.
     unapplied_versions: BTreeMap<InstanceId, RangeInclusive<Version>>,
 }
 
 impl PendingGuestUpdates {
-    /// Records which instances have changed between two versions of the state. Call this before their tasks are woken.
+    /// Records which instances have changed between two versions of the state. Each instance has a task that applies
+    /// its changes; call this function before those tasks are woken.
     pub(super) fn record_changes(&self, old_view: &StateView, new_view: &StateView, instances: &[InstanceId]) {
         self.0.send_modify(|pending| {
             for id in instances {
@@ -93,7 +94,7 @@ impl PendingGuestUpdates {
         });
     }
 
-    /// Records that `version` has been applied to a guest, or that the instance's task cannot apply more of it.
+    /// Records that the instance's task has applied the changes up to `version` to the guest, as far as it can.
     pub(super) fn mark_applied(&self, id: InstanceId, version: Version) {
         self.0.send_if_modified(|pending| {
             let is_applied = pending.unapplied_versions.get(&id).is_some_and(|versions| *versions.end() <= version);
@@ -112,7 +113,8 @@ impl PendingGuestUpdates {
     }
 }
 
-/// Whether an instance has a running guest with no pending stop or restart, which could take arbitrarily long.
+/// Whether an instance has a running guest with no pending stop or restart. Responses wait only for such guests,
+/// because a stop or restart could take arbitrarily long.
 fn accepts_live_changes(instance: &Instance) -> bool {
     let is_pausing_or_resuming = match instance.phase() {
         Some(Phase::Running) => instance.desired_run.intent == Intent::Frozen,
@@ -188,13 +190,13 @@ mod tests {
         assert!(!follow(5), "the task has not seen the last change");
         guests.mark_applied(quick_id, Version(5));
         assert_eq!([2, 3, 4, 5].map(follow), [false, false, true, true]);
-        // Changed again before it follows.
+        // The instance changes again before the first change has been applied.
         guests.record_changes(&at(5), &at(6), &[slow_id]);
         guests.mark_applied(slow_id, Version(3));
         assert_eq!([2, 6].map(follow), [false, false]);
         guests.mark_applied(slow_id, Version(6));
         assert_eq!([2, 6].map(follow), [true, true]);
-        // Asked to end, or to start again, before it follows.
+        // A stop or restart is requested before the change has been applied.
         for intent in [Intent::Stopped, Intent::Running] {
             guests.record_changes(&at(6), &at(7), &[slow_id]);
             assert!(!follow(7));

@@ -1,10 +1,12 @@
 //! Notices when another program changes one of Basalt's nftables tables, as by `flush ruleset` in Debian's
 //! `/etc/nftables.conf`, or by loading a saved ruleset with an older version of the table.
 //!
-//! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). The first attribute
-//! of a step is the name of its table. Basalt's own transactions have a step for the table [`MARKER_TABLE`], except
-//! those that only add elements to sets, because creating and deleting the marker table would double their time. So new
-//! elements never count as a change.
+//! The kernel sends one notification for each change in a transaction, and then one for the transaction's end
+//! (`linux/netfilter/nf_tables.h`). The first attribute of a change's notification is the name of its table.
+//!
+//! Basalt marks its own transactions by creating and deleting the table [`MARKER_TABLE`] in them. It leaves unmarked
+//! the transactions that only add elements to sets, because the marker would double their duration. So a new set
+//! element never counts as a change by another program.
 
 use std::io;
 
@@ -52,7 +54,9 @@ impl TableChanges {
     /// The kernel has no netfilter, or this process does not have `CAP_NET_ADMIN`.
     pub fn watch() -> io::Result<Self> {
         let socket = TokioSocket::new(libc::NETLINK_NETFILTER)?;
-        socket.socket_ref().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
+        let multicast_groups = 1 << (libc::NFNLGRP_NFTABLES - 1);
+        // With 0, the kernel chooses the socket's netlink port id.
+        socket.socket_ref().bind(&SocketAddr::new(0, multicast_groups))?;
         // This fails in a user namespace, where the default size remains.
         let _ = setsockopt(socket.socket_ref(), sockopt::RcvBufForce, &BUFFER_SIZE);
         Ok(Self { socket, transaction: Transaction::default() })
@@ -79,7 +83,7 @@ impl TableChanges {
 #[derive(Default)]
 struct Transaction {
     changes_our_tables: bool,
-    /// Whether the transaction has a step for the marker table, which shows that Basalt sent it.
+    /// Whether the transaction changes the marker table, which shows that Basalt sent it.
     has_marker: bool,
 }
 
@@ -88,6 +92,7 @@ impl Transaction {
     /// tables.
     fn read(&mut self, mut messages: &[u8]) -> bool {
         let mut has_foreign_change = false;
+        // A netlink header begins with the message's length (4 bytes) and type (2 bytes).
         while let Some(&[a, b, c, d, low, high]) = messages.first_chunk() {
             let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(NETLINK_HEADER_LENGTH);
             let name = messages.get(TABLE_NAME_OFFSET..length).and_then(|rest| rest.split(|byte| *byte == 0).next());

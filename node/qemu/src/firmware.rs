@@ -1,4 +1,7 @@
 //! Chooses the UEFI firmware of VMs: the code, which all VMs share, and the variables, of which each VM has a copy.
+//!
+//! The path of the chosen code is recorded with the VM's virtual hardware, so that later starts prefer the same build.
+//! `last_recorded` is that recorded value.
 
 // Enrolls Microsoft's Secure Boot certificates of 2023 in a VM's UEFI variables.
 mod certificates;
@@ -18,7 +21,8 @@ pub(crate) struct Firmware {
     pub(crate) has_secure_boot: bool,
 }
 
-/// In order of preference. The build without secure boot support is faster for emulated guests.
+/// The builds in order of preference, each with its code, its variables, and whether it enforces secure boot. For a VM
+/// without secure boot, the code that lacks support for it comes first, because that code is faster under emulation.
 const KNOWN_FIRMWARE: [Firmware; 5] = [
     firmware_at("/usr/share/OVMF/OVMF_CODE_4M.ms.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd", true),
     firmware_at("/usr/share/OVMF/OVMF_CODE.secboot.fd", "/usr/share/OVMF/OVMF_VARS.ms.fd", true),
@@ -54,8 +58,8 @@ pub(crate) fn missing_message(has_secure_boot: bool) -> String {
     format!("no firmware {variant} for virtual machines in /usr/share/OVMF: apt-get install ovmf")
 }
 
-/// Returns the value to record for a VM that starts with `chosen_firmware`. The firmware of the VM's first start stays
-/// recorded while the VM runs on a host that lacks it.
+/// Returns the value to record for a VM that starts with `chosen_firmware`. The recorded value is replaced only if the
+/// kind of firmware changes. So a VM that runs on a host without its original build returns to that build later.
 pub(crate) fn value_to_record(
     kind: FirmwareKind,
     chosen_firmware: Option<Firmware>,
@@ -98,7 +102,8 @@ impl Firmware {
         list_installed().any(|firmware| firmware.has_secure_boot == has_secure_boot)
     }
 
-    /// Whether this firmware is of another kind than the `last_recorded` one, so that the VM needs new variables.
+    /// Whether this firmware is of another kind (BIOS, UEFI, or UEFI with secure boot) than the `last_recorded` one, so
+    /// that the VM needs new variables.
     pub(crate) fn changes_kind_from(&self, last_recorded: Option<&str>) -> bool {
         let last_firmware = KNOWN_FIRMWARE.iter().find(|last_firmware| last_recorded == Some(last_firmware.code_path));
         last_recorded == Some(BIOS_RECORD_VALUE)
@@ -106,8 +111,8 @@ impl Firmware {
     }
 
     /// Returns the path of the guest's own variables, copied from the template at the first start or if `must_reset`
-    /// is set. The copy has the template's name, so another firmware gets its own copy, which inherits the VM's
-    /// variables.
+    /// is set. The file is named after the template, so each firmware build has its own file. Unless `must_reset` is
+    /// set, a new file inherits the variables that the VM had with another build.
     pub(crate) fn ensure_variables_file(&self, state_directory: &Path, must_reset: bool) -> io::Result<PathBuf> {
         let name = self.variables_template_path.rsplit('/').next().unwrap_or(self.variables_template_path);
         let path = state_directory.join(name);

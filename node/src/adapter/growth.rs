@@ -1,5 +1,6 @@
 //! Lets a restored volume exceed the size that was saved with it, as far as its project's quota allows. All sizes are
-//! in bytes.
+//! in bytes. Restored data can need more than the saved size, because files that shared blocks are restored separately,
+//! and because the size may have been lowered.
 //!
 //! ```text
 //!  with_maximum_size --restore--> apply_final_size: the saved size, or a larger one that holds the content
@@ -10,7 +11,8 @@ use basalt_step::StepError;
 use basalt_storage::volume::raised_size_limit;
 use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
 
-/// A limit so high that it has no effect. Btrfs accounts for all of a volume's data only if the volume has a limit.
+/// A limit so high that it has no effect. It is used instead of no limit, because Btrfs accounts for all of a volume's
+/// data only if the volume has a limit.
 const UNLIMITED: u64 = 1 << 50;
 
 /// Returns the size limit of a volume. An ISO image has none: its content determines its size.
@@ -23,12 +25,14 @@ pub(super) fn max_size(volume: &NewVolume, growth: &GrowthAllowance) -> Option<u
     Some(size_limit(volume)?.saturating_add(growth.spare_bytes?))
 }
 
+/// Whether the volume has a file system of its own, as in a shared pool. Such a volume is restored with its saved size,
+/// because resizing it is expensive.
 fn has_fixed_size(store: &Store, volume: &NewVolume) -> bool {
     volume.content == Content::Files && store.volumes.has_file_system_per_volume()
 }
 
-/// Returns the volume to restore the content to. A volume of files gets the largest allowed size, and a disk gets the
-/// size of its content.
+/// Returns `volume` with the size that it has during the restore. A volume of files gets the largest allowed size. A
+/// disk gets no size, so that its content determines the size.
 pub(super) fn with_maximum_size(store: &Store, volume: &NewVolume, growth: &GrowthAllowance) -> NewVolume {
     let Some(size) = size_limit(volume) else { return *volume };
     if has_fixed_size(store, volume) {
@@ -70,6 +74,7 @@ pub(super) async fn apply_final_size(
 /// Applies the size limit. Returns the raised size if the content does not fit into `size`.
 async fn resize(store: &Store, volume: &NewVolume, size: u64, max_size: u64) -> Result<Option<u64>, Error> {
     match store.volumes.resize(volume.id, Some(size), volume.size_accounting).await {
+        // The content does not fit into `size`.
         Err(error) if error.kind() == ErrorKind::Invalid => {}
         result => return result.map(|()| None),
     }
@@ -82,7 +87,8 @@ async fn resize(store: &Store, volume: &NewVolume, size: u64, max_size: u64) -> 
     Ok(Some(larger_size))
 }
 
-/// Names the project limit if it may be the cause. ZFS does not distinguish a limit from a full pool.
+/// Adds the project's disk limit to the error if that limit may be the cause. This includes every `NoSpace` error,
+/// because ZFS reports an exceeded size limit in the same way as a full pool.
 fn explain_error(error: Error, max_size: Option<u64>) -> StepError {
     let is_size_error = matches!(&error, Error::Invalid { object: what, .. } if what == "size");
     match max_size {

@@ -27,19 +27,22 @@ use crate::peer::live::PeerLiveStates;
 use crate::peer::standbys::PeerStandbys;
 use crate::peer::traffic::PeerTraffic;
 
-/// Samples of this node, the last answers of other members, and heartbeats.
+/// The sources of measurements: this member's agent, the last answers of the other members, and their heartbeats.
 #[derive(Debug)]
 pub struct NodeTelemetry {
+    /// The live states of this member's guests.
     pub samples: Arc<Samples>,
     pub peer_live_states: Arc<PeerLiveStates>,
+    /// Asks the members for the ages of their standby copies.
     pub standbys: PeerStandbys,
+    /// Asks the other members how many bytes their guests have sent.
     pub traffic: PeerTraffic,
     pub networks: Arc<Networks>,
     pub heartbeats: Arc<Heartbeats>,
     pub measured_pool_space: Arc<PoolSpace>,
     /// Log file of ovn-controller.
     pub ovn_log: PathBuf,
-    /// The state version that the northbound database holds, while this node leads.
+    /// The version of the replicated state that was last written to OVN's northbound database, while this node leads.
     pub northbound_version: Arc<WrittenVersion>,
     /// Set once this node is a member.
     pub agent: OnceLock<Arc<Agent>>,
@@ -58,18 +61,21 @@ impl Telemetry for NodeTelemetry {
     }
 
     async fn measure(&self, id: InstanceId) -> Option<LiveState> {
-        // `true` includes the disk usage.
-        self.agent.get()?.measure(id, true).await
+        let includes_disk_usage = true;
+        self.agent.get()?.measure(id, includes_disk_usage).await
     }
 
+    /// Returns, for each instance, the members that have a standby copy, each with the copy's age in seconds.
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         self.standbys.copies().await
     }
 
     async fn traffic(&self) -> Traffic {
-        self.sums().await.1
+        let (_month, traffic) = self.sums().await;
+        traffic
     }
 
+    /// Returns the free and the total bytes of each pool of this member.
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)> {
         // Start with the agent's figures, because the periodic measurement may not include a new pool yet.
         let mut space_by_pool = self.agent.get().map(|agent| agent.pool_space()).unwrap_or_default();
@@ -90,18 +96,19 @@ impl Telemetry for NodeTelemetry {
         host::counters()
     }
 
-    /// Returns the DHCP leases of a network.
+    /// Returns the DHCP leases of a network, each with the MAC address, the IP address and the host name.
     async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)> {
         self.networks.leases(network).await
     }
 
     async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError> {
-        // A member without an agent yet checks the dnsmasq configuration when it applies it.
+        // If the agent has not started yet, the dnsmasq configuration is checked only when it is put into effect.
         let Some(agent) = self.agent.get() else { return Ok(()) };
         let check_result = agent.check_dnsmasq(network).await;
         check_result.map_err(PortError::Internal)?.map_or(Ok(()), |why| Err(PortError::Invalid(why)))
     }
 
+    /// Returns the packets that OVN has logged for an ACL. `acl_number` identifies the ACL in OVN.
     async fn acl_log(&self, acl_number: u32) -> Result<Vec<LogEntry>, PortError> {
         let file = self.ovn_log.clone();
         let read_task = tokio::task::spawn_blocking(move || {

@@ -15,7 +15,7 @@ pub struct Raw {
     pub listen: Option<String>,
     /// Node-to-node traffic, `address:port`.
     pub cluster_listen: Option<String>,
-    /// Group whose users may use the unix socket, beside root.
+    /// Group whose users may use the unix socket, in addition to root.
     pub socket_group: Option<String>,
     /// `lxc`, or `fake` for a node that runs nothing.
     pub engine: Option<String>,
@@ -38,7 +38,7 @@ pub struct Raw {
 
 impl Raw {
     /// Extracts the settings that are needed to find the running guests, `state_dir` and `cgroup_prefix`, from a file
-    /// that has errors.
+    /// that has errors. Each line is parsed by itself, and invalid lines are skipped.
     pub fn salvage_guest_settings(text: &str) -> Self {
         let lines: Vec<Raw> = text.lines().filter_map(|line| toml::from_str(line).ok()).collect();
         Raw {

@@ -1,7 +1,8 @@
 //! Applies commands to the state. The proposer makes all decisions, such as placement; apply only validates them.
 //!
-//! Each kind of object has one file with its implementation of `Change`; for small kinds, that is next to the record
-//! type. Each handler checks everything before it changes anything, so a refused command leaves the state unchanged.
+//! The commands for each kind of object implement the trait `Change`, either in a submodule here or, if there is little
+//! code, next to the object's record type. Each handler checks everything before it changes anything, so a refused
+//! command leaves the state unchanged.
 
 mod access;
 mod acl;
@@ -44,7 +45,9 @@ mod restore;
 // Requests to start and stop guests, and their owners' reports.
 mod run;
 mod snapshot;
+// Snapshots and backups of an instance that include its storage volumes.
 mod snapshot_group;
+// The life cycle of snapshots.
 mod snapshot_stage;
 mod spec;
 mod standby;
@@ -61,7 +64,7 @@ use crate::{ClusterState, Command, Rejected, Version};
 /// Result of an applied command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// Index of the command in the Raft log, filled in by the caller.
+    /// Index of the command in the Raft log. The caller of [`ClusterState::apply`] provides it.
     pub version: Version,
 }
 
@@ -71,11 +74,13 @@ impl ClusterState {
         let old_state = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
         self.apply_change(command)?;
         if let Some(old_state) = old_state {
-            // A volume in a shared pool follows the instances that use it to their member.
+            // A volume in a shared pool is assigned to the member of the instances that use it. If that is refused, the
+            // command is undone.
             volume::shared::assign_to_instance_members(self, &old_state)
                 .inspect_err(|_| self.clone_from(&old_state))?;
         }
-        // The snapshots of storage volumes that belong to an instance's snapshot follow that snapshot's stage.
+        // An instance's snapshot can include snapshots of its storage volumes. Bring their stage, such as pending,
+        // ready or deleting, into line with that of the instance's snapshot.
         snapshot_group::propagate_stages(self);
         Ok(())
     }
@@ -96,7 +101,7 @@ impl ClusterState {
                 // Limits apply to the state after the change; a refused change must be undone completely.
                 let old_state = self.clone();
                 let outcome = change.apply(self).and_then(|()| {
-                    // Running VMs still occupy the resources that the change has taken from their configuration.
+                    // If the change lowers a running VM's limits, record that the VM still occupies the old amounts.
                     limits::record_retained(&old_state, self, &scope);
                     limits::check(&old_state, self, &scope)
                 });

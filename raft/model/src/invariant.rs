@@ -1,4 +1,5 @@
-//! Invariants that hold after every apply. Checked by tests, by the simulation and by debug builds.
+//! Invariants of the replicated state, which hold after each command. Tests, the simulation and debug builds check
+//! them.
 
 use crate::ClusterState;
 

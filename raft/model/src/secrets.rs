@@ -22,21 +22,24 @@ pub struct Secrets {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "web")]
     pub web_certificate: Option<WebCertificate>,
-    /// Certificate that answers the pending TLS-ALPN-01 challenge. The authority may connect to any member.
+    /// Certificate that answers the pending TLS-ALPN-01 challenge. It is replicated because the ACME server may connect
+    /// to any member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_challenge: Option<WebCertificate>,
     /// From feature level 11: the replacement of the CA, while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "rotation")]
     pub ca_rotation: Option<Box<Rotation>>,
-    /// From feature level 11: the certificates that the API exposed with a private key, each with a string that
-    /// identifies that key.
+    /// From feature level 11: the certificates whose PEM text contained a private key, which API clients could
+    /// therefore read. Each has a string that identifies the exposed key, so that a warning can stay open until the key
+    /// is replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "exposed")]
     pub exposed_keys: BTreeMap<ShownCertificate, String>,
 }
 
-/// A certificate that the API shows.
+/// A certificate that clients can read through the API: the API's own certificate, or the client or CA certificate for
+/// connections to OVN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ShownCertificate {
     Api,

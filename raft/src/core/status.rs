@@ -1,5 +1,5 @@
 //! Publishes the status of the consensus engine: the leader, the metrics, and whether the cluster has removed this
-//! member.
+//! member. In this file, "engine" means the consensus engine, openraft, which runs on a thread of its own.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,16 +18,21 @@ impl Core {
     /// Runs the background tasks of the core, such as publishing the leader, updating the metrics, and campaigning when
     /// the leader is silent. Returns why the engine stopped, or `None` after a requested stop.
     pub(crate) async fn run_background_tasks(self: &Arc<Self>) -> Option<String> {
+        // After a time without leader contact, find the log index that this member must reach to be current again.
         let core = Arc::clone(self);
         let _catch_up_task = basalt_runtime::spawn("raft-missed", async move { core.track_catch_up_index().await });
-        // Relays are members that pass the log on. This member follows one while the leader sends it nothing.
+        // Relays are members that pass the log on. This member gets the log from a relay while the leader sends it
+        // nothing.
         let core = Arc::clone(self);
         let _follow_task = basalt_runtime::spawn("raft-follow", async move { core.follow_relays().await });
+        // The next two tasks are a watchdog. The first counts ticks on the worker threads, and the second makes a
+        // leader resign if those threads or its disk stall.
         let core = Arc::clone(self);
         let _tick_task = basalt_runtime::spawn("raft-pulse", async move { core.count_worker_ticks().await });
         let core = Arc::clone(self);
         let _stall_task = self.engine_thread.spawn("raft-stalls", async move { core.watch_stalls().await });
-        // These tasks run on the engine's thread, because its metrics change several times per commit.
+        // The next two tasks read the engine's metrics. They run on the engine's thread, because the metrics change
+        // several times per commit, and each change wakes the status task.
         let core = Arc::clone(self);
         let _campaign_task = self.engine_thread.spawn("raft-campaign", async move { core.campaign().await });
         let core = Arc::clone(self);
@@ -41,6 +46,7 @@ impl Core {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stop_requested = pin!(self.stopping.cancelled());
         let mut metrics_receiver = self.raft.metrics();
+        // Signals each change of the replicated state that is not about a single instance, such as a member's removal.
         let mut settings_receiver = self.status_channels.state.settings_version.subscribe();
         let mut membership = None;
         loop {
@@ -119,6 +125,7 @@ impl Core {
     /// Publishes the voters and learners of the Raft group.
     fn publish_group(&self, stored_membership: &StoredMembership) {
         let membership = stored_membership.membership();
+        // `non_write_voter_ids` is openraft's name for the learners.
         self.dialer.learners.store(Arc::new(membership.non_write_voter_ids().collect()));
         self.metrics.voters.set(gauge_value(membership.voter_ids().count() as u64));
         self.metrics.learners.set(gauge_value(membership.non_write_voter_ids().count() as u64));

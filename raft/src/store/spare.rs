@@ -1,5 +1,5 @@
-//! The spare segment, which is the next segment of the log and is allocated in advance, and the space that is left in
-//! the log.
+//! Allocates the next segment (file) of the Raft log in advance, and tracks the space that is left in the log. The
+//! allocated segment is called the spare.
 //!
 //! A thread fills the spare with zeros and syncs it, so that using it takes only a rename, and writing to it cannot
 //! fail on a full disk. While the spare cannot be created, commands are refused (`check_space`) long before the current
@@ -30,7 +30,7 @@ enum State {
     Creating,
     /// The spare exists, with this length in bytes.
     Ready(u64),
-    /// There is no space; users see this text.
+    /// The spare cannot be created, usually for lack of space. The text is the error that users see.
     Failed(io::ErrorKind, String),
     Stopped,
 }
@@ -41,6 +41,7 @@ pub(crate) struct SpareSegment {
     /// Length of each spare, in bytes.
     length: u64,
     state: Mutex<State>,
+    /// Signals a change of `state`.
     changed: Condvar,
     /// Bytes that are left in the current segment.
     free_bytes: AtomicU64,
@@ -114,7 +115,8 @@ impl SpareSegment {
         match &*state {
             State::Ready(length) if *length >= needed_bytes => {
                 let length = *length;
-                // Each proposal takes this lock, and must not block its thread while the disk hangs.
+                // Release the lock during disk I/O. The space check of each proposed command takes this lock, and must
+                // not block its thread while the disk hangs.
                 drop(state);
                 fs::rename(self.dir.join("spare"), path)?;
                 sync_dir(&self.dir).map_err(into_io)?;
@@ -125,7 +127,7 @@ impl SpareSegment {
                 self.changed.notify_all();
                 Ok(length)
             }
-            // A commit larger than a segment is rare, and its segment is created on the spot.
+            // A single write that is larger than the spare is rare. Its segment is created synchronously.
             State::Ready(_) => {
                 drop(state);
                 create_zeroed_file(&self.dir, path, needed_bytes)?;
@@ -154,13 +156,14 @@ impl SpareSegment {
         self.write_failure.lock().as_ref().is_some_and(|(is_disk_full, _)| *is_disk_full)
     }
 
-    /// Checks whether there is space for users' commands in the log.
+    /// Checks whether there is space for users' commands in the log. Without a spare, they are refused once less than
+    /// half of a segment is free.
     pub(crate) fn check_space(&self) -> Result<(), String> {
         self.check_free_bytes(self.length / 2)
     }
 
-    /// Checks whether there is space for entries that may use part of the reserve: commands that free space, and all
-    /// entries that a leader sends.
+    /// Like `check_space`, for commands that free space and for all entries that a leader sends. Without a spare, they
+    /// are refused only once less than a quarter of a segment is free.
     pub(crate) fn check_reserved_space(&self) -> Result<(), String> {
         self.check_free_bytes(self.length / 4)
     }

@@ -1,5 +1,8 @@
-//! The backend for an OSD pool in a Ceph cluster. A register (the key-value store of a volume) is the object map of a
-//! RADOS object, and an image is an RBD image.
+//! The backend of a shared pool that is an OSD pool in a Ceph cluster.
+//!
+//! A register (the key-value store of a volume) is the omap of a RADOS object, and an image is an RBD image. The marker
+//! is a RADOS object that shows which storage pool of which Basalt cluster uses the OSD pool. Each Ceph command is run
+//! with a `step`, a short description such as "read register" for its error messages.
 
 mod fence;
 mod osd_pool;
@@ -29,7 +32,7 @@ pub(crate) struct Ceph {
     /// The connection to the storage: whether it is reachable, and the limits on concurrent calls.
     link: StorageLink,
     settings: Settings,
-    /// The text in the pool's marker, which names the cluster and pool that own the OSD pool.
+    /// The text that the marker has if this storage pool uses the OSD pool.
     marker_text: String,
 }
 
@@ -42,6 +45,7 @@ impl Ceph {
 /// Returns the version of Ceph's programs, or why this host cannot use the driver.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
     let output = runner.run(Invocation::new("rbd").arg("--version")).await.map_err(|error| error_chain(&error))?;
+    // The output begins with `ceph version <version>`.
     let version = output.stdout_text().split_whitespace().nth(2).map(str::to_owned);
     version.ok_or_else(|| "rbd does not print its version".to_owned())
 }
@@ -60,6 +64,7 @@ impl Backend for Ceph {
         self.settings.may_use_kernel_client.then_some(self)
     }
 
+    /// Returns QEMU's block node for an image or one of its snapshots.
     fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value {
         let mut node = self.settings.block_node(image);
         if let Some(snapshot) = snapshot {
@@ -68,6 +73,7 @@ impl Backend for Ceph {
         node
     }
 
+    /// Checks that the marker names this storage pool. If the storage pool `is_new`, it may take an unmarked OSD pool.
     async fn check_ownership(&self, is_new: bool) -> Result<(), Error> {
         osd_pool::check_ownership(self, is_new).await
     }
@@ -84,7 +90,7 @@ impl Backend for Ceph {
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        // Read the marker first to probe the OSDs: the monitors report usage even if no OSD responds.
+        // Read the marker first to probe the OSDs: Ceph's monitors report usage even if no OSD responds.
         osd_pool::read_marker(self).await?;
         osd_pool::read_space(self).await
     }
@@ -125,7 +131,8 @@ impl Backend for Ceph {
         self.run("create image", command.args(self.new_image_options())).await.map(drop)
     }
 
-    /// Clones a snapshot of the image of `parent`. Returns the number of ancestors of the clone.
+    /// Clones a snapshot of the image of `parent`. Returns the number of ancestors of the clone, which is 0 if the
+    /// clone was flattened.
     async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
         let from = format!("{}@{snapshot}", parent.image);
         let to = format!("{}/{image}", self.settings.osd_pool);
@@ -166,7 +173,7 @@ impl Backend for Ceph {
             .size)
     }
 
-    /// Counts the objects that the image and its snapshots have written, without those of its parent.
+    /// Returns the bytes of the RADOS objects that the image and its snapshots have written, excluding its parent.
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
         let step = "measure image";
         let json = self.run(step, self.rbd_command(&["du", image, "--format=json"]).time_limit(LONG_DEADLINE)).await?;
@@ -177,7 +184,7 @@ impl Backend for Ceph {
         Ok(!self.list_watchers(image).await?.is_empty())
     }
 
-    /// An image with clones waits in Ceph's trash until the last of them is removed.
+    /// Removes an image and its snapshots. An image with clones stays in Ceph's trash until its last clone is removed.
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         let purge_command = self.rbd_command(&["snap", "purge", image, "--no-progress"]);
         self.run_if_exists("remove snapshots", purge_command.time_limit(LONG_DEADLINE)).await?;
@@ -192,6 +199,7 @@ impl Backend for Ceph {
         Err(Error::Host { location: self.link.error_context.clone(), step: "remove image".into(), source })
     }
 
+    /// Takes a snapshot, replacing any snapshot of the same name that an interrupted call has left.
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let step = "take snapshot";
         let make_command = || self.rbd_command(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);

@@ -1,5 +1,6 @@
-//! Conformance tests for storage volumes (custom volumes): their `Owner` value, the permissions of their top directory,
-//! and ISO images.
+//! Conformance tests for storage volumes (custom volumes): that a pool marks them as storage volumes rather than root
+//! disks, the permissions of their top directory, and ISO images. `ok` unwraps a result, and `Attached` is the
+//! directory or device through which the host accesses a volume.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -38,11 +39,14 @@ async fn top_directories(store: &Store) {
         let snapshot_id = new_snapshot();
         ok(store.snapshots.take(volume.id, snapshot_id).await);
         assert_eq!(read_permissions(store.snapshots.restore(volume.id, snapshot_id).await), expected);
-        assert_eq!(read_permissions(begin(store, &volume, Some(snapshot_id)).await.finish().await), expected);
+        let refresh_base = Some(snapshot_id);
+        assert_eq!(read_permissions(begin(store, &volume, refresh_base).await.finish().await), expected);
         assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").belongs_to, Owner::Custom);
         ok(store.volumes.destroy(volume.id).await);
+        // A build without a base starts empty, and its top directory has the same permissions.
+        let keeps_content = false;
         assert_eq!(
-            read_permissions(begin(store, &volume, None).await.begin_state(false, None).await),
+            read_permissions(begin(store, &volume, None).await.begin_state(keeps_content, None).await),
             expected,
             "an empty state"
         );
@@ -57,7 +61,7 @@ fn read_iso(attached: Result<Attached, Error>) -> Vec<u8> {
     match ok(attached) {
         Attached::Device { disk, size, .. } => {
             let mut content = std::fs::read(disk).expect("an ISO image can be read");
-            // A block device may end with a whole sector.
+            // A block device may pad the image to a whole number of sectors.
             content.truncate(usize::try_from(size).expect("it is small"));
             content
         }
@@ -76,7 +80,8 @@ async fn iso_images(store: &Store) {
     let volume = new_iso(None);
     let snapshot_id = new_snapshot();
     let mut build = begin(store, &volume, None).await;
-    match ok(build.begin_state(false, Some(ISO_BYTES as u64)).await) {
+    let keeps_content = false;
+    match ok(build.begin_state(keeps_content, Some(ISO_BYTES as u64)).await) {
         Attached::Device { disk, size, .. } => {
             assert_eq!(size, ISO_BYTES as u64);
             fill(&disk, &content);
@@ -84,6 +89,7 @@ async fn iso_images(store: &Store) {
         Attached::Directory(root) => panic!("{root:?} instead of an ISO image"),
     }
     assert!(read_iso(build.finish().await) == content, "it keeps its exact length");
+    // A resize is accepted only if it leaves the length of the image unchanged.
     ok(store.volumes.resize(volume.id, Some(ISO_BYTES as u64), Accounting::default()).await);
     ok(store.volumes.resize(volume.id, None, Accounting::default()).await);
     assert_eq!(

@@ -29,8 +29,8 @@ pub(crate) fn labelled_device(vdev: &Path) -> io::Result<PathBuf> {
     Ok(find_label(vdev)?.map_or_else(|| vdev.to_owned(), |(device_path, _)| device_path))
 }
 
-/// Returns the path of the label and the zpool's name. On a whole disk, OpenZFS writes the label to the first
-/// partition.
+/// Returns the file, device or partition that has the label, and the zpool's name. On a whole disk, OpenZFS writes the
+/// label to the first partition.
 fn find_label(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
     for path in std::iter::once(vdev.to_owned()).chain(first_partition(vdev)) {
         if let Some(name) = read_label(&path)? {
@@ -76,7 +76,7 @@ fn parse_name(list: &[u8]) -> Option<String> {
     }
     let mut pairs = list.get(NVLIST_HEADER_BYTES..)?;
     loop {
-        // Each pair begins with its encoded length and its decoded length.
+        // Each pair begins with its encoded length and its decoded length, four bytes each.
         let length = xdr_number(pairs)?;
         let pair = pairs.get(8..length)?;
         let (key, value) = xdr_string(pair)?;

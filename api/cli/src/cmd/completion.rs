@@ -45,7 +45,9 @@ fn program_path() -> Result<String> {
     Ok(path.to_string_lossy().into_owned())
 }
 
-/// A shell with a custom registration script, because the script of clap does not handle `REMOTE:NAME`.
+/// A shell with a custom registration script, because the script of clap does not handle words with a colon, such as
+/// `REMOTE:NAME`. In `script`, the placeholders `VARIABLE` and `PROGRAM` stand for [`COMPLETION_VARIABLE`] and the path
+/// of this program.
 struct CustomScript<S> {
     shell: S,
     script: &'static str,

@@ -1,10 +1,11 @@
 //! Verifies a backup: restores it into a temporary instance or volume, and records whether that worked.
 //!
 //! ```text
-//!  choose --> restore and compare with the saved data --> start without network and profiles --> check that it runs --> delete --> Verified
+//!  choose a backup --> restore it and compare with the saved data --> start it without network and profiles
+//!    --> check that it runs --> delete it --> record the result (`Verified`)
 //! ```
-//! The temporary instance or volume is marked with this member's id, so that the member deletes it when it restarts
-//! after a crash. If the member is lost, the leader deletes it.
+//! The key `volatile.verifies` of the temporary instance or volume holds this member's id, so that the member deletes
+//! the object when it restarts after a crash. If the member is lost, the leader deletes the object.
 
 use std::time::Duration;
 
@@ -171,22 +172,23 @@ async fn verify_instance(
     let mut restore_plan = plan_volume_restores(call, backup_target, verifies_content, &options, index).await?;
     restore_plan.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
     // `simulated_call` is the request with a view in which the planned volumes already exist.
-    let (mut restored_instance, _, _) =
+    let (mut restored_instance, _snapshots, _omitted_settings) =
         import::build_records(&restore_plan.simulated_call, &options, &restore_plan.index)?;
     restored_instance.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.local_member_id().to_string());
     let id = restored_instance.id;
-    let instance_restore = (restored_instance, Vec::new(), file);
+    let no_snapshots = Vec::new();
+    let instance_restore = (restored_instance, no_snapshots, file);
     restore_plan.check_instance(&instance_restore)?;
     let restored_volume_ids = restore_plan.restore(instance_restore, call, handle).await?;
     let outcome = start_and_check_running(call, id).await;
-    let request = call.set_run_intent_forcibly(id, Intent::Deleted).await?;
-    wait::gone(&call.tasks, id, request).await?;
+    let request_number = call.set_run_intent_forcibly(id, Intent::Deleted).await?;
+    wait::gone(&call.tasks, id, request_number).await?;
     new_volumes::delete_and_wait(call, &restored_volume_ids).await?;
     outcome
 }
 
-/// Returns the index without the settings that a verification does not need or that would affect others: networks,
-/// schedules, and disks that are not in the backup.
+/// Returns the index without the settings that a verification does not need or that would affect other objects:
+/// networks, schedules, and disks that are not in the backup.
 fn isolated_index(index: &Index) -> Index {
     let mut new_index = index.clone();
     let Some(saved_instance) = &mut new_index.config.container else { return new_index };
@@ -215,8 +217,8 @@ fn isolated_index(index: &Index) -> Index {
 
 /// Starts the instance, and checks that it keeps running.
 async fn start_and_check_running(call: &Call, id: InstanceId) -> Result<(), Error> {
-    let request = call.set_run_intent_forcibly(id, Intent::Running).await?;
-    wait::settled(&call.tasks, id, request, Phase::Running).await?;
+    let request_number = call.set_run_intent_forcibly(id, Intent::Running).await?;
+    wait::settled(&call.tasks, id, request_number, Phase::Running).await?;
     tokio::time::sleep(TRIAL_RUN_TIME).await;
     if call.latest_view().instances.get(&id).is_some_and(Instance::is_running_or_frozen) {
         Ok(())
@@ -233,7 +235,8 @@ async fn verify_volume(
 ) -> Result<(), Error> {
     let pool = import::choose_pool(&call.view, &ProjectName::default_project(), pool, file.index())?;
     let pool = call.find_pool(pool.as_str())?;
-    let (mut restored_volume, snapshots, _) = build_records(call, &pool, &throwaway_name(), file.index())?;
+    let (mut restored_volume, snapshots, _omitted_settings) =
+        build_records(call, &pool, &throwaway_name(), file.index())?;
     make_temporary(&mut restored_volume);
     let id = restored_volume.id;
     Restore { record: RestoredRecord::Volume(Box::new(restored_volume), snapshots), file }.run(call, handle).await?;

@@ -1,5 +1,8 @@
-//! Assesses the scheduled backups of a volume, and backup targets. A series is the record of one volume's backups in
-//! one target, and a trial is a test restore of one of those backups.
+//! Assesses the scheduled backups of a volume, and backup targets. In this file, "target" means a backup target.
+//!
+//! A series is the record of one volume's backups in one target, and a trial is a test restore of one of those backups.
+//! The checked contents of a series are the result of the last check of its stored backups, and are current until the
+//! next backup. A target that is a directory on one member has that member as its owner.
 
 use basalt_model::backup_target::{BackupTarget, Series};
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET};

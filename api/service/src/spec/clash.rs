@@ -1,5 +1,7 @@
-//! Refuses devices of profiles that would have the same path or interface name as another device of a container. Two
-//! disks at one path do not keep the container from starting, so they are accepted in restored data.
+//! Refuses clashes that arise from profiles: two devices of a container with the same mount path or interface name.
+//!
+//! Two disks at one path do not keep the container from starting: one hides the other. Such a clash is therefore
+//! accepted, with a warning, in a container that is copied or restored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,7 +53,7 @@ pub(super) fn without_hidden_disks(devices: Vec<(String, Device)>, local_devices
     devices.into_iter().filter(is_visible).collect()
 }
 
-/// Checks a container whose profiles or devices differ from those in `current_spec`.
+/// Checks the interface names of a container, if its profiles or devices differ from those in `current_spec`.
 ///
 /// # Errors
 /// Two interfaces have the same name, and did not before. The error names both.
@@ -67,7 +69,8 @@ pub(super) fn check_interface_names(
     }
 }
 
-/// Checks a container that is new, or that is a change or a copy of `previous_instance`.
+/// Checks the mount paths of a container. `previous_instance` is the container before the change, or the source of the
+/// copy; it is `None` for a new container.
 ///
 /// # Errors
 /// Two disks have the same path, and do not in `previous_instance`. The error names both.
@@ -159,7 +162,7 @@ fn find_new_clashes(old_devices: Vec<(String, Device)>, new_devices: Vec<(String
     }
     let mut device_by_setting = BTreeMap::new();
     let find_clash = |(name, device): (String, Device)| {
-        // The state machine ensures that there is only one root disk.
+        // The path `/` is skipped, because the state machine already ensures that there is only one root disk.
         let new_setting = exclusive_setting(device).filter(|(_, value)| value != "/")?;
         let other_device = device_by_setting.insert(new_setting.clone(), name.clone())?;
         let is_new = old_setting_counts.get(&new_setting).is_none_or(|device_count| *device_count < 2);

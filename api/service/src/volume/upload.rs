@@ -30,7 +30,8 @@ pub async fn create_from_iso<E>(
     announced_length: u64,
     body: impl Stream<Item = Result<Bytes, E>> + Unpin,
 ) -> Outcome {
-    let mut volume = record::new_volume(&call, &pool.name, name, Content::Iso, Origin::External, Default::default())?;
+    let empty_config = Default::default();
+    let mut volume = record::new_volume(&call, &pool.name, name, Content::Iso, Origin::External, empty_config)?;
     let mut upload = call.ports.volumes.receive(&volume).await?;
     receive(&call, &volume, announced_length, body, upload.as_mut()).await?;
     let (length, content) = upload.finish().await?;
@@ -44,6 +45,7 @@ pub async fn create_from_iso<E>(
     run_to_completion(&call.clone(), async move {
         call.propose(command).await?;
         call.continue_in_operation(spec, |call, handle| async move {
+            // Hand the uploaded content to the agent, and wait for the volume. If that fails, the volume is deleted.
             wait::volume::delivered_or_abandon(&call.tasks, id, content.deliver(), &handle).await?;
             call.publish_event("storage-volume-created", url, Some(&project));
             Ok(Map::new())
@@ -56,8 +58,8 @@ fn create_command(volume: CustomVolume) -> Command {
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() })
 }
 
-/// Receives an image and checks the project's quota as it grows, so that a project with a small quota cannot fill a
-/// pool that others use. Not all clients announce the length.
+/// Receives an ISO image and checks the project's quota, so that a project with a small quota cannot fill a pool that
+/// other projects use. The check is repeated while the image grows, because not all clients announce its length.
 async fn receive<E>(
     call: &Call,
     volume: &CustomVolume,

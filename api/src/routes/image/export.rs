@@ -36,11 +36,13 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 async fn get(call: HttpCall, fingerprint: String) -> Reply {
     let image = call.find_readable_image(&fingerprint)?;
-    // Fails for a private image that the caller's project only shares.
+    // A caller may be able to use a private image of another project, but needs the right to export data from that
+    // project to download it.
     call.check_download(&image)?;
     let response = download(&call.api, &image).await?;
     if !image.public && !call.caller.is_trusted() {
-        // The secret is valid for one download; if two race, only one gets the image.
+        // An untrusted client needs a secret for a private image. The secret is valid for one download, so if two
+        // requests race with the same secret, only one gets the image.
         let secret = call.query("secret").unwrap_or_default();
         call.image_secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
     }
@@ -110,8 +112,9 @@ async fn unified_image_response(fingerprint: &Fingerprint, files: &ImageFiles) -
 
 async fn split_image_response(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
     let boundary = random_secret();
-    let part_header = |name: &str, file: &str, is_first_part: bool| {
-        let line = if is_first_part { "" } else { "\r\n" };
+    let part_header = |name: &str, file: &str| {
+        // Every part but the first, which is the metadata, is preceded by a line break.
+        let line = if name == "metadata" { "" } else { "\r\n" };
         Bytes::from(format!(
             "{line}--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{file}\"\r\n\
              Content-Type: application/octet-stream\r\n\r\n"
@@ -124,8 +127,8 @@ async fn split_image_response(image: &Image, metadata: &Path, rootfs: &Path) -> 
     };
     let metadata_file = open(metadata).await?;
     let rootfs_file = open(rootfs).await?;
-    let metadata_header = part_header("metadata", &format!("meta-{fingerprint}{}", metadata_file.extension), true);
-    let rootfs_header = part_header(root_part, &format!("{fingerprint}{}", rootfs_file.extension), false);
+    let metadata_header = part_header("metadata", &format!("meta-{fingerprint}{}", metadata_file.extension));
+    let rootfs_header = part_header(root_part, &format!("{fingerprint}{}", rootfs_file.extension));
     let closing_boundary = Bytes::from(format!("\r\n--{boundary}--\r\n"));
     let size = (metadata_header.len() + rootfs_header.len() + closing_boundary.len()) as u64
         + metadata_file.size

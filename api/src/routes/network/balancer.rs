@@ -6,7 +6,7 @@ use basalt_types::balance as wire;
 use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    /// Unrestricted clients, and restricted ones whose project has its own networks.
+    /// Admits unrestricted clients, and restricted clients whose project has its own networks.
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/load-balancers/{listen}";
     vec![

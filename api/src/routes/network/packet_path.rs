@@ -11,8 +11,8 @@ use basalt_types::network::{Gateway, PacketPath, PathPort};
 use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 
-/// Handles `GET /1.0/networks/{name}/state` of a logical network. A member without a southbound database forwards the
-/// request to one that has it.
+/// Handles `GET /1.0/networks/{name}/state` of a logical network. A member that has no access to OVN's southbound
+/// database forwards the request to a member that has access.
 pub(crate) async fn logical_network_state(call: &HttpCall, network: &Network) -> Reply {
     if let Some(node) = member_with_ovn_access(call).await {
         match call.forward(node).await {
@@ -30,11 +30,12 @@ pub(crate) async fn logical_network_state(call: &HttpCall, network: &Network) ->
             .map(|chassis| chassis_location(call, &ovn_state, chassis))
             .unwrap_or_default();
     }
+    // This field is Basalt's extension of the Incus API.
     state.basalt_path = Some(build_path(call, network, &ovn_state));
     reply::sync(state)
 }
 
-/// Returns another member that can query OVN, if this one cannot.
+/// Returns another member that can query OVN, if this member cannot. A request from a member is not forwarded again.
 pub(super) async fn member_with_ovn_access(call: &HttpCall) -> Option<NodeId> {
     if call.caller.is_from_member || call.ports.network_diagnostics.has_southbound_database().await {
         return None;

@@ -17,7 +17,10 @@ const DEPENDENT_COLLECTIONS: Record<string, string[]> = {
   images: ["projects"],
   certificates: ["auth"],
 };
-/** Collections in whose URLs the second segment is not always an object's name. */
+/**
+ * Collections whose name is not always followed by an object's name in a URL, as in `/1.0/cluster/members`. A change in
+ * such a collection refreshes all its queries.
+ */
 const NESTED_COLLECTIONS = ["auth", "cluster", "images"];
 /** Events that report a read access. They are ignored, because a refresh would cause another such event. */
 const READ_EVENTS = /-(retrieved|exec|console)$/;
@@ -40,12 +43,13 @@ function affects(changedUrl: string, queryUrl: string): boolean {
 
 const changedUrls = new Set<string>();
 
+/** Refreshes the queries that the collected changes affect. */
 function flush() {
-  const sources = [...changedUrls];
+  const batch = [...changedUrls];
   changedUrls.clear();
-  refreshQueries((url) => sources.some((source) => affects(source, url)));
-  // Rights, projects and the server's configuration are part of the session.
-  if (sources.some((source) => ["", "auth", "projects", "certificates"].includes(segments(source)[0] ?? "")))
+  refreshQueries((url) => batch.some((changedUrl) => affects(changedUrl, url)));
+  // Rights, projects and the server's configuration are part of the session. The empty name stands for `/1.0` itself.
+  if (batch.some((changedUrl) => ["", "auth", "projects", "certificates"].includes(segments(changedUrl)[0] ?? "")))
     recheckSession();
 }
 
@@ -64,6 +68,7 @@ export function followEvents(): () => void {
       if (event.type === "operation") record(event.metadata);
       if (event.type !== "lifecycle" || READ_EVENTS.test(event.metadata.action)) return;
       if (changedUrls.size === 0) setTimeout(flush, BATCH_DELAY_MS);
+      // The source of a lifecycle event is the URL of the changed object.
       changedUrls.add(event.metadata.source);
     },
   });

@@ -1,5 +1,5 @@
 //! Checks an instance's requirements before it starts, including those that its image declares. Without the check, an
-//! old system would hang in its init process with no message.
+//! old guest OS that needs cgroup v1, for example, would hang in its init process with no message.
 
 use basalt_model::instance::{Config, Engine, Instance, Kind};
 use basalt_model::keys::instance::{
@@ -55,6 +55,7 @@ fn unmet_requirement(
     let image_requires = |name: &str, value_matches: fn(&str) -> bool| {
         config.get(&IMAGE.key_for(format_args!("requirements.{name}"))).is_some_and(|value| value_matches(value))
     };
+    // The first VM key that cannot be combined with another key of the configuration.
     let conflict = key_conflicts(config).into_iter().next();
     match kind {
         // A microVM has no firmware, so the other checks do not apply.
@@ -98,6 +99,7 @@ mod tests {
     fn what_the_image_needs_is_there_or_named() {
         let container = Kind::Container;
         let vm = Kind::VirtualMachine;
+        // Each case has two configuration keys and a part of the expected message, which is empty if all is well.
         for (kind, needs, given, reported) in [
             (container, ("image.requirements.cgroup", "v1"), ("user.x", ""), "systemd.unified_cgroup_hierarchy=0"),
             (container, ("image.requirements.nesting", "true"), ("user.x", ""), "set security.nesting=true"),

@@ -32,7 +32,8 @@ use crate::device::{self, GuestDevices};
 use crate::volatile::VolatileChanges;
 use crate::{Agent, Context};
 
-/// Key of the generation ID, which stays the same until the disk is copied or restored.
+/// Key of the generation ID, a UUID that stays the same until the disk is copied or restored. A VM sees it as its VM
+/// generation ID. It is unrelated to the `generation` counter of an object.
 const GENERATION_ID_KEY: &str = keys::VOLATILE_UUID_GENERATION.name();
 
 /// What a specification is for. This decides what happens if the host cannot provide one of the guest's devices.
@@ -56,7 +57,7 @@ impl<'a> Purpose<'a> {
     }
 }
 
-/// Builds the guest specification for the driver.
+/// Builds the guest specification for the driver. `desired` is the state that this member is to give the instance.
 pub(crate) async fn build(
     agent: &Arc<Agent>,
     view: &StateView,
@@ -67,6 +68,7 @@ pub(crate) async fn build(
     let ctx = &agent.ctx;
     let mut config = view.expanded_config(&instance.project, &instance.spec);
     let mut volatile_changes = VolatileChanges::new(instance);
+    // In the live update of a container, forbidden keys and missing devices are left out instead of causing an error.
     let keeps_running = matches!(purpose, Purpose::LiveUpdate(_)) && instance.spec.kind == Kind::Container;
     if instance.spec.kind == Kind::Container {
         container::reject_or_drop_forbidden_keys(view, instance, &mut config, keeps_running)?;
@@ -81,7 +83,7 @@ pub(crate) async fn build(
             container::choose_id_map(agent, view, &config, &mut volatile_changes, purpose.running_guest()).await?,
         ),
         Kind::VirtualMachine => {
-            // For a virtual machine, a count is its number of processors, not a set of host CPUs to run on.
+            // If `limits.cpu` is a count, a virtual machine gets that many vCPUs, and is not pinned to host CPUs.
             let cpu_limit = keys::LIMITS_CPU.of(&config);
             let processors = vm::vcpu_count(cpu_limit.as_ref(), ctx.host_cpu_count)?;
             if !matches!(cpu_limit, Some(Cpu::Set(_))) {
@@ -120,10 +122,10 @@ pub(crate) async fn build(
         }
         KindSettings::Vm(settings) => {
             let disk = open_vm_disk(ctx, view, instance).await?;
-            check_missing_devices(
-                &owners::shift_volumes_for_guest(ctx, view, instance, None, volumes).await,
-                keeps_running,
-            )?;
+            let no_id_map = None;
+            let unshiftable_volumes = owners::shift_volumes_for_guest(ctx, view, instance, no_id_map, volumes).await;
+            check_missing_devices(&unshiftable_volumes, keeps_running)?;
+            // A VM that resumes from its memory state must find the same cloud-init CD as before.
             let keeps_cd = matches!(purpose, Purpose::Start) && resumes_from_memory(view, instance, desired);
             disks.extend(
                 cloud_init::create_cd_disks(
@@ -160,7 +162,8 @@ pub(crate) async fn build(
     })
 }
 
-/// Whether a VM has yet to be received from another member. Nothing can be recorded for it yet.
+/// Whether a VM is still migrating to this member. This member cannot record volatile keys for the VM until it is the
+/// owner.
 fn is_incoming(view: &StateView, desired: &Desired) -> bool {
     let owner = view.instances.get(&desired.id).and_then(|record| record.placement.owner());
     owner.is_none_or(|(_, epoch)| epoch != desired.epoch)
@@ -206,7 +209,8 @@ enum KindSettings {
     Vm(vm::DerivedSettings),
 }
 
-/// Returns the vsock(7) address of a virtual machine. It is unique in the cluster, because moves keep it.
+/// Returns the vsock(7) address of a virtual machine. It must be unique in the whole cluster, because the VM keeps it
+/// when it moves to another member.
 fn get_or_generate_vsock_id(view: &StateView, volatile_changes: &mut VolatileChanges<'_>) -> Result<u32, StepError> {
     const KEY: &str = keys::VOLATILE_VSOCK_ID.name();
     let instance_id = volatile_changes.instance.id;
@@ -214,7 +218,7 @@ fn get_or_generate_vsock_id(view: &StateView, volatile_changes: &mut VolatileCha
         let text = id.to_string();
         view.instances.values().any(|other| other.id != instance_id && other.spec.config.get(KEY) == Some(&text))
     };
-    // IDs below 3 are the host and the loopback; the highest ID means any.
+    // IDs below 3 are reserved for the hypervisor, the loopback and the host, and `u32::MAX` is `VMADDR_CID_ANY`.
     let find_free_id = || std::iter::repeat_with(|| rand::rng().random_range(3..u32::MAX)).find(|id| !is_taken(*id));
     let id = volatile_changes.get_or_generate(KEY, || find_free_id().unwrap_or(3).to_string());
     id.parse().map_err(|_| StepError::Refused(format!("{KEY}: {id:?} is not a number")))
@@ -237,7 +241,8 @@ pub(crate) async fn open_vm_disk(ctx: &Context, view: &StateView, instance: &Ins
 }
 
 /// Gives an instance whose disk was replaced a new generation ID. A VM then detects that its disk was rolled back, and
-/// other members detect that their standby copies are obsolete. A rebuild request already includes a new ID.
+/// other members detect that their standby copies are obsolete. A rebuild does not need this function, because its
+/// request already includes a new ID.
 pub(super) async fn renew_generation_id(ctx: &Context, desired: &Desired) -> Result<(), StepError> {
     record_volatile_keys(
         ctx,
@@ -297,7 +302,7 @@ pub(super) async fn record_volatile_keys(
     Ok(ctx.cluster.propose(Command::Instance(command)).await.map(|_| ())?)
 }
 
-/// Returns the keys of a family that are set, without their common prefix.
+/// Returns the keys that are set in a family such as `linux.sysctl.*`, without their common prefix, and their values.
 fn values_in_family(config: &Config, family: &Family) -> BTreeMap<String, String> {
     let entries = family.of(config).filter(|(_, value)| !value.is_empty());
     entries.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -350,8 +355,8 @@ fn build_limits(config: &Config, ctx: &Context, id: InstanceId) -> Result<Limits
     })
 }
 
-/// Returns the CPUs for a count: consecutive ones, starting at a position derived from the instance's ID, so that
-/// instances spread.
+/// Returns `count` consecutive host CPUs. The first one is derived from the instance's ID, so that instances are spread
+/// over the host's CPUs.
 fn pick_cpus(id: InstanceId, count: u32, host_cpu_count: u32) -> Vec<u32> {
     let first_cpu = id.0.as_u128() as u32 % host_cpu_count;
     let mut cpus: Vec<u32> = (0..count).map(|n| (first_cpu + n) % host_cpu_count).collect();

@@ -1,5 +1,5 @@
-//! The virtio console with named ports (VIRTIO 1.2, section 5.3). Images start their guest agent when they find such a
-//! port, and the guest agent writes to it to signal that it runs.
+//! The virtio console with named ports (VIRTIO 1.2, section 5.3). A guest OS starts its guest agent when it finds a
+//! port with one of `PORT_NAMES`, and the guest agent writes to the port to signal that it runs.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -25,10 +25,14 @@ const DEVICE_ADD: u16 = 1;
 const PORT_READY: u16 = 3;
 const PORT_OPEN: u16 = 6;
 const PORT_NAME: u16 = 7;
-/// The maximum number of control messages that wait for the guest. A driver's initialization causes six.
+/// The `value` field of each control message to the guest. In `PORT_OPEN`, it means that the port is open.
+const MESSAGE_VALUE: u16 = 1;
+const VIRTIO_ID_CONSOLE: u16 = 3;
+const PCI_CLASS_COMMUNICATION_OTHER: u16 = 0x0780;
+/// The maximum number of control messages that wait for the guest. The initialization of the guest's driver causes six.
 const MAX_PENDING_MESSAGES: usize = 64;
 
-/// Whether the guest has written to a port.
+/// Whether the guest has written to a port, which shows that its guest agent has started.
 #[derive(Debug, Default)]
 pub(crate) struct AgentStartedFlag(AtomicBool);
 
@@ -62,10 +66,12 @@ impl Device for Console {
     fn kind(&self) -> DeviceKind {
         DeviceKind {
             name: "console",
-            id: 3,
-            class: 0x0780,
+            id: VIRTIO_ID_CONSOLE,
+            class: PCI_CLASS_COMMUNICATION_OTHER,
+            // One queue in each direction for each of the two ports, and for control messages.
             queue_count: 6,
             queue_size: 16,
+            // The role selects the seccomp filter. This device needs nothing from the host.
             thread_role: Role::SelfContained,
         }
     }
@@ -85,6 +91,7 @@ impl Device for Console {
 
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(CONTROL_FROM_GUEST_QUEUE)? {
+            // A control message has the port (4 bytes), the event (2 bytes) and a value (2 bytes).
             let message: [u8; 8] = chain.readable.read_header()?;
             match (little_endian_number(&message[..4]) as u32, little_endian_number(&message[4..6]) as u16) {
                 (_, DEVICE_READY) => {
@@ -104,7 +111,7 @@ impl Device for Console {
         {
             let name = if event == PORT_NAME { PORT_NAMES.get(port as usize) } else { None };
             let name = name.map_or(&[][..], |name| name.as_bytes());
-            let message = [&port.to_le_bytes()[..], &event.to_le_bytes(), &1u16.to_le_bytes(), name].concat();
+            let message = [&port.to_le_bytes()[..], &event.to_le_bytes(), &MESSAGE_VALUE.to_le_bytes(), name].concat();
             ensure!(chain.writable.write_all(&message).is_ok(), "a buffer is too small for a message");
             queues.finish(CONTROL_TO_GUEST_QUEUE, &chain)?;
             self.pending_messages.pop_front();
@@ -115,6 +122,7 @@ impl Device for Console {
                 queues.finish(output, &chain)?;
             }
         }
+        // The device waits for nothing but the guest's next notification.
         Ok(Wait::default())
     }
 

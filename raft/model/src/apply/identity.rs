@@ -1,4 +1,8 @@
-//! Applies the commands for trusted certificates, and for join and trust tokens.
+//! Applies the commands for trusted certificates and for one-time tokens. With a join token a host becomes a member,
+//! and with a trust token a client has its certificate trusted.
+//!
+//! `state.access` holds the identities, with their groups. A trust token can have a pending identity there, which has
+//! the token's id until the token is redeemed, and then gets the fingerprint of the client's certificate.
 
 use super::{Outcome, already_exists, not_found};
 use crate::access::{IdentityId, Method};
@@ -14,8 +18,7 @@ impl Change for IdentityCommand {
             IdentityCommand::AddToken(token) => add_token(state, token),
             IdentityCommand::RevokeToken(id) => {
                 if state.tokens.remove(id) {
-                    // A trust token can have a pending TLS identity, which has the token's id until the token is
-                    // redeemed.
+                    // Remove the token's pending identity, if it has one.
                     state.access.remove_identity(&IdentityId::new(Method::Tls, id));
                     Ok(())
                 } else {
@@ -33,6 +36,7 @@ impl Change for IdentityCommand {
                 let trusted_certificate =
                     Certificate { name, kind, restricted, projects, ..certificate.as_ref().clone() };
                 state.tokens.remove(token);
+                // The certificate takes over the token's pending identity.
                 state.access.replace_certificate(token, &trusted_certificate.fingerprint);
                 state.certificates.insert(trusted_certificate.fingerprint.clone(), trusted_certificate);
                 Ok(())
@@ -93,6 +97,7 @@ impl Change for IdentityCommand {
         }
     }
 
+    /// Returns the lowest feature level that supports the command.
     fn feature_level(&self) -> u32 {
         match self {
             IdentityCommand::SetMissingTokenExpiry { .. } => LEVEL_11,
@@ -132,7 +137,7 @@ fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
 }
 
 /// Returns the token, if its secret is correct and it has not expired. Unknown tokens and wrong secrets give the same
-/// error, so that it reveals nothing to an attacker.
+/// error, so that an attacker cannot learn which tokens exist.
 pub(super) fn find_valid_token<'a>(
     state: &'a ClusterState,
     id: TokenId,

@@ -19,19 +19,20 @@ impl Change for InstanceCommand {
             InstanceCommand::Create(instance) => super::create::create(state, instance),
             InstanceCommand::CreateOn { instance, node } => create_on(state, instance, *node),
             InstanceCommand::Place { id, node, epoch } => place(state, *id, *node, *epoch),
+            // In the first epoch, the chosen member is that of a new instance. Later, it is the target of a move.
             InstanceCommand::ChooseMember { id, epoch: Epoch(1), node, why } => place_new(state, *id, *node, why),
             InstanceCommand::ChooseMember { id, epoch, node, why } => {
                 super::relocate::assign_target(state, *id, *epoch, *node, why)
             }
             InstanceCommand::RefusePlacement { id, reason } => {
                 let mut instance = find_instance_mut(state, *id)?;
-                if let Placement::Unplaced { refusal: refused } = &mut instance.placement {
-                    *refused = Some(reason.clone());
+                if let Placement::Unplaced { refusal } = &mut instance.placement {
+                    *refusal = Some(reason.clone());
                 }
                 Ok(())
             }
-            InstanceCommand::UpdateSpec { id, expected_generation: expect, spec } => {
-                update_spec(state, *id, *expect, spec)
+            InstanceCommand::UpdateSpec { id, expected_generation, spec } => {
+                update_spec(state, *id, *expected_generation, spec)
             }
             InstanceCommand::Rename { id, name } => rename(state, *id, name),
             InstanceCommand::SetRun { id, intent, restart, stop_mode: stop, at: timestamp } => {
@@ -57,25 +58,20 @@ impl Change for InstanceCommand {
             InstanceCommand::Restore { id, snapshot, spec, stop_mode: stop } => {
                 super::restore::begin(state, *id, *snapshot, spec, *stop)
             }
-            InstanceCommand::Move { id, to, plan, expected_generation: expect } => {
-                super::relocate::begin(state, *id, *to, plan, None, *expect)
+            InstanceCommand::Move { id, to, plan, expected_generation } => {
+                let live_migration = None;
+                super::relocate::begin(state, *id, *to, plan, live_migration, *expected_generation)
             }
-            InstanceCommand::MoveRunning {
-                id,
-                to,
-                plan,
-                expected_generation: expect,
-                cutover_budget_ms: budget_ms,
-                may_restart,
-            } => {
-                let live = Live::new(*budget_ms, *may_restart);
-                super::relocate::begin(state, *id, *to, plan, Some(live), *expect)
+            InstanceCommand::MoveRunning { id, to, plan, expected_generation, cutover_budget_ms, may_restart } => {
+                let live_migration = Some(Live::new(*cutover_budget_ms, *may_restart));
+                super::relocate::begin(state, *id, *to, plan, live_migration, *expected_generation)
             }
             InstanceCommand::AdvanceMove { id, target_epoch, stage } => {
                 super::relocate::advance(state, *id, *target_epoch, *stage)
             }
             InstanceCommand::AssignMove { id, target_epoch, node } => {
-                super::relocate::assign_target(state, *id, *target_epoch, *node, "")
+                let no_explanation = "";
+                super::relocate::assign_target(state, *id, *target_epoch, *node, no_explanation)
             }
             InstanceCommand::CommitMove { id, target_epoch, at: timestamp } => {
                 super::relocate::commit(state, *id, *target_epoch, *timestamp)
@@ -84,29 +80,22 @@ impl Change for InstanceCommand {
                 super::relocate::abort(state, *id, *target_epoch, reason)
             }
             InstanceCommand::Evacuate { id, step } => super::evacuation::apply_step(state, *id, step),
-            InstanceCommand::Rebuild {
-                id,
-                spec,
-                deletes_snapshots: snapshots_too,
-                at: timestamp,
-                expected_generation: expect,
-            } => super::rebuild::begin(state, *id, spec, *snapshots_too, *timestamp, *expect),
+            InstanceCommand::Rebuild { id, spec, deletes_snapshots, at: timestamp, expected_generation } => {
+                super::rebuild::begin(state, *id, spec, *deletes_snapshots, *timestamp, *expected_generation)
+            }
             InstanceCommand::AbortRebuild { id, report } => super::rebuild::abort(state, *id, report),
             InstanceCommand::Import { instance, snapshots } | InstanceCommand::Recover { instance, snapshots } => {
                 super::create::import(state, instance, snapshots)
             }
-            InstanceCommand::Refresh { id, source, obsolete_snapshots: obsolete, expected_generation: expect } => {
-                super::refresh::begin(state, *id, source, obsolete, *expect)
+            InstanceCommand::Refresh { id, source, obsolete_snapshots, expected_generation } => {
+                super::refresh::begin(state, *id, source, obsolete_snapshots, *expected_generation)
             }
-            InstanceCommand::RefreshFromExternal {
-                id,
-                request_number: request,
-                snapshots,
-                obsolete_snapshots: obsolete,
-            } => super::refresh::begin_external(state, *id, *request, snapshots, obsolete),
+            InstanceCommand::RefreshFromExternal { id, request_number, snapshots, obsolete_snapshots } => {
+                super::refresh::begin_external(state, *id, *request_number, snapshots, obsolete_snapshots)
+            }
             InstanceCommand::SetStandbys { id, nodes } => super::standby::set(state, *id, nodes),
-            InstanceCommand::SetRunAndMemory { id, intent, memory_action: memory, at: timestamp } => {
-                super::run::set_run_and_memory(state, *id, *intent, *memory, *timestamp)
+            InstanceCommand::SetRunAndMemory { id, intent, memory_action, at: timestamp } => {
+                super::run::set_run_and_memory(state, *id, *intent, *memory_action, *timestamp)
             }
         }
     }
@@ -188,6 +177,7 @@ impl Change for InstanceCommand {
         }
     }
 
+    /// Returns the devices that the command gives the instance, if it sets any.
     fn devices(&self) -> Option<&Devices> {
         match self {
             InstanceCommand::Create(instance)
@@ -244,7 +234,7 @@ fn create_on(state: &mut ClusterState, instance: &Instance, node: NodeId) -> Out
     let is_retry = state.instances.contains_key(&instance.id);
     super::create::create(state, instance)?;
     if !is_retry {
-        // A refusal changes nothing, and leaves the choice to the placement controller.
+        // If the placement is refused, the instance stays unplaced, and the placement controller chooses a member.
         let _ = place_new(state, instance.id, node, "no other member can take it");
     }
     Ok(())
@@ -267,7 +257,8 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
     }
     if let Some(unplaced_instance) = state.instances.get(&id) {
         let placed_instance = Instance { placement: Placement::On { node, epoch }, ..unplaced_instance.clone() };
-        super::volume::check_usable(state, &placed_instance, false)?;
+        let is_running = false;
+        super::volume::check_usable(state, &placed_instance, is_running)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     match instance.placement {
@@ -282,9 +273,14 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
     }
 }
 
-fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generation>, spec: &Spec) -> Outcome {
+fn update_spec(
+    state: &mut ClusterState,
+    id: InstanceId,
+    expected_generation: Option<Generation>,
+    spec: &Spec,
+) -> Outcome {
     let old_instance = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
-    check_generation("instance", expect, old_instance.generation)?;
+    check_generation("instance", expected_generation, old_instance.generation)?;
     let old_instance = find_active_instance(state, id)?;
     if old_instance.pending.spec_before_restore.is_some() {
         // A failed restore reverts the configuration, which would discard this edit.
@@ -323,7 +319,8 @@ fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outc
     Ok(())
 }
 
-/// Removes the record of a deleted instance, or of its leftover disk, after the owner has destroyed it.
+/// Removes the record of a deleted instance after the owner has destroyed the instance. If the instance was deleted
+/// while its owner was fenced, only the record of its leftover root disk is left to remove.
 fn remove_deleted(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
     if !state.instances.contains_key(&id) {
         state.leftover_root_disks.remove(&id);

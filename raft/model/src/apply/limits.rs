@@ -15,7 +15,8 @@ pub(super) fn record_retained(old_state: &ClusterState, state: &mut ClusterState
     }
     let is_changed = |instance: &&Instance| old_state.instances.get(&instance.id) != Some(*instance);
     let candidates: Vec<&Instance> = match scope {
-        // Only an optimization, which must not affect the result: not every replica knows which instances changed.
+        // This arm is only a faster form of the next one. Both must give the same result, because `changed_since` may
+        // know the changed instances on one member and not on another.
         Scope::Project(_) if let Some(changed_ids) = state.instances.changed_since(&old_state.instances) => {
             changed_ids.iter().filter_map(|id| state.instances.get(id)).filter(is_changed).collect()
         }

@@ -20,15 +20,15 @@ use crate::keys::{self, bridge, logical};
 use crate::rejected::{Outcome, invalid, not_found};
 use crate::{ClusterState, ZoneName, acl};
 
-/// Cluster configuration key for the address of the northbound database.
+/// Cluster configuration key for the address of OVN's northbound database.
 pub const NORTHBOUND_KEY: &str = keys::cluster::NETWORK_OVN_NORTHBOUND_CONNECTION.name();
 
 /// Reason why rules that refer to access control lists or `@` subjects are refused on a bridge.
 pub(crate) const OVN_ONLY_REASON: &str =
     "only networks of type ovn know who has a list, what is inside, and what is outside";
 
-/// Checks that the router of `network` can have this address on the uplink: no other router has it, and no network
-/// listens on it. An error names the current holder.
+/// Checks that the router of `network` can have the address `ip` on the uplink: no other router has the address, and no
+/// forward or load balancer listens on it. An error names the network that uses the address.
 pub fn check_free_on_uplink(
     state: &ClusterState,
     uplink: &Network,
@@ -53,7 +53,8 @@ pub fn check_free_on_uplink(
 /// Checks a network by itself and against all others. An error names the key and the conflicting object.
 pub(crate) fn check_network(state: &ClusterState, network: &Network) -> Outcome {
     for (key, value) in network.config.iter().filter(|(_, value)| !value.is_empty()) {
-        // Bridges are exempt: a rule that was added later must not invalidate existing ones.
+        // The values of bridges are not checked here, because existing bridges may predate a validation rule and must
+        // stay valid.
         if network.kind != NetworkKind::Bridge
             && let Some(entry) = keys::find(network.kind.keys(), key)
         {
@@ -72,8 +73,8 @@ pub(crate) fn check_network(state: &ClusterState, network: &Network) -> Outcome 
     }
 }
 
-/// Refuses overlapping subnets, unless [`overlap`] allows them, because members and uplinks must be able to route to
-/// them.
+/// Refuses a subnet that overlaps the subnet of another network, because members and uplinks could not route to both.
+/// [`overlap`] defines the exceptions. Also refuses a subnet that contains the address of a forward or load balancer.
 fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     for is_ipv4 in [true, false] {
         let key = network.gateway_key(is_ipv4);
@@ -108,8 +109,8 @@ fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
     routes::check_no_overlap(state, network)?;
     // A bridge that spans the cluster must not have a second path between two members.
     span::check(network)?;
-    // The first element lists the ACLs that apply to all interfaces of the network.
-    for id in network.acls().0 {
+    let (acl_ids, _default_actions) = network.acls();
+    for id in acl_ids {
         if let Some(field) = state.acls.get(&id).and_then(acl::Acl::ovn_only_field) {
             let why = format!("{field} of network ACL {} is about more than addresses: {OVN_ONLY_REASON}", id.name);
             return Err(invalid(bridge::SECURITY_ACLS.name(), why));
@@ -256,7 +257,7 @@ fn check_zones(state: &ClusterState, network: &Network) -> Outcome {
 
 /// Checks that the access control lists named by the network exist.
 fn check_acls_exist(state: &ClusterState, network: &Network) -> Outcome {
-    let (names, _) = acl::parse_assignment(&network.config).map_err(|e| invalid(&e.key, e.why))?;
+    let (names, _default_actions) = acl::parse_assignment(&network.config).map_err(|e| invalid(&e.key, e.why))?;
     match names.into_iter().find(|name| !state.acls.contains_key(&network.in_same_project(name.clone()))) {
         Some(missing_acl) => Err(not_found("network ACL", missing_acl)),
         None => Ok(()),

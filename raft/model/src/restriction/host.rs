@@ -7,13 +7,14 @@ use crate::network::NetworkKind;
 use crate::project::Project;
 use crate::{ClusterState, ProjectName, device};
 
-/// Low-level keys that only delay the shutdown of a host.
+/// Keys that are classed as low-level (see `is_lowlevel_key`), like those that give control over the host, but that can
+/// only delay the host's shutdown.
 const HARMLESS_KEYS: [&str; 2] =
     [instance::BOOT_HOST_SHUTDOWN_ACTION.name(), instance::BOOT_HOST_SHUTDOWN_TIMEOUT.name()];
 
 impl ClusterState {
-    /// Names the first key or device that gives access to the host. Returns `None` for a restricted project, because an
-    /// administrator has allowed all of its settings.
+    /// Names the first key or device that gives access to the host. Returns `None` for a restricted project, because its
+    /// instances can only have the settings that an administrator has allowed in the project's restrictions.
     pub fn find_host_access(&self, project: &ProjectName, config: &Config, devices: &Devices) -> Option<String> {
         let project = self.projects.get(project).filter(|project| !is_restricted(project))?;
         if instance::SECURITY_PRIVILEGED.of(config) {
@@ -24,6 +25,7 @@ impl ClusterState {
         {
             return Some(key.clone());
         }
+        // A device gives access to the host if a restricted project without any exceptions would refuse it.
         let strictest_config = Config::from([(project::RESTRICTED.name().to_owned(), true.to_string())]);
         let restricted_project = Project { config: strictest_config, ..project.clone() };
         let (name, _) =
@@ -47,8 +49,8 @@ impl ClusterState {
         let parsed_device = device::parse(device_config).ok();
         let nic = parsed_device.as_ref().and_then(device::Device::nic);
         match nic.and_then(|nic| self.network_of_nic(&restricted_project.name, nic)) {
-            // A managed bridge may also be named as the `parent`, if the project uses the networks of the project that
-            // owns the bridge.
+            // The NIC is on a managed network, which it may name in `network` or, for a bridge, in `parent`. That is
+            // harmless, unless the network is physical or is not among the networks that the project uses.
             Some(network) => {
                 network.kind == NetworkKind::Physical
                     || network.project != self.network_project(&restricted_project.name)

@@ -1,7 +1,7 @@
 //! Storage volumes that move along with an instance to another member.
 //!
 //! The volumes are chosen when the instance's move begins. They keep their ids, and get their new owner and epoch when
-//! the move is committed. Until then, only the guest may change them.
+//! the move is committed. Until then, the guest may write to them, but no request may change them.
 
 use super::{Content, CustomVolume};
 use crate::device::VolumeDisk;
@@ -9,7 +9,7 @@ use crate::instance::{Instance, Kind, Spec};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
 
 impl ClusterState {
-    /// Returns the volumes that would move along with an instance to another member, given its project and spec there:
+    /// Returns the volumes that would move along with an instance to another member, given its project and spec after the move:
     /// those that are attached now and stay attached.
     pub fn volumes_to_move(&self, instance: &Instance, project: &ProjectName, spec: &Spec) -> Vec<&CustomVolume> {
         let Some((owner, _)) = instance.placement.owner() else { return Vec::new() };
@@ -69,7 +69,7 @@ impl ClusterState {
     /// Returns the instance that is taking a volume to another member.
     pub fn instance_moving_volume(&self, id: VolumeId) -> Option<&Instance> {
         // `volume_moves` keeps its entry after an aborted move, so the entry counts only if it has the current move's
-        // epoch.
+        // epoch. A move within one member takes no volumes along.
         let (instance, epoch) = self.volume_moves.get(&id)?;
         let instance = self.instances.get(instance)?;
         let current_move = instance.placement.current_move()?;
@@ -100,13 +100,15 @@ impl ClusterState {
         self.volume_on(node, project, disk).or_else(find_arriving)
     }
 
-    /// Returns why only a guest may change the volume now: it is busy, or is moving with its instance.
+    /// Returns why requests to change the volume must be refused now: its content is about to be replaced or moved, or
+    /// it is moving with its instance.
     pub fn volume_change_blocker(&self, volume: &CustomVolume) -> Option<&'static str> {
         self.volume_busy_reason(volume)
             .or_else(|| self.instance_moving_volume(volume.id).map(|_| "is being moved with its instance"))
     }
 
-    /// Returns why its volumes prevent the live migration of a VM, in a move that gives it this project and spec.
+    /// Returns why the volumes of a VM prevent its live migration. `project` and `spec` are those of the VM after the
+    /// move.
     pub fn volume_live_migration_blocker(
         &self,
         instance: &Instance,

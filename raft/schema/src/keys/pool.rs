@@ -1,5 +1,12 @@
-//! Keys of storage pools. A key marked `local` may differ between members, and `checked_since` gives the feature level
-//! from which its values are checked.
+//! Configuration keys of storage pools.
+//!
+//! Each entry of the table has the key's name, the format of its values, its default, its help text, and flags:
+//! - `live`: the key can be changed after the pool is created.
+//! - `local`: the value may differ between members.
+//! - `since` and `checked_since`: the feature levels from which the key is known, and its values are checked.
+//!
+//! Among the formats, `LINE` is text without line breaks, `SPAN` is a calendar duration such as `3d`, and `TIMES` is a
+//! cron schedule. A `Family` is the set of all keys that match a wildcard.
 
 use super::check::{self, BOOL, LINE, MODE, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number, one_of};
 use super::parse::Span;
@@ -87,6 +94,7 @@ pub const VOLUME: Family = Family { entry: Entry::new("volume.*", check::Check::
 
 /// Returns the rate limit of transfers to and from a pool, in bytes per second.
 pub fn transfer_rate(config: &super::Config) -> Option<u64> {
+    // As in rsync, a number without a unit is in KiB.
     let kibibytes = RSYNC_BWLIMIT.text(config).and_then(|text| text.parse::<u64>().ok());
     let bytes = kibibytes.map(|number| number.saturating_mul(1024)).or_else(|| RSYNC_BWLIMIT.of(config));
     bytes.filter(|bytes| *bytes > 0)

@@ -173,7 +173,8 @@ impl DiskReader {
     }
 }
 
-/// Refuses a disk whose tables are corrupt. The missing part of a truncated file would read as zeros.
+/// Refuses a disk image whose metadata is corrupt. Without this check, the missing part of a truncated file would
+/// silently read as zeros.
 async fn check_image(image: &DiskImage) -> Result<()> {
     let mut program = spawn_qemu_tool("qemu-img", image, |command| {
         command.args(["check", "-q"]).stdout(Stdio::null());
@@ -219,8 +220,8 @@ async fn failure_message(program: &mut Child, image: &DiskImage) -> String {
     format!("cannot read {path}: {}", error_output.trim())
 }
 
-/// Returns the error for an unreadable disk. It does not wrap `error`, because the caller would mistake a broken pipe
-/// for the end of the upload.
+/// Returns the error for an unreadable disk. The result has only the text of `error`, because the caller of
+/// [`DiskReader::copy`] takes an `io::Error` to mean that the upload to which it writes has ended.
 fn read_error(image: &DiskImage, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot read {}: {error}", image.path().display())
 }
@@ -275,14 +276,14 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(handshake(&mut ours).await.unwrap(), 5 << 30);
-        let mut error_output = [0; 20];
-        theirs.read_exact(&mut error_output).await.unwrap();
-        assert_eq!(&error_output, b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0");
+        let mut sent_handshake = [0; 20];
+        theirs.read_exact(&mut sent_handshake).await.unwrap();
+        assert_eq!(&sent_handshake, b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0");
 
         send_read_request(&mut ours, 0x0102, 3).await.unwrap();
-        let mut error_output = [0; 28];
-        theirs.read_exact(&mut error_output).await.unwrap();
-        assert_eq!(&error_output, b"\x25\x60\x95\x13\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\0\0\x03");
+        let mut sent_request = [0; 28];
+        theirs.read_exact(&mut sent_request).await.unwrap();
+        assert_eq!(&sent_request, b"\x25\x60\x95\x13\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\0\0\x03");
         let mut data = [0; 3];
         theirs.write_all(b"\x67\x44\x66\x98\0\0\0\0\0\0\0\0\0\0\0\0abc").await.unwrap();
         receive_reply(&mut ours, &mut data).await.unwrap();

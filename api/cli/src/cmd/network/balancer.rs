@@ -30,6 +30,8 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
+    // The subcommands that most objects have, such as `show` and `delete`. `ListenerArgs` selects the load balancer by
+    // its network and listen address.
     #[command(flatten)]
     Object(object::Command<resource::ListenerArgs>),
     /// Manage the backends of a load balancer
@@ -92,7 +94,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Create { network, listen_address, pairs, description } => {
             let address_text = listen_address.clone();
-            // Build the other fields from the options and, if there is any, from standard input.
+            // The other fields come from the options, and from standard input if it provides an object.
             let request = Balancer { listen_address, ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, resource::collection_path(&network, "load-balancers"), &request).await?;
             context.report_success(format!("Created load balancer {address_text}"))

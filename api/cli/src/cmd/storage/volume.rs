@@ -111,7 +111,8 @@ pub(crate) enum Command {
     File(file::Command),
 }
 
-// The volume of a command. A doc comment here would replace the description of the command.
+// The arguments that select the volume of a command. This is not a doc comment, because clap would show that instead
+// of the command's description.
 #[derive(Debug, Args)]
 pub(crate) struct VolumeArgs {
     pool: String,
@@ -122,7 +123,7 @@ pub(crate) struct VolumeArgs {
     location: MemberArgs,
 }
 
-// A custom volume.
+// The arguments that select a custom volume.
 #[derive(Debug, Args)]
 pub(crate) struct CustomVolumeArgs {
     pool: String,
@@ -131,7 +132,7 @@ pub(crate) struct CustomVolumeArgs {
     location: MemberArgs,
 }
 
-// The member of a volume.
+// The option that names the member on which a volume is stored.
 #[derive(Debug, Args)]
 pub(crate) struct MemberArgs {
     /// Member that has the volume, if the name is ambiguous
@@ -167,7 +168,7 @@ impl FromStr for VolumeName {
 }
 
 impl MemberArgs {
-    /// Adds the member to a path.
+    /// Adds the member to an API path, as the query parameter `target`.
     fn add_to_path(&self, path: Path) -> Path {
         path.with_optional_query("target", self.target.as_deref())
     }
@@ -218,8 +219,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Get { selection, key } => object::get::<Volume>(&client, selection.path(), &key).await,
         Command::Set { selection, pairs } => {
-            // With `--property`, this call sets the properties and returns `None`. Only those can be changed in a
-            // snapshot.
+            // A snapshot's properties, such as its description, can be changed, but not its configuration keys. With
+            // `--property`, `keys_or_set_properties` sets the properties and returns `None`.
             if selection.is_snapshot() && pairs.keys_or_set_properties(&client, selection.path()).await?.is_none() {
                 return Ok(());
             }
@@ -248,7 +249,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-/// Refuses to change the keys of a snapshot, which record the configuration of its volume at that time.
+/// Refuses to change the keys of a snapshot, which record its volume's configuration when the snapshot was taken.
 fn check_not_snapshot(selection: &VolumeArgs) -> Result<()> {
     match &selection.volume.snapshot {
         Some(_) => bail!(

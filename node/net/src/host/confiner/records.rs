@@ -10,15 +10,18 @@ use crate::confinement::{Port, Sources};
 use crate::state::StateDirectory;
 use crate::{Error, HwAddr, IfName};
 
+/// The line of a file that stands for `has_only_cluster_guests`.
 const ENCLOSED: &str = "enclosed";
+/// The line of a file that says that source addresses are filtered. The allowed sources follow, one per line.
 const FILTERED: &str = "filtered";
 
-/// The inputs of an interface's rules, apart from its group. `port.allowed_sources` has the addresses from which it may
-/// send, if they are filtered.
+/// The data from which an interface's firewall rules are built, except for the interface's group (the guests of its
+/// project on its bridge).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
+    /// The interface as a port of its bridge: its name, and the source addresses that it may use, if they are filtered.
     pub(super) port: Port,
-    /// Whether its bridge has only the cluster's own guests.
+    /// Whether only guests of this cluster, and no external machines, are connected to the interface's bridge.
     pub(super) has_only_cluster_guests: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Message-signalled interrupts of a function (PCI 3.0, section 6.8.2).
+//! Message-signalled interrupts (MSI-X) of a PCI function (PCI 3.0, section 6.8.2).
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +7,9 @@ use crate::device::virtio::{Interrupts, little_endian_number};
 /// Bits in the upper byte of the message control register.
 const ENABLED: u8 = 0x80;
 const ALL_MASKED: u8 = 0x40;
+/// A table entry has the message address (8 bytes), the message data (4 bytes) and the vector control (4 bytes).
 const ENTRY_BYTES: usize = 16;
-/// The byte of an entry whose lowest bit masks it.
+/// The offset of the vector control in an entry. Its lowest bit masks the entry's interrupt.
 const MASK_OFFSET: usize = 12;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,6 +27,7 @@ impl Msix {
         Msix { control: 0, entries: vec![(masked_entry, false); vector_count] }
     }
 
+    /// Returns the message control register, whose lower byte is the number of entries minus one.
     pub(super) fn message_control(&self) -> u16 {
         u16::from_le_bytes([self.entries.len().saturating_sub(1) as u8, self.control])
     }
@@ -43,6 +45,7 @@ impl Msix {
         self.deliver_pending(interrupts);
     }
 
+    /// Writes `data` to the table at `offset`, and delivers the pending interrupts that the write unmasks.
     pub(super) fn write(&mut self, offset: u64, data: &[u8], interrupts: &dyn Interrupts) {
         let table = self.entries.iter_mut().flat_map(|(entry, _)| entry);
         table.skip(offset as usize).zip(data).for_each(|(byte, new_byte)| *byte = *new_byte);

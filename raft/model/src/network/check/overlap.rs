@@ -5,8 +5,9 @@ use crate::ClusterState;
 use crate::level::LEVEL_10;
 use crate::rejected::{Outcome, invalid};
 
-/// Whether the subnets of two networks may overlap in one address family. They never may within one project, because
-/// its access control lists identify instances by address, across its networks.
+/// Whether the subnets of two networks may overlap in one address family. Both must be logical networks whose addresses
+/// never appear on an uplink. Subnets of one project may never overlap, because the project's access control lists
+/// identify instances by address across all its networks.
 pub(super) fn is_allowed(state: &ClusterState, network: &Network, other: &Network, is_ipv4: bool) -> bool {
     let has_private_subnet = |n: &Network| n.kind == NetworkKind::Ovn && (n.has_nat(is_ipv4) || n.uplink().is_none());
     state.feature_level >= LEVEL_10
@@ -15,8 +16,9 @@ pub(super) fn is_allowed(state: &ClusterState, network: &Network, other: &Networ
         && has_private_subnet(other)
 }
 
-/// Refuses overlaps among the subnets that one router reaches: its own, and those of its peers. `state` may still
-/// contain the old version of `network`.
+/// Refuses overlaps among the subnets that the router of one network reaches: the network's own, and those of its
+/// peers. This is checked for `network` and for each of its peers. `state` may still contain the old version of
+/// `network`.
 pub(super) fn check_peers(state: &ClusterState, network: &Network) -> Outcome {
     for router in mutual_peers(state, network, network).chain([network]) {
         let reachable_networks: Vec<&Network> = mutual_peers(state, network, router).chain([router]).collect();

@@ -1,4 +1,4 @@
-//! Data of zone records: the types that users may add, and the text format of each.
+//! Data of the records in DNS zones: the record types that users may add, and the text format of each.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -11,7 +11,16 @@ pub const DEFAULT_TTL: u32 = 300;
 /// Maximum time to live (RFC 2181, 8), in seconds.
 const MAX_TTL: u32 = i32::MAX as u32;
 
-/// One value, as written by the user.
+/// Maximum length of a hexadecimal field, in digits.
+const MAX_HEX_DIGITS: usize = 2048;
+/// Maximum length of one label of a host name, in bytes.
+const MAX_LABEL_BYTES: usize = 63;
+/// Maximum length of a host name without its final dot, in bytes.
+const MAX_HOST_NAME_BYTES: usize = 253;
+/// Maximum length of the tag of a CAA record, in bytes.
+const MAX_CAA_TAG_BYTES: usize = 15;
+
+/// One value of a DNS record, as written by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// `A`, `AAAA`, `CAA` and so on.
@@ -128,7 +137,7 @@ fn parse_number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
 
 fn parse_hex(word: &str) -> Result<Vec<u8>, String> {
     let invalid = || format!("holds {word:?}, which is not hexadecimal");
-    if word.is_empty() || word.len() % 2 == 1 || word.len() > 2048 || !word.is_ascii() {
+    if word.is_empty() || word.len() % 2 == 1 || word.len() > MAX_HEX_DIGITS || !word.is_ascii() {
         return Err(invalid());
     }
     let pairs = (0..word.len()).step_by(2).map(|offset| u8::from_str_radix(&word[offset..offset + 2], 16));
@@ -139,8 +148,8 @@ fn parse_hex(word: &str) -> Result<Vec<u8>, String> {
 fn parse_host(word: &str) -> Result<String, String> {
     let labels = word.trim_suffix('.');
     let is_label_character = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-    let is_label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(is_label_character);
-    if word == "@" || word == "." || (labels.len() < 254 && labels.split('.').all(is_label)) {
+    let is_label = |l: &str| !l.is_empty() && l.len() <= MAX_LABEL_BYTES && l.bytes().all(is_label_character);
+    if word == "@" || word == "." || (labels.len() <= MAX_HOST_NAME_BYTES && labels.split('.').all(is_label)) {
         Ok(word.to_ascii_lowercase())
     } else {
         Err(format!("holds {word:?}, which is not the name of a host"))
@@ -151,7 +160,7 @@ fn parse_caa(value: &str) -> Result<Data, String> {
     let syntax_error = || "is not `flags tag \"value\"`".to_owned();
     let (flags, rest) = value.trim().split_once(char::is_whitespace).ok_or_else(syntax_error)?;
     let (tag, rest) = rest.trim_start().split_once(char::is_whitespace).ok_or_else(syntax_error)?;
-    if tag.is_empty() || tag.len() > 15 || !tag.bytes().all(|b| b.is_ascii_alphanumeric()) {
+    if tag.is_empty() || tag.len() > MAX_CAA_TAG_BYTES || !tag.bytes().all(|b| b.is_ascii_alphanumeric()) {
         return Err(syntax_error());
     }
     match parse_strings(rest)?.as_slice() {
@@ -161,7 +170,7 @@ fn parse_caa(value: &str) -> Result<Data, String> {
 }
 
 /// Parses character strings as in zone files: bare words or quoted text, with the escapes `\"`, `\\` and `\123`.
-/// Strings of more than 255 bytes are split, because users paste long keys.
+/// A DNS string has at most 255 bytes. Longer strings are split rather than refused, because users paste long keys.
 fn parse_strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
     let mut strings: Vec<Vec<u8>> = Vec::new();
     let mut bytes = value.bytes().peekable();
@@ -178,7 +187,9 @@ fn parse_strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
         }
         if text.is_empty() { strings.push(text) } else { strings.extend(text.chunks(255).map(<[u8]>::to_vec)) }
     }
-    match (strings.len(), strings.iter().map(|text| text.len() + 1).sum::<usize>()) {
+    // In a DNS message, each string is preceded by one byte with its length.
+    let encoded_bytes: usize = strings.iter().map(|text| text.len() + 1).sum();
+    match (strings.len(), encoded_bytes) {
         (0, _) => Err("holds no text".into()),
         (_, ..=8192) => Ok(strings),
         (_, _) => Err("is longer than 8 KiB".into()),

@@ -1,4 +1,5 @@
-//! Value formats that only VM keys use.
+//! Value formats that only the configuration keys of VMs use. A `ValueFormat` combines the check of a value's text with
+//! the function that parses it; `from_text` parses with `FromStr`.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +51,7 @@ impl VmFormat {
     }
 }
 
+/// Whether `name` has the syntax of QEMU's names for CPU models and features.
 fn is_qemu_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))

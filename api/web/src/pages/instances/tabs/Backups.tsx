@@ -33,6 +33,7 @@ function BackupFiles({ instance }: { instance: InstanceRow }) {
           { title: "Name", value: (row) => row.name, grow: 1 },
           { title: "Created", cell: (row) => <Time value={row.created_at} />, optional: 1 },
           { title: "Expires", cell: (row) => <Time value={row.expires_at} />, optional: 2 },
+          // A download needs the right to read the data of guests.
           useAccess().can("guest", project) && { title: "File", cell: (row) => renderDownloadButton(row.name) },
         ]}
         menu={(row) => (
@@ -49,8 +50,10 @@ function BackupFiles({ instance }: { instance: InstanceRow }) {
 }
 
 export function Backups({ instance }: { instance: InstanceRow }) {
+  // The status of the scheduled backups, with the name of their backup target. It is absent if no target is set.
   const { backup } = instance;
   const verdict = instance.protection.backup;
+  // `protectInstance` opens the form for standby copies, failover and scheduled backups.
   const actions = (
     <>
       <ActionButton compact action={protectInstance} target={instance} />
