@@ -176,7 +176,7 @@ fn instance_urls(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> V
     instances.iter().filter(|i| is_selected(i)).map(|i| url_of(i)).collect()
 }
 
-/// Time limit for asking the owner for a guest's live state. The owner may have failed without being marked offline yet.
+/// Time limit for asking the owner for a guest's live state. The owner may have failed but not be marked offline yet.
 const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 async fn get(call: HttpCall, name: String) -> Reply {

@@ -13,8 +13,8 @@ const HARMLESS_KEYS: [&str; 2] =
     [instance::BOOT_HOST_SHUTDOWN_ACTION.name(), instance::BOOT_HOST_SHUTDOWN_TIMEOUT.name()];
 
 impl ClusterState {
-    /// Names the first key or device that gives access to the host. Returns `None` for a restricted project, because its
-    /// instances can only have the settings that an administrator has allowed in the project's restrictions.
+    /// Names the first key or device that gives access to the host. Returns `None` for a restricted project, because
+    /// its instances can only have the settings that an administrator has allowed in the project's restrictions.
     pub fn find_host_access(&self, project: &ProjectName, config: &Config, devices: &Devices) -> Option<String> {
         let project = self.projects.get(project).filter(|project| !is_restricted(project))?;
         if instance::SECURITY_PRIVILEGED.of(config) {

@@ -9,8 +9,8 @@ use crate::instance::{Instance, Kind, Spec};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
 
 impl ClusterState {
-    /// Returns the volumes that would move along with an instance to another member, given its project and spec after the move:
-    /// those that are attached now and stay attached.
+    /// Returns the volumes that would move along with an instance to another member, given its project and spec after
+    /// the move: those that are attached now and stay attached.
     pub fn volumes_to_move(&self, instance: &Instance, project: &ProjectName, spec: &Spec) -> Vec<&CustomVolume> {
         let Some((owner, _)) = instance.placement.owner() else { return Vec::new() };
         // Most clusters have no custom volumes, and the scheduler calls this for every instance.
