@@ -139,7 +139,7 @@ pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
     instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(default_memory)
 }
 
-/// Returns the memory that the guest can occupy: a running VM keeps the size that it had before its `limit` was lowered.
+/// Returns the memory that the guest can occupy: a running VM keeps the size it had before its `limit` was lowered.
 pub(crate) fn with_retained(limit: Option<Memory>, instance: &Instance) -> Option<Memory> {
     match (limit, instance.pending.retained_resources) {
         (Some(Memory::Bytes(bytes)), Some(retained)) => Some(Memory::Bytes(bytes.max(retained.memory_bytes))),

@@ -3,8 +3,8 @@
 //! record without searching. A segment's first sequence number is its creation time in microseconds, unless that would
 //! be too close to the numbers of the previous segment.
 //!
-//! A process appends only to segments that it has created. So a line that a crash has torn is always the last of its file,
-//! and needs no repair: readers skip it.
+//! A process appends only to segments that it has created. So a line that a crash has torn is always the last of its
+//! file, and needs no repair: readers skip it.
 
 use std::collections::VecDeque;
 use std::fs::{DirBuilder, File, OpenOptions};

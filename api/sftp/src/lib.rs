@@ -51,7 +51,7 @@ const EXCLUSIVE: u32 = 32;
 const DEFAULT_FILE_MODE: u32 = 0o644;
 const DEFAULT_DIR_MODE: u32 = 0o755;
 
-/// Serves one client until it closes its side, or until `access_revoked` completes. A running request is finished first.
+/// Serves one client until it closes its side, or until `access_revoked` completes. A running request ends first.
 ///
 /// # Errors
 /// The stream failed, its data is not SFTP, or the client has lost its access.
