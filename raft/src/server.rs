@@ -4,6 +4,8 @@
 //! member must not have been removed. A member that the local replica does not know yet (as far as it knows, the id was
 //! never assigned) is trusted, because its certificate is from the cluster's CA. Leaders and candidates from before a
 //! forced recovery are refused: see [`crate::history`]. So are members below the feature level of the cluster.
+//!
+//! A `Core` is the running consensus engine (`openraft`) of this member, with its log and its connections.
 
 mod frames;
 mod relay;
@@ -33,7 +35,7 @@ use crate::transport::{MAX_MESSAGE_BYTES, PeerCertificate, level, removed};
 use crate::types::{Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
 
 impl RaftCluster {
-    /// The gRPC service of the group, for the listener of the cluster port. Each request must include a
+    /// The gRPC service of the Raft group, for the listener of the cluster port. Each request must include a
     /// [`PeerCertificate`] extension.
     pub fn service(self: &Arc<Self>) -> axum::Router {
         let service = RaftServer::new(Service(Arc::clone(self)));
@@ -58,6 +60,7 @@ fn classify(view: &StateView, caller_id: NodeId, certificate: &PeerCertificate) 
     match view.members.get(&caller_id) {
         Some(_) if view.is_certificate_of(caller_id, certificate.0.as_str()) => Caller::Trusted,
         Some(_) => Caller::WrongCertificate,
+        // Ids are assigned in ascending order, so an unknown id below the next id is that of a removed member.
         None if view.is_initialised() && caller_id.0 < view.next_node_id => Caller::Removed,
         None => Caller::Trusted,
     }
@@ -93,9 +96,10 @@ impl Service {
         }
     }
 
-    /// Whether this member's trusted CAs differ from the CA in its replica: it has restarted during a rotation of the
-    /// CA, or has joined after one and replays the log. The replica may then be too old to know the caller's
-    /// certificate, and only the caller can bring it up to date.
+    /// Whether this member's trusted CAs differ from the CA in its copy of the replicated state. This happens if the
+    /// member has restarted during a rotation of the CA, or has joined after a rotation and is replaying the log. Its
+    /// copy may then be too old to contain the caller's certificate. The call must be accepted nevertheless, because
+    /// the copy can only be brought up to date by such calls.
     fn may_lack_certificates(&self) -> bool {
         self.0
             .identity()
@@ -194,7 +198,7 @@ impl Raft for Service {
             return Err(Status::invalid_argument("a snapshot must begin with a header"));
         };
         let core = self.authorize(certificate.as_ref(), head.from, head.sender_level)?;
-        // The sender has put its vote into one of two fields: see `transport::level`.
+        // From feature level 11 on, the sender puts its vote into `gated_vote`, which earlier releases do not read.
         let vote: Vote = decode(level::used_field(&head.vote, &head.gated_vote))?;
         let meta: SnapshotMeta = decode(&head.meta)?;
         if history::predates_recovery(meta.last_log_id, core.applied_index()) {
@@ -202,7 +206,8 @@ impl Raft for Service {
         }
         let to_storage_error =
             |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));
-        let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(to_storage_error)?;
+        let unique_id = rand::random();
+        let mut receiver = Receiver::begin(&core.raft_dir, unique_id).map_err(to_storage_error)?;
         let mut received_bytes = 0u64;
         while let Some(chunk) = stream.message().await? {
             let Some(Part::Data(data)) = chunk.part else {
@@ -230,7 +235,8 @@ impl Raft for Service {
         let core = self.authorize(certificate.as_ref(), follow_request.from, follow_request.sender_level)?;
         let service = Service(Arc::clone(&self.0));
         if !self.0.current_view().members.contains_key(&NodeId(follow_request.from)) {
-            // Any certificate of the CA can claim an id that was never assigned, and the log has the cluster's secrets.
+            // `authorize` lets the holder of any certificate from the CA claim an id that was never assigned. Such a
+            // caller must not get the log, which contains the cluster's secrets.
             return Err(Status::failed_precondition(format!("member {} is not known here", follow_request.from)));
         }
         let check_access =

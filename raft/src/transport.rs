@@ -1,9 +1,11 @@
-//! Node-to-node traffic of the group, over mutual TLS on the cluster port: [`frames`] for entries and heartbeats, gRPC for
-//! the rest.
+//! Traffic between the members of the Raft group, over mutual TLS on the cluster port. Log entries and heartbeats are
+//! sent as length-prefixed messages ([`frames`]), and all other calls use gRPC.
 //!
-//! The consensus engine's messages are sent as named MessagePack in a protobuf message ([`convert`]), a snapshot as a
-//! stream of chunks. A caller is identified twice: by the connection's certificate ([`PeerCertificate`]) and by the
-//! node id in the message. Both must identify the same member, which must not have been removed.
+//! The messages of the consensus engine (`openraft`) are encoded as MessagePack with field names, and wrapped in a
+//! protobuf message ([`convert`]). A snapshot is sent as a stream of chunks.
+//!
+//! A caller is identified twice: by the connection's certificate ([`PeerCertificate`]) and by the node id in the
+//! message. Both must identify the same member, which must not have been removed.
 
 pub(crate) mod client;
 pub(crate) mod convert;
@@ -13,8 +15,11 @@ pub(crate) mod frames;
 pub(crate) mod level;
 // The leader's connection to one member, for entries or for heartbeats.
 mod link;
+// Logs the periods in which another member cannot be reached.
 mod outage;
+// Holds the engine's requests back briefly, to merge them into one message.
 mod outbox;
+// Sends further log entries before the earlier ones are answered.
 mod pipeline;
 // The rejection that tells a caller that it has been removed from the cluster.
 pub(crate) mod removed;
@@ -36,8 +41,9 @@ pub(crate) mod proto {
 }
 
 impl proto::Message {
-    /// Returns the consensus engine's message, from whichever field the sender has used. At feature level 11,
-    /// `gated_body` replaces `body`, so that a member of an earlier release cannot act on the message.
+    /// Returns the consensus engine's message, from whichever field the sender has used. From feature level 11 on,
+    /// the message is in `gated_body` instead of `body`. Earlier releases do not read that field, so their members
+    /// cannot act on the message.
     pub(crate) fn content(&self) -> &[u8] {
         level::used_field(&self.body, &self.gated_body)
     }
@@ -54,15 +60,18 @@ pub(crate) enum Purpose {
     Follow,
 }
 
-/// A follower's answer to an append request, as it is sent: its progress or its refusal. Unlike the engine's own
-/// result, it has no hint of where two logs diverge, so the leader finds that point by binary search.
+/// A follower's answer to an append request, in the form that is sent over the network: how far the follower's log has
+/// advanced, or its refusal. Unlike the engine's own result type, the answer has no hint of where two logs diverge, so
+/// the leader finds that point by binary search.
 pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
 
-/// Maximum number of unanswered messages on one connection. The follower's engine queues as many.
+/// Maximum number of unanswered messages on one connection. The follower's queue of requests has the same capacity.
 pub(crate) const MAX_UNANSWERED_MESSAGES: usize = 64;
-/// Largest message. The leader merges at most two batches, each of [`crate::types::MAX_BATCH_BYTES`] plus one command.
+/// Maximum size of a message. The leader merges at most two batches of log entries into one message, and a batch can
+/// exceed [`crate::types::MAX_BATCH_BYTES`] by one command.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 8 << 20;
-/// A message takes no more entries once it has this many, or [`crate::types::MAX_BATCH_BYTES`].
+/// No further log entries are added to a message once it has this many, or once their total size has reached
+/// [`crate::types::MAX_BATCH_BYTES`].
 pub(crate) const MAX_ENTRIES: u64 = 64;
 
 /// Time that a deadline allows for sending this many bytes. A message that misses its deadline is sent again from its

@@ -26,14 +26,15 @@ pub enum Recurrence {
 /// when it is dropped.
 #[async_trait]
 pub trait Draft: Send + Debug {
-    /// Copies the changes since the last pass. If nothing writes to the volume meanwhile, the draft is then consistent.
+    /// Copies what has changed in the volume since the draft was begun or last updated. If nothing writes to the
+    /// volume during this call, the draft is consistent afterwards.
     async fn catch_up(self: Box<Self>) -> Result<Box<dyn Draft>, Error>;
 
     /// Makes the draft a snapshot of its volume, like [`Snapshots::take`](crate::Snapshots::take).
     async fn into_snapshot(self: Box<Self>, snapshot: SnapshotId) -> Result<(), Error>;
 
     /// Makes the draft the content of a new volume with the selected snapshots, like
-    /// [`Streams::copy`](crate::Streams::copy).
+    /// [`Streams::copy`](crate::Streams::copy). Returns the new volume, which is ready for use.
     async fn into_volume(
         self: Box<Self>,
         selection: &Selection,

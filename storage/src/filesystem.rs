@@ -1,4 +1,4 @@
-//! Features and free space of the file system below a directory.
+//! Features and free space of the file system that holds a given path.
 
 use std::io;
 use std::path::Path;
@@ -74,7 +74,7 @@ pub(crate) fn leading_version(text: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-/// Size and use of the file system that holds `path`, counted as an ordinary user sees it.
+/// Size and use of the file system that holds `path`, without the blocks that are reserved for root.
 pub fn space(path: &Path) -> io::Result<Space> {
     let stats = fs::statvfs(path)?;
     let used_blocks = stats.f_blocks.saturating_sub(stats.f_bfree);

@@ -7,12 +7,12 @@ use basalt_types::metadata::{Configuration, Key};
 pub(crate) type ObjectKinds = &'static [&'static str];
 pub(crate) const INSTANCE_KEYS: ObjectKinds = &["instance"];
 
-/// Reads the tables.
+/// Fetches the key tables. They list, for each kind of object, groups of keys with their descriptions.
 pub(crate) async fn read_key_tables(client: &Client) -> Result<Configuration> {
     client.get(Path::of_collection("metadata/configuration")).await
 }
 
-/// All keys of some kinds of objects, with their names.
+/// Returns the name and the description of each key of the objects in `object_kinds`.
 pub(crate) fn keys<'a, O: AsRef<str>>(
     key_tables: &'a Configuration,
     object_kinds: &'a [O],
@@ -41,11 +41,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_found_by_its_name_or_family() {
+    fn a_key_is_found_by_its_name_or_a_wildcard() {
         let keys = json!([{"user.*": {"shortdesc": "free"}}, {"limits.cpu": {"shortdesc": "CPUs"}}]);
-        let all: Configuration =
+        let key_tables: Configuration =
             serde_json::from_value(json!({"configs": {"instance": {"common": {"keys": keys}}}})).unwrap();
-        let found = |key| find(&all, INSTANCE_KEYS, key).map(|entry| entry.shortdesc.as_str());
+        let found = |key| find(&key_tables, INSTANCE_KEYS, key).map(|entry| entry.shortdesc.as_str());
         assert_eq!([found("limits.cpu"), found("user.a"), found("colour")], [Some("CPUs"), Some("free"), None]);
     }
 }

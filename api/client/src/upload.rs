@@ -22,7 +22,7 @@ use crate::transport::Body;
 const CHUNK_SIZE: usize = 256 << 10;
 /// Number of file chunks that are buffered between the disk and the network.
 pub(crate) const QUEUE_DEPTH: usize = 8;
-/// Longest transfer of a file.
+/// Time limit for the transfer of one file.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// Called with `(bytes transferred, total bytes)` during a transfer.
@@ -63,8 +63,8 @@ impl BodyBuilder {
         let Range { start, end } = range.unwrap_or(0..metadata.len());
         let length = end.saturating_sub(start);
         file.seek(SeekFrom::Start(start)).map_err(io_error)?;
-        // Keeps to the announced length if the file grows during the upload. If it shrinks, `ProgressBody` fails the
-        // request.
+        // `take` limits the body to the announced length if the file grows during the upload. If the file shrinks,
+        // `ProgressBody` fails the request.
         let new_chunks = read_ahead(file.take(length));
         Ok(Self { chunks: Box::pin(self.chunks.chain(new_chunks)), length: self.length + length })
     }
@@ -171,15 +171,15 @@ mod tests {
         let path = std::env::temp_dir().join(format!("basalt-upload-{}", uuid::Uuid::new_v4()));
         std::fs::write(&path, vec![7u8; CHUNK_SIZE + 5]).unwrap();
         let parts = [("metadata", path.clone()), ("rootfs", path.clone())];
-        let seen = std::sync::Arc::new(parking_lot::Mutex::new((0, 0)));
-        let reported = seen.clone();
+        let last_progress = std::sync::Arc::new(parking_lot::Mutex::new((0, 0)));
+        let progress_slot = last_progress.clone();
         let body = multipart("b0", &parts)
             .unwrap()
-            .finish(Box::new(move |sent_bytes, all| *reported.lock() = (sent_bytes, all)));
+            .finish(Box::new(move |sent_bytes, total_bytes| *progress_slot.lock() = (sent_bytes, total_bytes)));
         let announced = hyper::body::Body::size_hint(&body).exact().unwrap();
         let bytes = body.collect().await.unwrap().to_bytes();
         assert_eq!(bytes.len() as u64, announced);
-        assert_eq!(*seen.lock(), (announced, announced));
+        assert_eq!(*last_progress.lock(), (announced, announced));
         assert!(bytes.starts_with(b"--b0\r\nContent-Disposition: form-data; name=\"metadata\""));
         assert!(bytes.ends_with(b"\r\n--b0--\r\n"));
         std::fs::remove_file(path).unwrap();

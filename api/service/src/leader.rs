@@ -1,4 +1,5 @@
-//! Placement requests that only the leader can answer, because only it knows the load of all members.
+//! Helpers for requests that place instances. Only the leader can answer such a request, because members report their
+//! load to it in their heartbeats.
 
 use basalt_model::NodeId;
 use basalt_model::port::{Liveness, Load};
@@ -7,7 +8,8 @@ use basalt_port::Telemetry;
 use crate::call::Call;
 use crate::error::Error;
 
-/// The load of members as the scheduler reads it. Holds `None`, and reports no load, unless this member is the leader.
+/// Provides the load of members to the scheduler, which reads it through the trait [`Liveness`]. Unless this member is
+/// the leader, the value holds `None` and reports no load.
 pub(crate) struct MemberLoads<'a>(Option<&'a dyn Telemetry>);
 
 impl Liveness for MemberLoads<'_> {
@@ -25,8 +27,8 @@ impl Call {
         }
     }
 
-    /// Returns the load of all members if this member is the leader. Other members have only outdated heartbeats, if
-    /// any.
+    /// Returns the load of all members if this member is the leader. On any other member the result reports no load,
+    /// because the heartbeats that such a member has received, if any, are outdated.
     pub(crate) fn member_loads(&self) -> MemberLoads<'_> {
         let raft_status = self.tasks.cluster.raft_status();
         MemberLoads((raft_status.leader == Some(raft_status.local_id)).then_some(&*self.ports.telemetry))

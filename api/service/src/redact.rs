@@ -18,7 +18,7 @@ const GUEST_SECRET_KEYS: [&str; 5] = [
     instance::RAW_QEMU.name(),
 ];
 
-/// Older keys for cloud-init, below `user`.
+/// The older keys for cloud-init data, without their prefix `user.`.
 const USER_SECRET_KEYS: [&str; 4] = ["meta-data", "network-config", "user-data", "vendor-data"];
 
 /// Keys of the cluster that are or may contain credentials.
@@ -33,7 +33,7 @@ fn blank_values(config: &mut Map, is_secret: impl Fn(&str) -> bool) {
     config.iter_mut().filter(|(key, _)| is_secret(key)).for_each(|(_, value)| value.clear());
 }
 
-/// An object with the configuration of a guest.
+/// An object that contains the configuration of an instance, and may therefore contain secrets.
 pub trait HasGuestSecrets {
     fn blank_secrets(&mut self);
 }
@@ -72,9 +72,9 @@ impl HasGuestSecrets for wire::Full {
 }
 
 impl Call {
-    /// Returns an instance or a snapshot of a project as the caller may see it. Its secrets need `Need::Guest`, the
-    /// right to access the data of guests. List filters must be applied to the result, so that they cannot reveal
-    /// secrets.
+    /// Returns an instance or a snapshot of a project as the caller may see it. Reading its secrets requires
+    /// `Need::Guest`, the right to access the data of guests. The `filter` of a list request must be applied to the
+    /// redacted object, because a caller could otherwise guess a secret by testing which filters match.
     pub fn redact_guest_secrets<T: HasGuestSecrets>(&self, project: &ProjectName, mut object: T) -> T {
         if !self.caller.has_right(Need::Guest, project) {
             object.blank_secrets();
@@ -95,7 +95,7 @@ impl Call {
     }
 
     /// Returns the configuration of the server as the caller may see it: nothing without the right to read server-wide
-    /// objects (`Inspect`), and no secrets without the right to change them (`Cluster`).
+    /// objects (`Need::Inspect`), and no secrets without the right to change them (`Need::Cluster`).
     pub fn redact_server_config(&self, mut config: Map) -> Map {
         if !self.caller.rights.has_on_server(Need::Inspect) {
             config.clear();

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Map;
 
-/// One zone, and the body of `POST`.
+/// A DNS zone. This is also the body of the `POST` request that creates a zone.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkZone"))]
 #[serde(default)]
@@ -24,7 +24,7 @@ pub struct Entry {
     /// `A`, `AAAA`, `CNAME`, `TXT` and so on.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Seconds; 0 for the default, 300.
+    /// Time to live in seconds. 0 selects the default of 300 seconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub ttl: u64,
     pub value: String,
@@ -35,7 +35,7 @@ fn is_zero(ttl: &u64) -> bool {
     *ttl == 0
 }
 
-/// All entries of one name in a zone, and the body of `POST`.
+/// All entries of one name in a zone. This is also the body of the `POST` request that creates a record.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkZoneRecord"))]
 #[serde(default)]
@@ -47,7 +47,7 @@ pub struct Record {
     pub config: Map,
 }
 
-/// `PUT` of a record; `PATCH` leaves missing fields unchanged.
+/// The body of a `PUT` or `PATCH` request for a record. A `PATCH` leaves missing fields unchanged.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkZoneRecordPut"))]
 #[serde(default)]

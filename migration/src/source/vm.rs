@@ -1,6 +1,6 @@
 //! The source side of a VM's live migration: sends the VM, and reports progress to the cluster. The target opens one
-//! connection, called a line, for each stream: the memory, each multifd channel, the root disk, and each storage
-//! volume. The stages are:
+//! connection for each stream: the memory, each multifd channel, the root disk, and each storage volume. A `Line` says
+//! which stream a connection carries. The downtime budget is the longest pause that the user accepts. The stages are:
 //!
 //! ```text
 //!   Copying   the VM runs; the target has copied its disks, and connects
@@ -46,11 +46,12 @@ const RESUME_ATTEMPTS: usize = 5;
 
 /// Returns the multifd settings that the target has chosen, once it has opened the memory connection.
 fn chosen_channels(connections: &MigrationConnections) -> Option<Channels> {
-    connections.keys().find_map(|line| if let Line::Memory(channels) = line { Some(*channels) } else { None })
+    connections.keys().find_map(|purpose| if let Line::Memory(channels) = purpose { Some(*channels) } else { None })
 }
 
-/// Sorts the connections by their purpose. `volumes` holds the device names of the storage volumes that the VM writes
-/// to. Returns `None` if the target has opened other connections than expected.
+/// Sorts the connections by their purpose. `copies_root` is false if the root disk stays in a shared pool. `volumes`
+/// holds the device names of the storage volumes that the VM writes to. Returns `None` if the target has opened other
+/// connections than expected.
 fn assemble_streams(
     mut connections: MigrationConnections,
     copies_root: bool,
@@ -97,7 +98,7 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
     // This member's copy of the cluster state may not show the move yet.
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
-    // The target is about to read the VM's firmware state files from the pool.
+    // Flush the VM's volumes in shared pools, because the target is about to read the firmware state files from them.
     ctx.pools.flush_shared_volumes(&view, &instance).await?;
     let migratable_driver = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
     if instance.desired_run.intent == Intent::Frozen {
@@ -119,7 +120,7 @@ pub async fn hardware_record(agent: &dyn Agent, migration_id: OutgoingId) -> Res
 }
 
 /// Accepts a connection from the target's QEMU. The VM is sent once all connections are established.
-pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, stream: Box<dyn ByteStream>) {
+pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, purpose: Line, stream: Box<dyn ByteStream>) {
     let ctx = agent.migration_context();
     let streams = {
         let mut pending_migrations = ctx.outgoing_migrations.0.lock();
@@ -134,7 +135,7 @@ pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: 
             .map(|(instance, current_move)| written_volumes(&view, &instance, &current_move))
             .unwrap_or_default();
         let connections = pending_migrations.entry(migration_id).or_default();
-        connections.insert(line, stream);
+        connections.insert(purpose, stream);
         let memory_connection_count = 1 + usize::from(chosen_channels(connections).unwrap_or_default().count);
         if chosen_channels(connections).is_none()
             || connections.len() < memory_connection_count + usize::from(copies_root) + volumes.len()
@@ -152,7 +153,8 @@ pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: 
 /// Sends the VM and records the outcome.
 async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, streams: MigrationStreams) {
     let ctx = agent.migration_context();
-    // The lock makes the instance's own task skip the VM, so that the pause is not reported.
+    // While this lock is held, the agent's task for the instance skips the VM. That task would otherwise report the
+    // pause of the cutover as a change of the VM's state.
     let pause_lock = ctx.pause_locks.lock(migration_id.id).await;
     let result = tokio::select! {
         result = send(ctx, migration_id, streams) => result,
@@ -257,10 +259,10 @@ async fn precopy_until_paused(
             copy_disk_changes(vm, rate_limit).await
         };
         tokio::select! {
-                    // Data that an unfinished round has not copied is part of the last changes.
-        result = &mut vm_paused => return Ok(result?),
-                    duration = next_disk_round => precopy.record_round(duration?),
-                }
+            // The unfinished round is cancelled. The data that it has not copied is sent with the last disk changes.
+            result = &mut vm_paused => return Ok(result?),
+            duration = next_disk_round => precopy.record_round(duration?),
+        }
     }
 }
 
@@ -291,7 +293,7 @@ async fn report_sent(ctx: &Context, migration_id: OutgoingId) -> Result<(), Send
         match ctx.cluster.propose(advance_command(migration_id, LiveStage::Sent)).await {
             Ok(_) => return Ok(()),
             Err(ProposeError::Rejected(_)) => return Err(SendError::MoveEnded),
-            // The next agent aborts the move, if that is still possible: see `source::pass`.
+            // After its restart, the agent aborts the move if that is still possible: see `source::pass`.
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return Ok(()),
             Err(error) => tracing::warn!(instance = %migration_id.id, %error, "waiting for a quorum to finish a move"),
         }
@@ -335,10 +337,12 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     };
-    // A later move may have sent the VM already. During a move, the owner supervises the guest only in the precopy.
+    // A later move may have sent the VM already, and then it must stay paused. `is_supervised` excludes that case: it
+    // holds only if no move is in progress, or if the move is still in its precopy.
     let supervised_instance =
         view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_supervised());
     let owner = supervised_instance.and_then(|instance| instance.placement.owner());
+    // The move was aborted if this member still owns the instance under an epoch from before the move.
     if owner.is_some_and(|(owner, epoch)| owner == ctx.local_member && epoch < migration_id.target_epoch) {
         resume_here(ctx, migration_id.id).await;
     }
@@ -352,7 +356,7 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, message: &str
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason };
         match ctx.cluster.propose(Command::Instance(abort)).await {
             Ok(_) | Err(ProposeError::Rejected(_)) => return,
-            // The next agent aborts the move: see `source::pass`.
+            // After its restart, the agent aborts the move: see `source::pass`.
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return,
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
@@ -376,9 +380,11 @@ pub async fn resume_all(ctx: &Context, view: &StateView) {
         let Some(driver) = ctx.drivers.for_instance(instance) else { continue };
         let Ok(Some(guest)) = driver.inspect(instance.id).await else { continue };
         let has_leftover_migration = match guest.state {
+            // The user has paused the VM, so only a current or failed move indicates a migration.
             State::Frozen if instance.desired_run.intent == Intent::Frozen => {
                 instance.placement.current_move().is_some() || instance.pending.move_failure.is_some()
             }
+            // The VM should run. Unless QEMU has paused it because of a fault, a migration has paused it.
             State::Frozen => guest.failure.is_none(),
             State::Running => instance.placement.current_move().is_none() && instance.pending.move_failure.is_some(),
             State::Stopped => false,

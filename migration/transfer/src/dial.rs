@@ -29,11 +29,12 @@ pub(crate) enum SessionLoss {
 }
 
 /// Connects the session, and reconnects it after each failure until the transfer that uses the session is done. `link`
-/// opens the connections to the sender, and `session.window` holds the buffers of the session's two streams.
+/// opens the connections to the sender, and is exhausted if it can never open another one. `session.window` buffers the
+/// data in both directions, and counts the chunks that have arrived.
 pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<(), SessionLoss> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_new = true;
-    let mut position = 0;
+    let mut last_progress_count = 0;
     let mut last_progress = Instant::now();
     loop {
         let connect_result = tokio::select! {
@@ -58,9 +59,10 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
             // Retry even the first connection: the other end may be about to start.
             Err(error) => error,
         };
-        // A long-lived connection counts as progress, because the sender may have been waiting for the volume's lock.
-        if session.window.progress_count() > position || connected_at.elapsed() > STABLE_CONNECTION_AGE {
-            position = session.window.progress_count();
+        // A long-lived connection counts as progress even if no data arrived: the sender may have been waiting for
+        // the lock of the volume that it is to send.
+        if session.window.progress_count() > last_progress_count || connected_at.elapsed() > STABLE_CONNECTION_AGE {
+            last_progress_count = session.window.progress_count();
             last_progress = Instant::now();
             backoff.reset();
         }

@@ -1,4 +1,7 @@
 //! Devices of an instance, converted to the form its engine takes. Each device type has its own file.
+//!
+//! A device of type `disk` is the root disk, a storage volume, a mount (a host path that appears at a path in the
+//! guest), or a drive (a virtual block device of a VM).
 
 mod disk;
 mod file;
@@ -34,9 +37,11 @@ pub(super) struct GuestDevices {
 pub(super) type MissingDevices = Vec<(String, StepError)>;
 
 /// Builds the devices of an instance. Containers and VMs share profiles, so a profile's device that the engine does not
-/// support is skipped, as in Incus; such a device of the instance itself is an error. A running instance keeps its
-/// interface names and its volumes in unresponsive pools. `volatile_changes` collects the values, such as interface
-/// names, to be recorded in the instance's `volatile.*` keys.
+/// support is skipped, as in Incus; such a device of the instance itself is an error. `volatile_changes` collects the
+/// values, such as interface names, to be recorded in the instance's `volatile.*` keys.
+///
+/// If the instance `is_running`, an interface may not take the generated name of another interface. In addition, an
+/// optional volume whose pool does not respond counts as missing instead of being skipped, which would detach it.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
@@ -55,6 +60,8 @@ pub(super) async fn build(
     for (name, device) in devices {
         let is_instance_device = instance.spec.devices.contains_key(&name);
         let device = match device {
+            // A VM gets a mount as a drive if its source is a block device or a disk image. The host shares any other
+            // source with the VM through virtiofs.
             Device::Mount(mount) if !supports_mounts => match disk::mount_as_drive(&mount, is_instance_device) {
                 Some(drive) => Device::Drive(drive),
                 None if is_instance_device => {
@@ -85,7 +92,7 @@ pub(super) async fn build(
             }
             Device::Mount(mount) => disk::build_mount(&name, mount, allowed_directories.as_deref())
                 .map(|disk| guest_devices.disks.extend(disk)),
-            // The cloud-init drive needs values that are not recorded yet: see `instance::spec::cloud_init`.
+            // The cloud-init drive is built later, by `instance::spec::cloud_init`.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
             // The engine creates the guest agent's drive.
             Device::Drive(drive) if drive.is_guest_agent_disk() => Ok(()),
@@ -111,7 +118,7 @@ pub(super) async fn build(
                 guest_devices.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });
                 Ok(())
             }
-            // The root disk is a volume and part of the guest itself, as is a VM's hardware.
+            // The root disk, the TPM and passthrough devices are set in other parts of the guest's spec.
             Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
         guest_devices.missing_devices.extend(add_result.err().map(|error| (name, error)));

@@ -1,5 +1,5 @@
-//! Keeps the recorded warnings in sync with the problems in the cluster. Members themselves report what is missing on
-//! their hosts: see `node/src/announce.rs`.
+//! Keeps the recorded warnings in sync with the problems in the cluster. A warning is identified by its `Cause`. Each
+//! member raises the warnings about features that its own host lacks: see `node/src/announce.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl Controller for ClusterWarnings {
         let mut problems = warning::find_problems(view, &self.cluster.raft_status().voters, now);
         problems.extend(schedule_warnings::warnings_by_cause(view, now));
         for (cause, message) in self.overdue_backups.borrow().iter() {
-            // The last backup may have failed, too.
+            // If the last backup has failed, the same warning already has a message. Keep both messages.
             let combined_message = problems.get(cause).map(|failure_message| format!("{failure_message}; {message}"));
             problems.insert(cause.clone(), combined_message.unwrap_or_else(|| message.clone()));
         }

@@ -3,7 +3,8 @@
 //! `make_guest` must return a new guest each time. The guest must start, stop cleanly within 20 s, and have `true`,
 //! `false`, `echo`, `cat` and `sleep` in `/bin`. The suite destroys what it creates, unless an assertion fails.
 //!
-//! The field `start_number` of a spec numbers the start requests, and that of a status is the number of the last start.
+//! `GuestSpec::start_number` identifies a requested start. `GuestStatus::start_number` is the number of the last start
+//! that the driver has carried out, or 0 if the guest has never started.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,7 +28,8 @@ const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(20) };
 /// Deadline for everything that must happen, long enough for a very busy VM.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// All checks except those that need a second driver or a dying guest: see [`check_adoption`] and [`check_exit_event`].
+/// Runs all checks except those that need a second driver or a killed guest: see [`check_adoption`] and
+/// [`check_exit_event`].
 pub async fn suite<D, M>(driver: &D, mut make_guest: M)
 where
     D: InstanceDriver + ?Sized,
@@ -68,7 +70,7 @@ pub fn spec(id: InstanceId, hostname: &str, guest: Guest) -> GuestSpec {
     }
 }
 
-/// The container part of a spec, for changes.
+/// Returns a mutable reference to the container settings of a spec.
 pub fn container(spec: &mut GuestSpec) -> &mut Container {
     match &mut spec.kind_settings {
         Guest::Container(container) => container,
@@ -230,7 +232,8 @@ pub async fn check_saved_memory<D: InstanceDriver + ?Sized>(driver: &D, guest: &
         (status(driver, id).await.state, stateful.saved_memory_name(&directory).await.expect("look for memory"))
     };
     assert_eq!(state_and_saved_memory().await, (State::Running, None));
-    assert!(matches!(stateful.save(id, name, Some(1)).await, Err(Error::OverLimit(_))), "there is no room");
+    let one_byte_limit = Some(1);
+    assert!(matches!(stateful.save(id, name, one_byte_limit).await, Err(Error::OverLimit(_))), "there is no room");
     assert_eq!(state_and_saved_memory().await, (State::Running, None), "it runs on");
     stateful.save(id, name, None).await.expect("save");
     assert_eq!(state_and_saved_memory().await, (State::Frozen, Some(name)));
@@ -284,8 +287,8 @@ where
     last_driver.destroy(guest.id).await.expect("destroy");
 }
 
-/// Checks that an event arrives, and the guest is found stopped, when `kill` ends the running guest behind the driver's
-/// back.
+/// Checks that an event arrives, and the guest is found stopped, when `kill` ends the running guest without using the
+/// driver.
 pub async fn check_exit_event<D, K, Fut>(driver: &D, events: &mut mpsc::Receiver<Event>, id: InstanceId, kill: K)
 where
     D: InstanceDriver + ?Sized,
@@ -369,7 +372,9 @@ async fn exec_codes(access: &dyn GuestAccess, id: InstanceId) {
 }
 
 async fn exec_signals(access: &dyn GuestAccess, id: InstanceId) {
-    for signal in [15, 9] {
+    const SIGTERM: i32 = 15;
+    const SIGKILL: i32 = 9;
+    for signal in [SIGTERM, SIGKILL] {
         let (_io, mut process) = access.exec(id, request(&["sleep", "1000"])).await.expect("exec");
         process.signal(signal).expect("signal");
         let code = tokio::time::timeout(DEADLINE, process.wait()).await.expect("it ends").expect("wait");
@@ -391,7 +396,8 @@ async fn exec_signals(access: &dyn GuestAccess, id: InstanceId) {
 
 async fn exec_terminal(access: &dyn GuestAccess, id: InstanceId) {
     let mut exec_request = request(&["cat"]);
-    exec_request.terminal = Some((100, 30));
+    let (columns, rows) = (100, 30);
+    exec_request.terminal = Some((columns, rows));
     let (io, mut process) = access.exec(id, exec_request).await.expect("exec");
     let GuestIo::Terminal(master) = io else { panic!("a terminal was asked for") };
     process.resize(120, 40).expect("resize");
@@ -399,13 +405,13 @@ async fn exec_terminal(access: &dyn GuestAccess, id: InstanceId) {
         let mut master = File::from(master);
         master.write_all(b"hello\n").expect("write");
         let mut output = Vec::new();
-        // Once from the terminal's echo, once from cat.
+        // The word arrives twice: from the terminal's echo, and from cat.
         while output.windows(5).filter(|window| window == b"hello").count() < 2 {
             let mut buffer = [0; 256];
             let n = master.read(&mut buffer).expect("read");
             output.extend_from_slice(&buffer[..n]);
         }
-        // End of input.
+        // Byte 4 is Ctrl-D, which ends the input.
         master.write_all(&[4]).expect("write");
         master
     };

@@ -1,6 +1,7 @@
 //! Threads that work inside a running guest: on its paths, and with the rights of its users.
 //!
-//! A thread that enters a namespace stays in it, so each piece of work has a thread of its own.
+//! A thread that has entered a guest's mount namespace stays in it and cannot be reused, so each piece of work gets a
+//! new thread.
 
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -18,7 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::process::Process;
 
-/// Does `work` in a thread of its own, which may enter a guest.
+/// Does `work` in a thread of its own, which may enter the mount namespace of a guest.
 pub(crate) async fn run_on_own_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -42,7 +43,7 @@ pub(crate) struct GuestNamespaces {
 pub(crate) struct GuestIdMap(Vec<(u32, Range<u32>)>);
 
 impl GuestIdMap {
-    /// Reads `uid_map` or `gid_map`. There are several lines if the guest has ids of the host (`raw.idmap`).
+    /// Reads `uid_map` or `gid_map`. The file has several lines if `raw.idmap` maps further host IDs into the guest.
     fn read(init: Process, file_name: &str) -> io::Result<Self> {
         let parse_line = |line: &str| {
             let mut fields = line.split_whitespace().map_while(|field| field.parse::<u32>().ok());
@@ -95,8 +96,11 @@ impl GuestNamespaces {
     }
 
     /// Runs `work` with the file system IDs of the owner of `directory`, or of the guest's root if the owner is not in
-    /// the guest's ID map. The host's root is unmapped on an id-mapped mount, and has too many rights: the guest may
-    /// have replaced the directory with a link to a host directory that it may only read.
+    /// the guest's ID map.
+    ///
+    /// The work cannot run as the host's root, for two reasons. That user has no ID on an id-mapped mount. It also has
+    /// too many rights: the guest may have replaced `directory` with a symbolic link to a directory of the host that
+    /// the guest itself may only read.
     pub(crate) fn run_as_directory_owner<T>(
         &self,
         directory: &Path,
@@ -105,9 +109,11 @@ impl GuestNamespaces {
         self.run_as_owner_of(&fs::metadata(directory)?, work)
     }
 
-    /// Like [`GuestNamespaces::run_as_directory_owner`], for the last component of `path`. If the guest owns the parent
-    /// directory, its mode is overridden, as for the guest's root. `work` gets the open directory, which the guest
-    /// cannot replace, and must not follow links.
+    /// Like [`GuestNamespaces::run_as_directory_owner`], for the parent directory of `path`. `work` gets the open
+    /// directory, which the guest cannot replace, and the last component of `path`. It must not follow symbolic links.
+    ///
+    /// If the directory belongs to a user and group of the guest, `work` runs with `CAP_DAC_OVERRIDE`: like the guest's
+    /// root, it is not restricted by permission bits.
     pub(crate) fn run_in_parent_directory<T>(
         &self,
         path: &Path,
@@ -120,7 +126,7 @@ impl GuestNamespaces {
             if self.uid_map.contains_host_id(owner_metadata.uid())
                 && self.gid_map.contains_host_id(owner_metadata.gid())
             {
-                // The kernel drops this capability at each change to a non-root user.
+                // The kernel drops `CAP_DAC_OVERRIDE` whenever the file system user ID changes to a non-root user.
                 let mut sets = capabilities(None)?;
                 sets.effective |= sets.permitted & CapabilitySet::DAC_OVERRIDE;
                 set_capabilities(None, sets)?;
@@ -151,7 +157,7 @@ mod tests {
             [1_000_000, 1000, 1_000_007, 1_001_001]
         );
         assert!(ids.contains_host_id(1000) && !ids.contains_host_id(0), "the host's root is none of them");
-        let hosts = [Some(1_000_000), Some(1000), Some(1_001_001), Some(1_065_535), None];
-        assert_eq!([0, 1000, 1001, 65_535, 65_536].map(|id| ids.to_host(id)), hosts);
+        let host_ids = [Some(1_000_000), Some(1000), Some(1_001_001), Some(1_065_535), None];
+        assert_eq!([0, 1000, 1001, 65_535, 65_536].map(|id| ids.to_host(id)), host_ids);
     }
 }

@@ -4,15 +4,18 @@
 //! ```text
 //!   pcie.0 -- port0  balloon, rng, keyboard, tablet, vsock, serial (ports of the guest agents), usb, virtio-mem
 //!          -- port1  SCSI: disks and CDs, unless they are on another bus
-//!          -- port2  9p: the share `config`, from which the agent is installed
+//!          -- port2  9p: the share `config`, from which the guest agent is installed
 //!          -- port3  graphics
-//!          -- port4  the first NIC: `enp5s0`, as public images expect it; the others behind it
+//!          -- port4  the first NIC: `enp5s0`, as public images expect; further NICs are on the following ports
 //!          -- directories of the host, by virtiofs; disks on virtio-blk and NVMe; PCI devices of the host
 //!          -- free ports, for devices that are plugged in later
 //!          -- port-vsock  vsock, if the helper program vhost-device-vsock provides it
 //!          -- 1c  the watchdog. With a BIOS, also 1d  SCSI, and 1e  graphics
-//!          -- 1f  SATA: six disks and CDs, for systems without other drivers
+//!          -- 1f  SATA: six disks and CDs, for guests that have no drivers for the other buses
 //! ```
+//! `portN` is a PCIe root port, and `1c` to `1f` are slots of the root bus. The first two arguments of `pci_function`
+//! are the number of a port and the PCI function number on that port.
+//!
 //! A VM that has run before keeps its earlier layout: see [`HardwareRecord`].
 
 pub(crate) mod arguments;
@@ -22,6 +25,7 @@ mod drive;
 // The CPU features of a VM.
 mod features;
 mod file_system;
+// The processors and memory that can be hot-plugged into a running VM.
 mod headroom;
 mod interface;
 // The positions of devices on the buses.
@@ -76,9 +80,9 @@ pub(crate) struct LaunchSettings<'a> {
     pub(crate) accelerator: Accelerator,
     /// QEMU's name of the machine type.
     pub(crate) machine_type: &'a str,
-    /// Options that change the host's processor into that of the VM.
+    /// Options that are appended to `-cpu host`, to turn the host's CPU model into the model that the VM sees.
     pub(crate) cpu_options: &'a str,
-    /// The firmware, and the path of the guest's own variables.
+    /// The firmware, and the path of the guest's own file of UEFI variables.
     pub(crate) firmware: Option<(Firmware, &'a Path)>,
     pub(crate) vsock: &'a Vsock,
     /// Whether the kernel moves packets without QEMU (vhost-net).
@@ -86,8 +90,9 @@ pub(crate) struct LaunchSettings<'a> {
     /// In which protocols QEMU serves the screen.
     pub(crate) screen_protocols: ScreenProtocols,
     pub(crate) devices: &'a Devices,
-    /// The layers of its root disk, unless that is raw.
+    /// The qcow2 layers of the VM's root disk; `None` if the disk is raw.
     pub(crate) layers: Option<&'a Chain>,
+    /// The root disk, if the pool describes it by the options of a QEMU block node instead of providing a local file.
     pub(crate) remote_root: Option<&'a RemoteDisk>,
     /// The NUMA nodes of the host to which the memory is bound; empty for no binding.
     pub(crate) numa_nodes: &'a [u32],
@@ -95,7 +100,8 @@ pub(crate) struct LaunchSettings<'a> {
     pub(crate) resumes_from_memory: bool,
 }
 
-/// Returns the identity under which a guest takes the passthrough devices among `devices` from the host.
+/// Returns what is needed to reserve the host's PCI devices among `devices` for this VM: its id, its name, the user id
+/// of its QEMU, and the PCI addresses.
 pub(crate) fn claiming_vm_for<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> ClaimingVm {
     let functions = devices.into_iter().filter_map(Device::as_pci).flat_map(|device| &device.functions);
     let functions = functions.map(|function| function.address).collect();
@@ -105,7 +111,7 @@ pub(crate) fn claiming_vm_for<'a>(guest: &GuestSpec, devices: impl IntoIterator<
 /// The guest's memory at its start, in bytes.
 pub(crate) fn boot_memory_bytes(guest: &GuestSpec) -> u64 {
     let has_huge_pages = guest.vm().is_ok_and(|vm| vm.huge_pages);
-    // QEMU needs whole pages, and users give whole megabytes.
+    // Round down to whole huge pages of 2 MiB, or else to whole MiB.
     let page_bytes: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
     guest.limits.memory_bytes.unwrap_or(DEFAULT_VM_MEMORY) & !(page_bytes - 1)
 }
@@ -120,7 +126,7 @@ pub(crate) fn replaces_processor(vm: &Vm) -> Result<bool, Error> {
     has_raw_option(vm, &["cpu"])
 }
 
-/// Whether `raw.qemu` serves the screen in its own way.
+/// Whether `raw.qemu` configures its own SPICE server.
 pub(crate) fn replaces_spice(vm: &Vm) -> Result<bool, Error> {
     has_raw_option(vm, &["spice"])
 }
@@ -167,6 +173,7 @@ pub(crate) fn build_arguments(guest: &GuestSpec, settings: &LaunchSettings<'_>) 
     let ports = (0..settings.devices.pcie_port_count).map(|n| format!("port{n}"));
     let vsock_port = matches!(settings.vsock, Vsock::Helper(_)).then(|| VSOCK_PORT.to_owned());
     for (n, id) in ports.chain(vsock_port).enumerate() {
+        // Each slot of the root bus has eight functions, and each function is one port.
         let slot = 1 + n / 8;
         let function = n % 8;
         arguments.device(json!({
@@ -245,7 +252,8 @@ fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, se
     for (name, value) in &vm.smbios_oem_strings {
         arguments.option("-smbios", format!("type=11,value={}", escape_commas(&format!("{name}={value}"))));
     }
-    // A VM keeps the hardware revision of its first start. In revision 0, the clock of Windows uses UTC.
+    // Windows expects the real-time clock to show local time. A VM keeps the hardware revision (the version of these
+    // defaults) of its first start, and in revision 0 the clock shows UTC.
     if vm.is_windows && settings.devices.hardware_revision > 0 {
         arguments.option("-rtc", "base=localtime");
     }
@@ -267,6 +275,7 @@ fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, se
 /// Sockets for QEMU's control and events, and for the guest's serial port and screen.
 fn add_sockets(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
     let escaped_path = |name: &str| escape_commas(&settings.runtime_directory.join(name).to_string_lossy());
+    // QEMU inherits the QMP socket as file descriptor 3.
     arguments.option("-chardev", "socket,id=qmp,fd=3,server=on,wait=off");
     arguments.option("-mon", "chardev=qmp,mode=control");
     arguments.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", escaped_path("events.sock")));
@@ -277,7 +286,8 @@ fn add_sockets(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
         .option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
     arguments.option("-serial", "chardev:console");
     if settings.screen_protocols.spice {
-        // SPICE is invisible to the guest. Video encoders would start programs, for which the sandbox kills QEMU.
+        // The SPICE server adds no hardware that the guest can see. Video streaming is off because the encoders would
+        // start other programs, and the sandbox kills QEMU if it does that.
         let options = "disable-ticketing=on,streaming-video=off";
         arguments.option("-spice", format!("unix=on,addr={},{options}", escaped_path(SCREEN_SOCKET)));
     }
@@ -303,7 +313,8 @@ fn add_tpm_and_watchdog(arguments: &mut Arguments, settings: &LaunchSettings<'_>
 fn add_standard_devices(arguments: &mut Arguments, settings: &LaunchSettings<'_>, vm: &Vm) {
     arguments.device(json!({ "driver": "vmcoreinfo" }));
     if settings.devices.headroom.is_some() {
-        // Reports a crash of the guest's system. What happens next is up to that system.
+        // `pvpanic` reports a crash of the guest's kernel. QEMU takes no action, and leaves any reboot to the guest.
+        // A VM that was recorded without headroom for hot-plugging keeps its layout, which lacks this device.
         arguments.device(json!({ "driver": "pvpanic" }));
         arguments.option("-action", "panic=none");
     }
@@ -328,12 +339,14 @@ fn add_standard_devices(arguments: &mut Arguments, settings: &LaunchSettings<'_>
         Vsock::Absent => {}
     }
     arguments.pci_function(0, 5, json!({ "driver": "virtio-serial-pci", "id": "serial" }));
-    // Images start the agent when they see its port, and the agent reports there that it is ready.
+    // The public images start the guest agent when they see its serial port, and the guest agent reports on that port
+    // that it is ready.
     for flavour in ["incus", "lxd"] {
         arguments.option("-chardev", format!("ringbuf,id={flavour},size=16"));
         let name = format!("org.linuxcontainers.{flavour}");
         arguments.device(json!({ "driver": "virtserialport", "bus": "serial.0", "name": name, "chardev": flavour }));
     }
+    // `p2` and `p3` are the numbers of USB 2 and USB 3 ports.
     arguments.pci_function(0, 6, json!({ "driver": "qemu-xhci", "id": "usb", "p2": USB_PORTS, "p3": USB_PORTS }));
     if let Some(headroom) = settings.devices.headroom {
         headroom.add_virtio_mem(arguments, settings);

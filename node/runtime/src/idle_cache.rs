@@ -16,7 +16,8 @@ pub struct IdleCache<K, V>(Mutex<BTreeMap<K, Slot<V>>>);
 #[derive(Debug)]
 struct Slot<V> {
     cell: Weak<OnceCell<V>>,
-    /// Holds the cell until the timeout.
+    /// A task that keeps the cell alive with a strong reference until the timeout. Replacing the task restarts the
+    /// timeout.
     timer: Option<Task<()>>,
 }
 

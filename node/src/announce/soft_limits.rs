@@ -6,7 +6,7 @@ use basalt_model::ClusterState;
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::instance::{LIMITS_MEMORY, LIMITS_MEMORY_ENFORCE};
 
-/// Whether this host discards soft limits.
+/// Whether the kernel of this host ignores soft memory limits.
 pub fn are_discarded() -> bool {
     let probe_result = Layout::read_from_host().and_then(|layout| layout.discards_soft_limits());
     probe_result
@@ -14,8 +14,8 @@ pub fn are_discarded() -> bool {
         .unwrap_or(false)
 }
 
-/// Returns the warning for an instance on a host that ignores soft limits, if it is a running container with such a
-/// limit.
+/// Returns the warning for an instance on a host that ignores soft limits, if it is a running container with a soft
+/// memory limit.
 pub(super) fn warning(view: &ClusterState, instance: &Instance) -> Option<String> {
     if instance.spec.kind != Kind::Container || !instance.is_running_or_frozen() {
         return None;

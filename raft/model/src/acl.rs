@@ -49,7 +49,7 @@ pub struct Acl {
     #[serde(rename = "number")]
     pub ovn_number: u32,
     pub description: String,
-    /// `user.*` only.
+    /// Holds only `user.*` keys.
     pub config: BTreeMap<String, String>,
     pub ingress: Vec<Rule>,
     pub egress: Vec<Rule>,
@@ -67,7 +67,7 @@ impl Acl {
         Acl { name, project, ovn_number: 0, description, config, ingress, egress, generation: Generation(1) }
     }
 
-    /// Returns the key of the list.
+    /// Returns the project and name, which identify the list in the cluster state.
     pub fn id(&self) -> AclKey {
         InProject { project: self.project.clone(), name: self.name.clone() }
     }
@@ -108,13 +108,13 @@ pub enum Subject {
     Range(IpAddr, IpAddr),
     /// Addresses in an address set.
     Set(SetName),
-    /// Interfaces that use this list.
+    /// Interfaces to which the named list is assigned.
     Acl(AclName),
     /// Everything on the network.
     Internal,
     /// Everything beyond the network's router.
     External,
-    /// Everything on the other side of a peering.
+    /// Everything on the other side of a peering, which is a direct connection between two logical networks.
     Peer(NetworkName, PeerName),
 }
 
@@ -160,6 +160,8 @@ impl ParsedRule {
 /// Parses a rule. An error names the field that is invalid, or that contradicts another.
 pub fn parse_rule(rule: &Rule, direction: Direction) -> Result<ParsedRule, InvalidKey> {
     let protocol = parse_protocol(rule)?;
+    // The remote side is the source of an ingress rule, or the destination of an egress rule. The local side is the
+    // interface to which the list is assigned.
     let local_side_error = "only addresses and address sets: lists and @ subjects are for the other end";
     let parse_side = |field: &str, text: &str, is_remote_side: bool| -> Result<Vec<Subject>, InvalidKey> {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
@@ -228,8 +230,8 @@ fn is_ipv4_subject(subject: &Subject) -> Option<bool> {
     }
 }
 
-/// Checks that source, destination and protocol share an address family. A packet has only one, so the rule could not
-/// match anything otherwise.
+/// Checks that source, destination and protocol share an address family. Otherwise the rule could never match, because
+/// a packet is either IPv4 or IPv6.
 fn check_common_family(sources: &[Subject], destinations: &[Subject], protocol: &Protocol) -> Result<(), InvalidKey> {
     let has_family = |subjects: &[Subject], is_ipv4: bool| {
         subjects.is_empty()
@@ -333,11 +335,11 @@ mod tests {
             ("protocol", "tcp"),
             ("destination_port", "80,8000-8080"),
         ];
-        let terms = parse_rule(&rule(&pairs), Direction::Ingress).unwrap();
-        assert_eq!(terms.sources.len(), 6);
-        assert_eq!(terms.destinations, [Subject::Set(SetName::new("servers").unwrap())]);
-        assert_eq!(terms.sources[2], Subject::Acl(AclName::new("web").unwrap()));
-        assert_eq!(terms.protocol, Protocol::Tcp(vec![], vec![(80, 80), (8000, 8080)]));
+        let parsed_rule = parse_rule(&rule(&pairs), Direction::Ingress).unwrap();
+        assert_eq!(parsed_rule.sources.len(), 6);
+        assert_eq!(parsed_rule.destinations, [Subject::Set(SetName::new("servers").unwrap())]);
+        assert_eq!(parsed_rule.sources[2], Subject::Acl(AclName::new("web").unwrap()));
+        assert_eq!(parsed_rule.protocol, Protocol::Tcp(vec![], vec![(80, 80), (8000, 8080)]));
     }
 
     #[test]

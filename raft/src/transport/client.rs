@@ -1,5 +1,6 @@
 //! The client side of the Raft protocol: the calls of the consensus engine (`openraft`) to one member, each with a
-//! deadline.
+//! deadline. In this file, `target` is the node id of that member. The `Dialer` opens the connections to all members,
+//! and logs their outages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,6 +113,8 @@ impl PeerNetwork {
         let target = self.target;
         let purpose = self.purpose;
         let address = self.address.as_str();
+        // `tls_generation` changes when the TLS settings are replaced. A connection that was opened with earlier
+        // settings would soon be refused.
         let open_result =
             self.link.get_mut().open(dialer.tls_generation(), || dialer.connect_frames(target, address)).await;
         let pipeline = open_result
@@ -202,8 +205,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                 from: peer.dialer.local_id.0,
                 to: peer.target,
                 vote: vote.plain,
-                // From feature level 11, this field replaces `vote`, so that a member of an earlier release cannot act
-                // on it.
+                // Only one of `vote` and `gated_vote` is filled: `gated_vote` from feature level 11 on. Earlier
+                // releases do not read that field, so their members cannot accept the snapshot.
                 gated_vote: vote.gated,
                 sender_level: FEATURE_LEVEL,
                 meta: encode(&snapshot.meta)?,

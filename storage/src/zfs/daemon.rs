@@ -1,4 +1,5 @@
-//! Detects the ZFS implementation of this host, and starts zfs-fuse if necessary.
+//! Detects the ZFS implementation (`Flavour`) of this host: the kernel module, or the user-space daemon zfs-fuse.
+//! Starts that daemon if necessary.
 
 use std::fs::File;
 use std::io;
@@ -67,8 +68,9 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     }
 }
 
-/// Ensures that ZFS responds, and starts zfs-fuse if that is the implementation. Several agents may do so at once: one
-/// daemon gets the daemon's own lock, the others exit, and all agents retry until ZFS responds.
+/// Ensures that ZFS responds, and starts zfs-fuse if that is the implementation. Several agents on one host may start
+/// it at once. zfs-fuse has a lock of its own, so only one of the daemons keeps running, and all agents retry until
+/// that daemon responds.
 pub(super) async fn ensure_running(
     runner: &dyn CommandRunner,
     flavour: Flavour,

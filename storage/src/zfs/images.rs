@@ -1,4 +1,8 @@
 //! The unpacked images of a ZFS pool.
+//!
+//! Each image is a dataset below `images`. It is complete once it has its snapshot, from which volumes are cloned. ZFS
+//! cannot destroy the origin of a clone, so a deleted image that still has clones is moved below the dataset `deleted`.
+//! `origins_lock` is held for reading while a clone is created, and for writing while an origin is moved or removed.
 
 use async_trait::async_trait;
 use basalt_model::Fingerprint;
@@ -101,8 +105,8 @@ impl ZfsStore {
         let mount_point = image.mount_point.clone();
         let prepare_result = spawn_blocking("prepare image", move || make_private(&mount_point)).await?;
         prepare_result.map_err(|error| self.io_error("prepare image", error))?;
-        // Use the pool's space: a dataset reports little more than the free space as its size, so its reserve would
-        // shrink as the pool fills.
+        // The reserve is a fraction of the total size, so measure the pool and not the dataset. A dataset reports
+        // little more than the free space as its size, and a reserve based on that would shrink as the pool fills.
         let limits =
             Limits { max_bytes: crate::Volumes::space(self).await?.bytes_above_reserve(), ..Limits::default() };
         let job = image::UnpackJob {
@@ -114,11 +118,14 @@ impl ZfsStore {
         };
         unpack::unpack(&*self.zfs.runner, job).await?;
         if self.makes_zvol(Content::Block) {
-            self.move_to_zvol(&image, None, None).await?;
+            // A VM image has a disk file, which becomes a zvol with the file's size and the default block size.
+            let (size, block_size) = (None, None);
+            self.move_to_zvol(&image, size, block_size).await?;
         }
         self.sync(&image).await?;
-        // ZFS counts data only once it is on disk.
-        crate::Volumes::space(self).await?.check_reserve(&self.zfs.error_context, 0)?;
+        // Check the reserve again after the sync, because ZFS counts data as used only once it is on disk.
+        let further_bytes = 0;
+        crate::Volumes::space(self).await?.check_reserve(&self.zfs.error_context, further_bytes)?;
         self.zfs.unmount(&image).await?;
         self.zfs.run("snapshot image", argv::snapshot(&image.image_snapshot())).await
     }

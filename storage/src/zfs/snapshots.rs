@@ -2,7 +2,11 @@
 //!
 //! Restoring any snapshot but the newest makes the volume a clone of that snapshot. A branch is a former dataset of a
 //! volume, which is kept for its snapshots. The clone is prepared under the name of the "next branch", and then takes
-//! the place of the old dataset, which becomes a branch. Snapshots are read through views, which are temporary clones.
+//! the place of the old dataset, which becomes a branch.
+//!
+//! In this file, a view is a temporary clone through which a snapshot is read; such clones are kept below the dataset
+//! `views`. A `UserSnapshot` is a snapshot that the API shows. A hidden snapshot has been removed by the user, but is
+//! kept under another name. A base is the snapshot from which the last backup of a series was made.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -27,7 +31,7 @@ use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, fil
 const MAX_TRANSACTION_SECS: i64 = 60;
 
 /// Keeps a temporary dataset alive: a view or a volume under construction. After this guard is dropped, the dataset is
-/// destroyed by the next call that it could affect, for example by using space. It is unrelated to a member's lease.
+/// destroyed by the next call to the pool that the leftover dataset could affect, for example by taking up space.
 #[derive(Debug)]
 pub(super) struct Lease {
     dataset: Option<Dataset>,
@@ -119,6 +123,7 @@ impl Snapshots for ZfsStore {
                 .rename("hide snapshot", &user_snapshot.name(), &names::hidden_snapshot(&user_snapshot.dataset))
                 .await?;
         }
+        // If the snapshot was the last one of a branch, the branch can be removed.
         if user_snapshot.dataset == self.dataset_names.volume(id).name { Ok(()) } else { self.collect_garbage().await }
     }
 
@@ -128,6 +133,7 @@ impl Snapshots for ZfsStore {
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
+        // The size is the length of the snapshot's disk if it has one, and otherwise the space that its files take.
         let length = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?;
         self.destroy_released_views().await;
         if let Some(length) = length {
@@ -146,7 +152,9 @@ impl Snapshots for ZfsStore {
             Point::Now => {
                 let id_map = self.finish_id_shift_and_sync(id).await?;
                 let dataset = self.dataset_names.volume(id);
-                self.add_disk_to_view(TreeView::new(dataset.mount_point.clone(), id_map, None), &dataset).await
+                // The volume is read directly, so there is no clone to clean up.
+                let cleanup_guard = None;
+                self.add_disk_to_view(TreeView::new(dataset.mount_point.clone(), id_map, cleanup_guard), &dataset).await
             }
             Point::Snapshot(snapshot) => self.view_snapshot(&self.find_snapshot(id, snapshot).await?).await,
         }
@@ -198,13 +206,16 @@ impl ZfsStore {
 
     /// Makes the volume a clone of one of its snapshots. The new dataset is complete before the old one is moved away.
     async fn restore_by_clone(&self, id: VolumeId, user_snapshot: &UserSnapshot) -> Result<(), Error> {
+        // The first four are Basalt's user properties: the volume's id, its epoch, whether it is complete, and whether
+        // it is a custom volume.
         const COPIED_PROPERTIES: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
         // `origins_lock` is held for reading while a clone is created, so that its origin is not moved or removed
         // meanwhile.
         let origins_guard = self.origins_lock.read().await;
         let volume = self.dataset_names.volume(id);
         let next_branch = self.dataset_names.next_branch(id);
-        // Unless `change` is finished, a later call recovers the volume from the interrupted exchange of datasets.
+        // `change` marks the exchange of datasets as unfinished. If this function ends before `change.finish()` is
+        // called, a later call for the volume recovers from the interruption.
         let change = self.begin_exchange(id).await;
         self.remove(&next_branch).await?;
         let volume_properties =
@@ -226,7 +237,8 @@ impl ZfsStore {
         self.replace_by_next_branch(id, change, origins_guard).await
     }
 
-    /// Makes a complete, unmounted dataset of `views` the content of a volume, which keeps its snapshots.
+    /// Replaces the content of a volume with `new_dataset`, a complete and unmounted dataset below `views`. The volume
+    /// keeps its snapshots.
     pub(super) async fn refresh(&self, id: VolumeId, new_dataset: &Dataset) -> Result<(), Error> {
         self.release_bases_of(id).await;
         let origins_guard = self.origins_lock.read().await;
@@ -261,7 +273,8 @@ impl ZfsStore {
         Ok(())
     }
 
-    /// Frees the data that a branch holds beyond its snapshots, and transfers its reservation to the volume.
+    /// Frees the data that was written to a branch after its newest snapshot, by rolling back to that snapshot. Also
+    /// transfers the branch's space reservation to the volume.
     pub(super) async fn shrink_branch(&self, id: VolumeId, branch: &Dataset) -> Result<(), Error> {
         let datasets = self
             .zfs
@@ -284,6 +297,8 @@ impl ZfsStore {
             .and_then(|properties| properties.number("creation"))
             .and_then(|seconds| i64::try_from(seconds).ok());
         let view = self.view_clone(&user_snapshot.name(), self.origins_lock.read().await).await?;
+        // The view records the earliest time at which the snapshot can have been started. A file with a later ctime may
+        // have been changing while the snapshot was taken.
         Ok(view.with_start_time(created_at.map(|seconds| seconds - MAX_TRANSACTION_SECS)))
     }
 
@@ -296,7 +311,7 @@ impl ZfsStore {
     async fn view_clone(&self, snapshot: &str, origins_guard: RwLockReadGuard<'_, ()>) -> Result<TreeView, Error> {
         let dataset = self.dataset_names.new_view();
         // From here on the clone is cleaned up, whatever happens.
-        let lease = self.cleanup_guard(dataset.clone());
+        let cleanup_guard = self.cleanup_guard(dataset.clone());
         self.zfs.run("clone snapshot", argv::clone(snapshot, &dataset, &[])).await?;
         self.zfs.mount(&dataset).await?;
         if self.has_zvol(&dataset).await? {
@@ -306,7 +321,11 @@ impl ZfsStore {
         let directory: PathBuf = dataset.mount_point.clone();
         let id_map =
             spawn_blocking("read id map", move || shift::finish_interrupted(&directory.join(ROOTFS))).await??;
-        self.add_disk_to_view(TreeView::new(dataset.mount_point.clone(), id_map, Some(Box::new(lease))), &dataset).await
+        self.add_disk_to_view(
+            TreeView::new(dataset.mount_point.clone(), id_map, Some(Box::new(cleanup_guard))),
+            &dataset,
+        )
+        .await
     }
 
     /// Destroys the temporary datasets whose guards were dropped. A busy dataset is left for the next call: it uses

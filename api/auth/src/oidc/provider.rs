@@ -21,7 +21,8 @@ use super::settings::Settings;
 
 /// Age at which the keys are fetched again.
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
-/// Time between two fetches for unknown keys, and between attempts to replace old keys.
+/// Minimum time between two fetches that are caused by tokens with unknown signing keys. It is also the delay after a
+/// failed attempt to refresh keys that are older than [`KEY_REFRESH_INTERVAL`].
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum time after a failed fetch before the next one, for requests that cannot use the cached keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -51,7 +52,7 @@ pub(super) struct ProviderMetadata {
 
 #[derive(Default)]
 struct FetchHistory {
-    /// The last attempt, unless it succeeded.
+    /// The time and the error of the last fetch; `None` if that fetch succeeded.
     last_failure: Option<(Instant, Error)>,
     /// The last fetch that a token caused because its signing key was not in the cache.
     last_unknown_key_fetch: Option<Instant>,
@@ -115,10 +116,11 @@ impl Provider {
         Ok(Duration::try_from_secs_f64(remaining_secs).unwrap_or(Duration::MAX))
     }
 
-    /// Returns the user of verified `claims`. Missing claims are requested from the `userinfo` endpoint with the access
-    /// token.
+    /// Returns the user that the verified `claims` describe. Missing claims are requested from the `userinfo` endpoint
+    /// with the access token `token`.
     pub(super) async fn resolve_account(&self, mut claims: Claims, token: &str) -> Result<Account, Error> {
-        // The `userinfo` endpoint may refuse a valid token that was issued for another audience.
+        // The `userinfo` endpoint may refuse a valid token that was issued for another audience. In that case, only the
+        // claims in the token are used.
         if !claims.has_name_and_groups(&self.settings)
             && let Some(userinfo) = self.fetch_userinfo(token).await?
         {
@@ -127,7 +129,8 @@ impl Provider {
         Account::from_claims(&claims, &self.settings).map_err(token_refused_error)
     }
 
-    /// Returns the claims of the user of an access token; `None` if the provider does not disclose them for it.
+    /// Returns the claims of the user of an access token; `None` if the provider refuses the token or has no
+    /// `userinfo` endpoint.
     pub(super) async fn fetch_userinfo(&self, token: &str) -> Result<Option<Claims>, Error> {
         let metadata = self.get_or_fetch_metadata(None).await?;
         let Some(url) = &metadata.endpoints.userinfo_endpoint else { return Ok(None) };
@@ -138,7 +141,8 @@ impl Provider {
         }
     }
 
-    /// Returns the endpoints and keys, with the key of `token` if the provider has it.
+    /// Returns the provider's endpoints and keys. They are fetched again if they are old, or if `token` is signed with
+    /// a key that is not in the cache.
     pub(super) async fn get_or_fetch_metadata(&self, token: Option<&Jwt<'_>>) -> Result<Arc<ProviderMetadata>, Error> {
         let read_cache = || self.cached_metadata.lock().clone();
         let is_usable = |metadata: &Arc<ProviderMetadata>| token.is_none_or(|token| token.has_key_in(&metadata.keys));
@@ -171,7 +175,8 @@ impl Provider {
     }
 
     async fn refresh_metadata(&self, history: &mut FetchHistory) -> Result<Arc<ProviderMetadata>, Error> {
-        // Recorded in advance, so that the attempt counts as failed if the caller disconnects.
+        // Record a failure in advance. If the API client disconnects, this future is dropped, and the attempt must then
+        // count as failed.
         history.last_failure =
             Some((Instant::now(), provider_unavailable_error("the request for its keys was interrupted; try again")));
         let result = self.fetch_metadata().await.map(Arc::new);

@@ -41,7 +41,9 @@ pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let instances_path = Path::of_collection("instances")
         .with_optional_query("without-volumes", args.without_volumes.then_some("true"))
         .with_optional_query("share-disks", args.share_disks.then_some("true"));
-    let name = match if skips_volumes { None } else { volumes::find(&args.file)? } {
+    // If the instance was exported with its storage volumes, they are separate files that are uploaded with it.
+    let exported_files = if skips_volumes { None } else { volumes::find(&args.file)? };
+    let name = match exported_files {
         Some((instance, volumes)) => {
             upload_with_progress(context, &client, new_name, |on_progress| {
                 client.upload_with_volumes(instances_path, &instance, &volumes, new_name, pool, on_progress)
@@ -85,7 +87,7 @@ where
     Fut: Future<Output = basalt_client::Result<Operation>>,
 {
     let (bar, on_progress) = progress::transfer_bar("Importing");
-    // The server unpacks the file as it arrives.
+    // The server unpacks the file as it arrives, so the bar of the upload shows the progress of the import.
     let upload_result = Box::pin(upload(on_progress)).await;
     bar.finish_and_clear();
     let operation = context.wait_for(client, &upload_result?, "Importing").await?;

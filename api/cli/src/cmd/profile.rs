@@ -26,6 +26,7 @@ pub(crate) enum Command {
     /// Copy a profile
     #[command(visible_alias = "cp")]
     Copy { name: String, new_name: String },
+    // The commands that most kinds of objects share, such as `show`, `edit` and `delete`.
     #[command(flatten)]
     Object(object::Command<object::Name>),
     /// Rename a profile
@@ -99,7 +100,7 @@ fn table(profiles: &[Profile]) -> Table {
 }
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {
-    // Reads the YAML on standard input, if there is any.
+    // Read the YAML on standard input, if there is any. The argument shows which read-only fields to accept and ignore.
     let stdin_fields: Put = crate::edit::wait_for_object(&Profile::default())?;
     let profile = Profile {
         name: name.clone(),

@@ -1,4 +1,8 @@
-//! Findings about scheduled backups that are overdue, damaged or unverified. Failed backups are reported as warnings.
+//! Findings about scheduled backups that are overdue, damaged or unverified. Failed backups are left out here,
+//! because the cluster records a warning for each of them.
+//!
+//! In this file, a target is a backup target. A verification, also called a trial restore, tests that a backup can be
+//! restored.
 
 use basalt_model::backup_target::BackupTarget;
 use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
@@ -14,6 +18,7 @@ pub(crate) fn check(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     if state.backup_targets.is_empty() {
         let remedy = format!("create a backup target: see {}", manual::path("scheduled-backups.md"));
         let finding = Finding::new(NOTE, "backups", "no instance has scheduled backups", remedy);
+        // The note is shown only if there is a volume that could be backed up.
         return state.ready_volumes().next().map(|_| finding).into_iter().collect();
     }
     let mut findings = find_overdue_backups(state, now);
@@ -38,7 +43,8 @@ fn find_overdue_backups(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
         let object = format!("{}{}", volume.path().trim_start_matches("/1.0/"), volume.project().query_suffix());
         let (severity, message) = match last_run {
             Some(run) => (ERROR, format!("is overdue: the last one ended at {}", clock::to_rfc3339(run.ended_at))),
-            // The target may have been set after the backup was due.
+            // This is no error, because the volume may have been assigned to the backup target only after the
+            // scheduled time.
             None => (WARNING, "has never been made".to_owned()),
         };
         let message = format!("the backup of {object} to {} {message}", target.name);
@@ -54,7 +60,7 @@ fn check_damaged_backups(state: &ClusterState, target: &BackupTarget) -> Option<
     let count = state.count_damaged_backups(name);
     let remedy =
         format!("check the storage of the target, then delete what `basalt backup list {name}` shows as damaged");
-    // A failed verification has its own warning.
+    // If a verification has failed, the cluster's warning about that failure already reports the damage.
     let is_unreported = count > 0 && state.failed_trials(target).is_empty();
     is_unreported
         .then(|| Finding::new(ERROR, "backups", format!("{count} of the backups in {name} cannot be restored"), remedy))

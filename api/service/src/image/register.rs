@@ -1,4 +1,6 @@
 //! Records a new image with the aliases and profiles that the request names.
+//!
+//! An image is `cached` if it was only downloaded to create an instance. Such an image is removed when it is unused.
 
 use basalt_model::command::ImageCommand;
 use basalt_model::image::{Edit, Image, UpdateSource};
@@ -42,8 +44,8 @@ pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, option
     let view = call.latest_view();
     let existing_image =
         view.images.get(&options.image_key(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
-    // The project may have had the image already, perhaps only cached for an instance. Merge the request's options into
-    // it.
+    // The project may have had the image before this request, perhaps only as a cached image. Merge the request's
+    // options into the existing record.
     if !options.cached
         && let Some(edit) = merged_edit(call, existing_image, options)
     {
@@ -57,11 +59,12 @@ pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, option
 pub(crate) async fn register_stored_image(call: &Call, facts: ImageFacts, options: &ImageOptions) -> OperationResult {
     let fingerprint = facts.fingerprint.clone();
     let size = facts.size;
-    // No image server has offered this image, so the `Offer` is empty.
+    // An `Offer` is an image server's description of an image. This image does not come from such a server.
     pull::add_image_record(&call.tasks, facts, &Offer::default(), options).await?;
     add_aliases_and_publish(call, &fingerprint, size, options).await
 }
 
+/// Adds the aliases, publishes the lifecycle event `image-created`, and returns the metadata of the operation.
 async fn add_aliases_and_publish(
     call: &Call,
     fingerprint: &Fingerprint,
@@ -73,9 +76,10 @@ async fn add_aliases_and_publish(
     Ok(Map::from_iter([("fingerprint".into(), json!(fingerprint)), ("size".into(), json!(size.to_string()))]))
 }
 
-/// Returns the changes that an import makes to an image that the project already has; `None` if there are none. A
-/// caller that may not change the image only clears its `cached` flag, so that it does not expire. Other changes are
-/// ignored, because another server could claim any fingerprint.
+/// Returns the changes that an import makes to an image that the project already has; `None` if there are none. If
+/// the caller may not change the image, the import only clears the `cached` flag, so that the image does not expire.
+/// The other options are then ignored: the caller could name a server that claims the fingerprint of any existing
+/// image, and would otherwise be able to change that image.
 fn merged_edit(call: &Call, image: &Image, options: &ImageOptions) -> Option<Edit> {
     let mut edit = Edit { cached: false, ..image::editable_fields(image) };
     if call.may_change_images_of(&image.project) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_model::access::Need;
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::{SIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
-use basalt_model::volume::{Content, CustomVolume, Work};
+use basalt_model::volume::{Content, CustomVolume, Stage, Work};
 use basalt_model::{Command, Fingerprint, PoolName, VolumeId, instance};
 use basalt_types::volume::Put;
 use tokio::time::timeout;
@@ -18,15 +18,18 @@ use crate::outcome::{self, Outcome};
 use crate::volume_resource::url;
 use crate::{snapshot, spec, wait};
 
-/// How long the response to a deletion waits until the space is free again. The name is free at once.
+/// How long the response to a deletion waits for the owner to remove the volume's data. The volume's name can be reused
+/// at once.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn put(call: Call, params: VolumeParams, body: Put) -> Outcome {
-    update_volume(call, &params, body, true).await
+    let is_put = true;
+    update_volume(call, &params, body, is_put).await
 }
 
 pub async fn patch(call: Call, params: VolumeParams, body: Put) -> Outcome {
-    update_volume(call, &params, body, false).await
+    let is_put = false;
+    update_volume(call, &params, body, is_put).await
 }
 
 /// Updates a volume on its owner, which alone knows how full the volume is and which limits its pool supports. While
@@ -36,7 +39,8 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
         && body.restore.as_deref().is_none_or(str::is_empty)
     {
         let instance = find::instance_of_root(&call, params, kind)?;
-        // The command has no expected generation, so all changes are merged on one member.
+        // The command that changes a root volume carries no expected generation, so apply cannot detect concurrent
+        // changes. All requests are therefore forwarded to one member, the owner.
         if let Some((owner, _)) = instance.placement.owner().filter(|(owner, _)| call.view.is_online(*owner)) {
             call.forward_unless_local(owner)?;
         }
@@ -100,7 +104,7 @@ pub(super) fn has_unenforced_size(call: &Call, volume: &CustomVolume) -> bool {
     has_limit && volume.owner == call.local_member_id() && !call.ports.volumes.can_limit_files(&volume.pool)
 }
 
-/// Refuses a size that would limit nothing.
+/// Refuses a size that the volume's pool cannot enforce.
 pub(super) fn check_size_enforced(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     if !has_unenforced_size(call, volume) {
         return Ok(());
@@ -184,7 +188,8 @@ async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
 /// Proposes a job (a restore or a refresh) on the content of a volume, and returns the job's number.
 pub(crate) async fn begin_job(call: &Call, volume: &CustomVolume, command: VolumeCommand) -> Result<u64, Error> {
     call.propose(Command::Volume(command)).await?;
-    // The proposal is already applied here. The job may have ended by now, and another one may have begun.
+    // This member has applied the command, so the latest view has the job's number. If the job has already ended and
+    // another job has begun, the number is that of the later job.
     Ok(call.latest_view().volumes.get(&volume.id).map_or(0, |volume| volume.job.number))
 }
 
@@ -195,7 +200,8 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
     let volume = find::custom_volume(&call, &params)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     check_released(&call, &volume).await?;
-    // Refuses the first attempt to delete a volume after an incomplete copy of it.
+    // If another server has just received a copy of the volume that lacks some content, such as hard links, the first
+    // attempt to delete the original is refused.
     incomplete_copies::check_deletion(&call, volume.id).await?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
@@ -206,8 +212,8 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
     outcome::done()
 }
 
-/// Refuses to delete a detached volume that a running VM still writes to, which only its owner knows. The state machine
-/// refuses attached volumes.
+/// Refuses to delete a detached volume that a running VM still writes to. Only the volume's owner can detect this, so
+/// the request is forwarded to it. Attached volumes need no check here, because apply refuses to delete them.
 async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let has_vms =
         call.view.undeleted_instances_on(volume.owner).any(|guest| guest.spec.kind == instance::Kind::VirtualMachine);
@@ -218,8 +224,8 @@ async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error>
     call.ports.volumes.in_use_reason(volume.id).await.map_or(Ok(()), |why| Err(Error::Refused(why)))
 }
 
-/// Adds the users of a volume to the refusal of its deletion. The state machine cannot name them, because it does not
-/// know which projects the caller may see.
+/// Adds the instances and profiles that use a volume to the refusal of its deletion. The state machine cannot name
+/// them, because it does not know which projects the caller may see.
 fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
     let Error::Refused(why) = &error else { return error };
     let describe_user = |url: &String| {
@@ -234,8 +240,8 @@ fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
 /// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.
 pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
     let view = call.latest_view();
-    // A volume that is being deleted no longer holds its name.
-    let deleted_volumes = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.is_not_being_deleted());
+    let deleted_volumes =
+        view.volumes.values().filter(|volume| volume.pool == *pool && volume.stage == Stage::Deleting);
     let deleted_volumes: Vec<VolumeId> = deleted_volumes.map(|volume| volume.id).collect();
     let all_removals = async {
         for id in deleted_volumes {
@@ -246,7 +252,7 @@ pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
     let _ = timeout(REMOVAL_TIMEOUT, all_removals).await;
 }
 
-/// Removes an unpacked image from a member's part of the pool. The image itself stays.
+/// Removes an unpacked image from the pool on one member. The image itself stays in its project.
 async fn delete_image(call: Call, params: &VolumeParams) -> Outcome {
     let pool = call.find_pool(&params.pool_name)?;
     call.forward_to_target()?;

@@ -1,6 +1,7 @@
-//! Reads and changes the description and the `user.*` keys of a root volume. A root volume has no record of its own, so
-//! its instance stores them in a volatile key. They survive moves, restores and changes of the instance, and are not
-//! copied with it.
+//! Reads and changes the description and the `user.*` keys of a root volume, which together are called its notes.
+//!
+//! A root volume has no record of its own, so the notes are stored as JSON in a `volatile.*` key of its instance. They
+//! survive moves, restores and changes of the instance, but a copy of the instance does not get them.
 
 use basalt_model::Command;
 use basalt_model::access::Need;
@@ -16,7 +17,7 @@ use crate::error::Error;
 use crate::outcome::{self, Outcome};
 use crate::{etag, spec};
 
-/// Largest stored size in bytes. Each snapshot of the instance has a copy.
+/// Maximum size of the stored notes in bytes. The size is limited because each snapshot of the instance has a copy.
 const MAX_BYTES: usize = 64 << 10;
 
 /// Returns the description and the configuration of the root volume of an instance.

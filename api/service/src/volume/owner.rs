@@ -1,5 +1,6 @@
-//! Chooses the member that will own a volume. Instances need their volumes on the same member, so
-//! `restricted.cluster.groups` and `restricted.cluster.target` apply to both.
+//! Chooses the member that will own a volume. An instance must be on the same member as its volumes, so the project
+//! keys that restrict the placement of instances apply to volumes too: `restricted.cluster.groups` limits the usable
+//! members, and `restricted.cluster.target` decides whether a request may name one.
 
 use basalt_model::keys::project::{RESTRICTED_CLUSTER_GROUPS, RESTRICTED_CLUSTER_TARGET};
 use basalt_model::{NodeId, restriction};
@@ -7,14 +8,15 @@ use basalt_model::{NodeId, restriction};
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns the member that is to own a new volume, or `None` if that is this member. The owner is the member in
-/// `target=`, or else this member if the project may use it, or else any online member that the project may use.
+/// Returns the member that is to own a new volume, or `None` if that is the local member. The owner is the member in
+/// the query parameter `target=`, or else the local member if the project may use it, or else any online member that
+/// the project may use.
 ///
 /// # Errors
-/// The project may not use the member in `target=`, or none that is online.
+/// The project may not use the member in `target=`, or no member that it may use is online.
 pub fn choose_remote(call: &Call) -> Result<Option<NodeId>, Error> {
     if call.caller.is_from_member {
-        // The member that forwarded the request has already chosen this one.
+        // The member that forwarded the request has already chosen the local member.
         return Ok(None);
     }
     let target = call.remote_target_member()?;
@@ -32,7 +34,7 @@ pub fn choose_remote(call: &Call) -> Result<Option<NodeId>, Error> {
     candidates.next().map(Some).ok_or_else(no_member_error)
 }
 
-/// Checks that the caller may choose this member. As for instances, callers with full access may choose any.
+/// Checks that the caller may choose `owner` as the owner of a volume. A caller with full access may choose any member.
 pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
     if call.caller.has_full_access() {
         return Ok(());
@@ -43,7 +45,8 @@ pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
     let view = &call.view;
     let project = call.project()?;
     let key = &RESTRICTED_CLUSTER_TARGET;
-    // Without this exception, a tenant could not add a volume to an instance that the scheduler has placed.
+    // A member that has an instance of the project may always be named. Otherwise a tenant could not add a volume to an
+    // instance that the scheduler has placed.
     let has_instance = view.undeleted_instances_on(owner).any(|instance| instance.project == project);
     if !has_instance
         && view.projects.get(&project).is_some_and(|project_record| restriction::blocks(project_record, key))

@@ -1,4 +1,4 @@
-//! Members of the cluster.
+//! Routes of the members of the cluster. `wire` has the types of the API's requests and responses.
 
 use basalt_service::cluster::member::{
     create_join_token, delete, get, get_state, list, patch, plan_state_change, put, rename, set_state,
@@ -11,8 +11,8 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     const OBJECT_PATH: &str = "/1.0/cluster/members/{name}";
     // `Need::Inspect` is the right to read, and `Need::Cluster` the right to change, objects that belong to no project.
-    // `Access` is the scope in which the caller must have that right: `Access::Admin` means the whole cluster rather
-    // than some projects, so it also admits read-only callers where the route needs only `Need::Inspect`.
+    // `Access::Admin` means that the caller must have the route's right on the whole cluster, and not only in some
+    // projects. It does not require an administrator: a read-only caller may use the routes with `Need::Inspect`.
     // `serialized_on_leader` runs the requests on the leader, one at a time.
     vec![
         Route::get("/1.0/cluster/members", Access::Admin, Need::Inspect, list, "Members.")

@@ -6,6 +6,7 @@ import MiniSearch from "minisearch";
 export interface Passage {
   /** The section's URL. */
   id: string;
+  /** The title of the page. */
   page: string;
   heading: string;
   text: string;
@@ -24,7 +25,10 @@ export type Search = (query: string) => Hit[];
 const MAX_HITS = 20;
 /** The length of an excerpt, and of its text before the first match, in characters. */
 const EXCERPT = { before: 50, length: 180 };
-/** Ranks a passage that has the query word for word, such as a key or an error message, above the others. */
+/**
+ * Multiplies the score of a passage that contains the query verbatim. This helps searches for a configuration key or an
+ * error message.
+ */
 const PHRASE_BOOST = 3;
 
 /** Removes common endings, so that "migrate" finds "migration". */

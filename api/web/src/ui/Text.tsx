@@ -17,7 +17,10 @@ export function Text({ children, mono, muted }: { children: ReactNode; mono?: bo
   return <bdi className={classes(mono && "mono", muted && "muted")}>{escapeNode(children)}</bdi>;
 }
 
-/** Several lines in a fixed-width font: a log, a file, YAML. */
+/**
+ * Displays several lines in a fixed-width font: a log, a file, YAML. With `fill`, the block takes the remaining height
+ * of its container.
+ */
 export function TextBlock({ children, label, fill }: { children: string; label: string; fill?: boolean }) {
   return (
     // biome-ignore lint/a11y: keyboard users must be able to scroll the block
@@ -51,8 +54,8 @@ export function useNow(): number {
 }
 
 /**
- * Shows a relative time, and the exact time on hover and focus. `value` is RFC 3339 or Unix milliseconds. The API's
- * zero time is shown as `never`.
+ * Shows a relative time, and the exact time on hover and focus. `value` is RFC 3339 or Unix milliseconds. The API
+ * sends the year 1 or the Unix epoch for an unset time, which is shown as the text in `never`.
  */
 export function Time({ value, never = "Never" }: { value: string | number | null | undefined; never?: string }) {
   const now = useNow();
@@ -62,6 +65,7 @@ export function Time({ value, never = "Never" }: { value: string | number | null
   const seconds = (now - date.getTime()) / 1000;
   const durationText = duration(Math.abs(seconds));
   const relativeText = Math.abs(seconds) < 10 ? "just now" : seconds > 0 ? `${durationText} ago` : `in ${durationText}`;
+  // The Swedish locale formats a time as `YYYY-MM-DD hh:mm:ss`.
   const exactText = date.toLocaleString("sv");
   return (
     <time

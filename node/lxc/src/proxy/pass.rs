@@ -1,4 +1,5 @@
-//! Forwards connections and datagrams from the sockets of a proxy.
+//! Forwards connections and datagrams from the listening sockets of a proxy device. Each socket has an upstream
+//! address, to which its traffic is forwarded.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,13 +15,14 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::JoinSet;
 
-/// How long to wait when no connection can be accepted because file descriptors are exhausted.
+/// How long to wait after a failure to accept a connection or to receive a datagram, for example because file
+/// descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Idle time after which a UDP client's session ends.
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent UDP clients per port. Datagrams of further clients are dropped.
 const MAX_UDP_CLIENTS: usize = 1024;
-/// Number of datagrams that wait for the guest, for each client.
+/// Maximum number of datagrams of one client that wait to be sent upstream.
 const UDP_QUEUE_CAPACITY: usize = 64;
 const MAX_DATAGRAM_BYTES: usize = 65_536;
 
@@ -51,7 +53,8 @@ async fn serve_socket(socket: OwnedFd, listen: Socket, upstream: Socket, uses_pr
                     continue;
                 };
                 set_socket_options(&client);
-                // Never forward without the PROXY header: a client could forge its own.
+                // If the PROXY header cannot be built, drop the connection. Without our header, the upstream server
+                // would trust a header that the client has forged.
                 let Ok(local_address) = client.local_addr() else { continue };
                 let proxy_header = uses_proxy_protocol.then(|| proxy_header(client_address, local_address));
                 spawn_connection(&mut connections, forward_connection(client, upstream.clone(), proxy_header));
@@ -196,18 +199,21 @@ mod tests {
     async fn connections_lead_to_the_server_and_back() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let here = listener.local_addr().unwrap();
-        let there = server.local_addr().unwrap();
-        let proxy = proxy(&format!("tcp:{here}"), &format!("tcp:{there}"));
+        let listen_address = listener.local_addr().unwrap();
+        let server_address = server.local_addr().unwrap();
+        let proxy = proxy(&format!("tcp:{listen_address}"), &format!("tcp:{server_address}"));
         let _serving = basalt_runtime::spawn("proxy", async move { forward_all(vec![listener.into()], &proxy).await });
-        let mut client = TcpStream::connect(here).await.unwrap();
+        let mut client = TcpStream::connect(listen_address).await.unwrap();
         client.write_all(b"question").await.unwrap();
         client.shutdown().await.unwrap();
         let (mut accepted, _) = server.accept().await.unwrap();
-        let mut heard = String::new();
-        accepted.read_to_string(&mut heard).await.unwrap();
+        let mut received_text = String::new();
+        accepted.read_to_string(&mut received_text).await.unwrap();
         let port = client.local_addr().unwrap().port();
-        assert_eq!(heard, format!("PROXY TCP4 127.0.0.1 127.0.0.1 {port} {}\r\nquestion", here.port()));
+        assert_eq!(
+            received_text,
+            format!("PROXY TCP4 127.0.0.1 127.0.0.1 {port} {}\r\nquestion", listen_address.port())
+        );
         accepted.write_all(b"answer").await.unwrap();
         drop(accepted);
         let mut answer = String::new();
@@ -216,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_port_leads_to_its_own() {
+    async fn each_listen_port_leads_to_its_own_upstream_port() {
         let bind = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = |listener: &std::net::TcpListener| listener.local_addr().unwrap().port();
         let listeners = [bind(), bind()];
@@ -226,14 +232,14 @@ mod tests {
         let proxy = proxy(&format!("tcp:127.0.0.1:{a},{b}"), &format!("tcp:127.0.0.1:{c},{d}"));
         let sockets = listeners.into_iter().map(OwnedFd::from).collect();
         let _serving = basalt_runtime::spawn("proxy", async move { forward_all(sockets, &proxy).await });
-        for (at, server) in [a, b].into_iter().zip(servers) {
+        for (listen_port, server) in [a, b].into_iter().zip(servers) {
             server.set_nonblocking(true).unwrap();
             let server = TcpListener::from_std(server).unwrap();
-            let _client = TcpStream::connect(("127.0.0.1", at)).await.unwrap();
+            let _client = TcpStream::connect(("127.0.0.1", listen_port)).await.unwrap();
             let (accepted, _) = server.accept().await.unwrap();
-            let mut heard = String::new();
-            BufReader::new(accepted).read_line(&mut heard).await.unwrap();
-            assert!(heard.ends_with(&format!(" {at}\r\n")), "{heard}");
+            let mut received_text = String::new();
+            BufReader::new(accepted).read_line(&mut received_text).await.unwrap();
+            assert!(received_text.ends_with(&format!(" {listen_port}\r\n")), "{received_text}");
         }
     }
 
@@ -241,14 +247,14 @@ mod tests {
     async fn answers_reach_the_client_that_asked() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let here = socket.local_addr().unwrap();
-        let there = server.local_addr().unwrap();
-        let proxy = proxy(&format!("udp:{here}"), &format!("udp:{there}"));
+        let listen_address = socket.local_addr().unwrap();
+        let server_address = server.local_addr().unwrap();
+        let proxy = proxy(&format!("udp:{listen_address}"), &format!("udp:{server_address}"));
         let _serving = basalt_runtime::spawn("proxy", async move { forward_all(vec![socket.into()], &proxy).await });
         let mut buffer = [0; 16];
         for question in ["one", "two", "three"] {
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            client.connect(here).await.unwrap();
+            client.connect(listen_address).await.unwrap();
             for _ in 0..2 {
                 client.send(question.as_bytes()).await.unwrap();
                 let (size, from) = server.recv_from(&mut buffer).await.unwrap();

@@ -1,5 +1,7 @@
 //! Decides whether an OVSDB server can be used, from the status that it reports in its database `_Server`. A `Link` is
-//! one connection to the server.
+//! one connection to the server. The links of a session, which reconnects after a failure, share `self.shared`.
+//!
+//! In this file, "cluster" and "leader" refer to the Raft cluster of the OVSDB servers, and not to Basalt's cluster.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +10,7 @@ use crate::ovsdb::value::{Datum, Row};
 use crate::tables::OldUpdates;
 
 impl Link {
-    /// Checks the status in `_Server`: whether the server can be used for this database.
+    /// Checks that the server can be used for the session's database, according to the status in `_Server`.
     pub(super) fn check_server(&self) -> Result<(), String> {
         let options = &self.shared.options;
         let is_our_database = |row: &&Row| row.get("name").and_then(Datum::as_str) == Some(options.database.as_str());
@@ -43,8 +45,8 @@ impl Link {
         }
     }
 
-    /// Applies a change of `_Server`, and checks the server again. `OldUpdates` is the format of the plain `monitor`
-    /// method.
+    /// Applies a change of `_Server`, and checks the server again. `OldUpdates` is the notification format of the
+    /// original `monitor` method of OVSDB, which sends each changed row in full.
     pub(super) fn apply_server_update(&mut self, updates: OldUpdates) -> Result<(), String> {
         let rows = self.server_rows.get_or_insert_default();
         for (uuid, change) in updates.0.into_values().flatten() {

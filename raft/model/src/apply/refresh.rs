@@ -1,10 +1,12 @@
-//! In-place refreshes of instances, which transfer only the changes at the source.
+//! Refreshes of instances. A refresh updates an existing copy of an instance, and transfers only what has changed at
+//! the source. Obsolete snapshots are the copy's snapshots that are deleted if the refresh succeeds.
 //!
 //! ```text
-//!   Refresh --> its owner brings the volume up to date --> new content, new snapshots ready, obsolete ones deleted
-//!                         '--- it cannot ---------------> old content, all old snapshots
+//!   Refresh --> the owner brings the volume up to date --> new content, new snapshots ready, obsolete ones deleted
+//!                         '--- the update fails --------> old content, all old snapshots
 //! ```
-//! The owner reports completion as for every other request. A report on an earlier request does not end the refresh.
+//! Each request to an instance, such as a start or a refresh, has a number. The refresh ends when the owner reports on
+//! the refresh's number. A report on an earlier request does not end it.
 
 use super::lookup::{find_active_instance, find_instance_mut};
 use super::rebuild::check_idle;
@@ -20,18 +22,19 @@ pub(super) fn begin(
     id: InstanceId,
     source: &CopyOf,
     obsolete_snapshots: &[SnapshotId],
-    expect: Option<Generation>,
+    expected_generation: Option<Generation>,
 ) -> Outcome {
     let instance = find_active_instance(state, id)?;
     if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
         // The proposer retries because the first reply was lost.
         return Ok(());
     }
-    check_generation("instance", expect, instance.generation)?;
+    check_generation("instance", expected_generation, instance.generation)?;
     if source.source == id {
         return Err(invalid("source", "an instance cannot be refreshed from itself"));
     }
     check_idle(state, &instance)?;
+    // `copy::check` validates the source, and returns the records of the snapshots that are to be copied.
     let incoming_snapshots = super::copy::check(state, &instance, source)?;
     let snapshot_spec = source
         .source_snapshot
@@ -40,7 +43,7 @@ pub(super) fn begin(
     let spec = snapshot_spec.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
     let image_config = spec.map(Spec::image_config).unwrap_or_default();
     start(state, &instance, incoming_snapshots, obsolete_snapshots, Some(source.clone()), image_config)?;
-    // `instance_copy_sources` protects the source until the refresh has ended.
+    // An instance that is listed as a source in `instance_copy_sources` must continue to exist until the copy is done.
     state.instance_copy_sources.insert(id, source.source);
     Ok(())
 }
@@ -134,7 +137,8 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str
         }
         Some(failure) => {
             instance.pending.refresh_failure = Some(failure.into());
-            // Nothing is wrong with the instance itself.
+            // The failure is recorded in `refresh_failure`. Remove it from the report, because the stopped instance
+            // still has its old content and is healthy.
             if let Some(report) = instance.report.as_mut().filter(|report| report.phase == Phase::Stopped) {
                 report.reason = None;
             }

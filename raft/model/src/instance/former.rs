@@ -1,4 +1,6 @@
-//! Rebuilds of root file systems, and what they replace.
+//! Rebuilds of instances. A rebuild replaces the root file system with a new one, for example from another image. It
+//! gives the instance a new epoch although the owner stays the same, and the new root volume is created under that
+//! epoch.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,8 +8,8 @@ use super::{Config, Instance, Origin, Spec};
 use crate::Epoch;
 use crate::keys::instance::describes_image;
 
-/// Root file system that a rebuild will replace. It stays until the new one is complete. If the rebuild fails, the
-/// instance keeps it.
+/// Root file system that a rebuild will replace. It stays until the new one is complete. If the rebuild fails, it is
+/// aborted, and the instance keeps this file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerRoot {
     /// Epoch of its volume.
@@ -21,7 +23,8 @@ pub struct FormerRoot {
 }
 
 impl Instance {
-    /// Whether a new root file system replaces the one left by an earlier epoch.
+    /// Whether the instance's current epoch was begun by a rebuild, so that a new root file system replaces that of the
+    /// earlier epoch.
     pub fn replaces_root(&self) -> bool {
         self.pending.rebuild_epoch.is_some()
             && self.pending.rebuild_epoch == self.placement.owner().map(|(_, epoch)| epoch)
@@ -29,7 +32,8 @@ impl Instance {
 
     /// Whether the new root file system is being created. Anything written to the old one now will be lost.
     pub fn is_being_rebuilt(&self) -> bool {
-        // After a failed rebuild that could not be aborted, nothing happens until the next request.
+        // A failed rebuild that could not be aborted leaves the instance settled and without a root volume. It is not
+        // in progress: the owner does nothing until the next request.
         self.replaces_root() && !self.has_root_volume() && !self.is_settled()
     }
 }

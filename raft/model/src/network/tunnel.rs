@@ -1,6 +1,7 @@
 //! Tunnels from a bridge to bridges of other hosts: `tunnel.NAME.*`.
 //!
 //! As with LXD and Incus, clients may set the keys one by one. A tunnel is created once all required keys are set.
+//! A `Family` stands for one setting of all tunnels, such as `tunnel.*.remote`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,7 +16,7 @@ use crate::rejected::{Outcome, invalid};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
     pub protocol: Protocol,
-    /// Source address of its packets. Only the member that has this address has the tunnel.
+    /// Source address of the tunnel's packets. If it is set, only the member with this address creates the tunnel.
     pub local_address: Option<IpAddr>,
     /// The host at the other end, or the multicast group of all ends.
     pub remote_address: IpAddr,
@@ -36,11 +37,14 @@ pub enum Protocol {
     },
 }
 
-/// The defaults of LXD and Incus for the multicast group, the id and the port. The port is Linux's, not the IANA one.
+/// The defaults of LXD and Incus for the multicast group, the id and the port. The port is the default of Linux,
+/// and not the port that IANA has assigned to VXLAN.
 const DEFAULT_GROUP: IpAddr = IpAddr::V4(Ipv4Addr::new(239, 0, 0, 1));
 const DEFAULT_VNI: u32 = 1;
 const DEFAULT_PORT: u16 = 8472;
-/// TTL of packets to a single host.
+/// Default TTL of packets to a multicast group.
+const MULTICAST_TTL: u8 = 1;
+/// Default TTL of packets to a single host.
 const UNICAST_TTL: u8 = 64;
 
 /// Keys that only tunnels with VXLAN have.
@@ -127,7 +131,8 @@ impl TunnelKeys<'_> {
             (None, Protocol::Vxlan { .. }, Some(IpAddr::V6(_))) => return Err(bridge::TUNNEL_GROUP.key_for(self.name)),
             (None, Protocol::Vxlan { .. }, Some(IpAddr::V4(_)) | None) => DEFAULT_GROUP,
         };
-        let ttl = self.get(&bridge::TUNNEL_TTL).unwrap_or(if remote.is_multicast() { 1 } else { UNICAST_TTL });
+        let ttl =
+            self.get(&bridge::TUNNEL_TTL).unwrap_or(if remote.is_multicast() { MULTICAST_TTL } else { UNICAST_TTL });
         Ok(Tunnel { protocol, local_address: local, remote_address: remote, ttl })
     }
 
@@ -230,14 +235,14 @@ mod tests {
 
     #[test]
     fn keys_may_come_one_by_one() {
-        for (config, lacks) in [
+        for (config, missing_key) in [
             (&[("tunnel.a.remote", "192.0.2.2")][..], "tunnel.a.protocol"),
             (&[("tunnel.a.protocol", "gre"), ("tunnel.a.local", "192.0.2.1")], "tunnel.a.remote"),
             (&[("tunnel.a.protocol", "vxlan"), ("tunnel.a.local", "2001:db8::1")], "tunnel.a.group"),
         ] {
             let lab = bridge(config);
             assert_eq!((check(&lab), tunnels_of(&lab)), (Ok(()), BTreeMap::new()), "{config:?}");
-            assert_eq!(incomplete_warnings(&lab.config), [format!("there is no tunnel a yet: set {lacks}")]);
+            assert_eq!(incomplete_warnings(&lab.config), [format!("there is no tunnel a yet: set {missing_key}")]);
         }
     }
 

@@ -7,9 +7,12 @@ use crate::level::LEVEL_9;
 use crate::limit::DiskRate;
 use crate::mount::MountFlag;
 
-// Each entry has the constant, its type, the key, the accepted values, the default and the help. `live` means that a
-// change affects a running guest at once. `since` and `checked_since` are the feature levels from which the key is
-// known, and from which its values are checked.
+// The table begins with its name, its title and its introduction. Each entry then has the constant, its type, the key,
+// the accepted values, the default and the help. A `Key` always has a value, an `OptionalKey` may be unset, and a
+// `Family` is a set of keys with a wildcard. `LINE` accepts one line of text.
+//
+// `live` means that a change affects a running guest at once. `since` is the feature level from which the key is known,
+// and `checked_since` is the level from which its values are checked.
 table! {
     "device-disk", "Disks",
     "Devices of type disk: `basalt config device set INSTANCE DEVICE`. The root disk has `path=/`. With any \

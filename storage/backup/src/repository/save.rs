@@ -1,7 +1,11 @@
 //! Makes a backup: compares a volume's state with the description of an earlier backup, and stores what has changed.
 //!
 //! A backup has three streams, each stored in parts: the changes, the description (checksums of the content) and the
-//! extent map of a disk. A series is all backups of one volume.
+//! extent map, a cache of a disk's checksums by which the next backup avoids reading unchanged blocks. A backup exists
+//! once its manifest, which lists these parts, is written.
+//!
+//! A series is all backups of one volume. The chain of a backup is that backup and all its bases, back to a full
+//! backup. Errors of kind `Invalid` mean damaged or missing data, and those of kind `Host` a temporary failure.
 
 use basalt_model::{Timestamp, VolumeId};
 use basalt_storage::delta::{self, ReceiverContent, State};
@@ -34,7 +38,7 @@ pub struct Source {
     pub taken_at: Timestamp,
     /// The content, which must not change. All files are read unless their checksums are [cached](delta::cache_checksums).
     pub state: State,
-    /// Description of the instance or storage volume, for the restore.
+    /// The configuration of the instance or storage volume, for the restore. It is unrelated to the description stream.
     pub subject_description: Value,
 }
 
@@ -46,21 +50,22 @@ pub struct Draft {
 }
 
 impl Repository {
-    /// Stores the data of a state that the series does not have. Returns `None` if this backup is already complete.
+    /// Stores the data of a new backup of `source`. Returns `None` if the series already has a backup of this state.
     /// `progress` counts the stored bytes before compression. A failed call removes what it has stored.
     pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
         // From now on, calls wait for the end of an outage of the store instead of failing.
         self.store.begin_transfer();
+        // Remove the data that any earlier, interrupted backup of the series has left.
         self.remove_unreferenced_data(source.series, |_| true).await?;
         let backups = self.list_backups(source.series).await?;
         if backups.iter().any(|backup| backup.guid == source.guid) {
             return Ok(None);
         }
-        let draft = self.store_draft(source, &backups, progress).await;
-        if draft.is_err() {
+        let uncommitted_backup = self.store_draft(source, &backups, progress).await;
+        if uncommitted_backup.is_err() {
             self.remove_incomplete(source.series, source.guid).await;
         }
-        draft.map(Some)
+        uncommitted_backup.map(Some)
     }
 
     /// Removes the data of a backup unless it is complete. If that fails, the next run removes it.
@@ -93,12 +98,12 @@ impl Repository {
         Ok(Draft { series: source.series, manifest })
     }
 
-    /// Commits a draft atomically, by writing its manifest. The caller has checked that the backup is still wanted.
+    /// Commits a backup atomically, by writing its manifest. The caller has checked that the backup is still wanted.
     /// Fails if parts of it were removed meanwhile.
-    pub async fn complete(&self, draft: Draft) -> Result<BackupEntry, Error> {
-        let series = draft.series;
-        let guid = draft.manifest.entry.guid;
-        let result = self.commit(draft).await;
+    pub async fn complete(&self, uncommitted_backup: Draft) -> Result<BackupEntry, Error> {
+        let series = uncommitted_backup.series;
+        let guid = uncommitted_backup.manifest.entry.guid;
+        let result = self.commit(uncommitted_backup).await;
         // Keep the data if the store did not answer: the manifest may still have been written.
         if result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
             self.remove_incomplete(series, guid).await;
@@ -106,8 +111,8 @@ impl Repository {
         result
     }
 
-    async fn commit(&self, draft: Draft) -> Result<BackupEntry, Error> {
-        let Draft { series, manifest } = draft;
+    async fn commit(&self, uncommitted_backup: Draft) -> Result<BackupEntry, Error> {
+        let Draft { series, manifest } = uncommitted_backup;
         let backup = manifest.entry;
         let backups = self.list_backups(series).await?;
         let mut is_intact = backup.base.is_none_or(|base| chain(&backups, base).is_ok());
@@ -128,13 +133,15 @@ impl Repository {
         Ok(backup)
     }
 
-    /// Removes a draft that is not wanted any more.
-    pub async fn abandon(&self, draft: Draft) -> Result<(), Error> {
-        self.store.clear(&manifest::data_directory(draft.series, draft.manifest.entry.guid)).await
+    /// Removes the data of an uncommitted backup that is not wanted any more.
+    pub async fn abandon(&self, uncommitted_backup: Draft) -> Result<(), Error> {
+        self.store
+            .clear(&manifest::data_directory(uncommitted_backup.series, uncommitted_backup.manifest.entry.guid))
+            .await
     }
 
-    /// Removes the leftovers of killed runs from the series that get no more backups, for which `is_finished` returns
-    /// true: data without a manifest, which is too old to belong to a running backup.
+    /// Removes the leftovers of interrupted backups: data that has no manifest, and is too old to belong to a running
+    /// backup. `is_finished` selects the series to clean, which are those that get no more backups.
     pub async fn remove_stale_data(&self, now: Timestamp, is_finished: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
         let names = self.store.list(manifest::DATA_DIRECTORY).await?;
         let series: Vec<VolumeId> =
@@ -143,6 +150,7 @@ impl Repository {
         for series in series {
             self.remove_unreferenced_data(series, is_old).await?;
         }
+        // An orphan is the backup of a storage volume whose instance has no manifest for the same backup.
         self.remove_orphans(is_finished, is_old).await
     }
 
@@ -312,9 +320,9 @@ impl Repository {
         Ok(names.iter().filter(|name| name.starts_with(kind)).count())
     }
 
-    /// Removes the leftovers of killed runs: data that no manifest names, of the backups for which `is_finished` says
-    /// that they are no longer being made. A manifest with an unparsable name counts, too: a later release may have
-    /// written it, or a file copying tool may have renamed it.
+    /// Removes the data of backups that have no manifest. `is_finished` must exclude any backup that is still being
+    /// made. Data is kept if the name of any manifest contains its GUID, even a name that cannot be parsed: a later
+    /// release may have written that manifest, or a file copying tool may have renamed it.
     pub(super) async fn remove_unreferenced_data(
         &self,
         series: VolumeId,
@@ -332,8 +340,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Removes the descriptions that the newest backup has made useless: later backups are based only on it or on its
-    /// bases.
+    /// Removes the descriptions that the newest backup has made useless: later backups are based only on the backups in
+    /// the newest backup's chain.
     async fn remove_unused_descriptions(&self, series: VolumeId, newest_guid: Guid) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
         let chain_of = |guid| chain(&backups, guid).unwrap_or_default();
@@ -343,8 +351,8 @@ impl Repository {
             .rfind(|backup| backup.guid != newest_guid)
             .map(|backup| chain_of(backup.guid))
             .unwrap_or_default();
-        // A damaged backup keeps its description. Otherwise, a backup that differs from its description would pass the
-        // next trial restore.
+        // A damaged backup keeps its description. A trial restore compares the restored data with the description, so
+        // without the description the damaged backup would pass the next trial restore.
         let damaged_guids = self.list_damaged(series, &backups).await?;
         for backup in previous_chain
             .iter()

@@ -1,4 +1,5 @@
-//! Conformance test for implementations of [`ObjectStore`].
+//! Conformance test for implementations of [`ObjectStore`], the directory or S3 bucket that holds the files of a backup
+//! repository. `ok` unwraps a result, and panics with the details of an error.
 
 use basalt_storage::ErrorKind;
 use basalt_storage::testing::{error_kind, ok};
@@ -12,7 +13,7 @@ pub(crate) async fn check_store(store: &dyn ObjectStore) {
     assert_eq!(error_kind(store.get("a").await), ErrorKind::NotFound);
     for name in ["a", "b/c/one.1-x", "b/c/two", "b/d"] {
         ok(store.put(name, Bytes::from(format!("first {name}"))).await);
-        // Repeat the call, as after a lost reply.
+        // Repeat the call, as a client does after a lost reply: `put` must be idempotent.
         for _ in 0..2 {
             ok(store.put(name, Bytes::from(name.to_owned())).await);
         }
@@ -30,6 +31,7 @@ pub(crate) async fn check_store(store: &dyn ObjectStore) {
     assert!(ok(store.get("b/d").await) == large_object);
     ok(store.put("empty", Bytes::new()).await);
     assert!(ok(store.get("empty").await).is_empty());
+    // Removing a missing object or clearing a missing directory must succeed.
     for _ in 0..2 {
         ok(store.remove("a").await);
         ok(store.remove("empty").await);

@@ -1,6 +1,6 @@
 //! Runs shell scripts in the pool's directory, and manages its marker: the file that names the cluster and pool that
 //! own the directory. `self.link` limits the number of concurrent commands, and records whether the file server is
-//! reachable.
+//! reachable. A `step` parameter names the action in error messages.
 
 use std::io;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use basalt_storage::Error;
 use super::Directory;
 use crate::random_suffix;
 
-/// Deadline for a script that makes only a few requests.
+/// Deadline for a script that makes only a few requests to the file server.
 pub(super) const SHORT_DEADLINE: Duration = Duration::from_secs(30);
 /// Prefix of each script that checks the marker. Without the check, an unmounted directory would look like an empty
 /// pool.
@@ -36,7 +36,8 @@ impl Directory {
         self.run_if_exists(step, command).await?.ok_or_else(|| self.missing_file_error(step))
     }
 
-    /// Runs a long command outside the concurrency limit, because a guest is paused for the command or it frees space.
+    /// Runs a long command without waiting for the concurrency limit. This is for commands that must not be delayed:
+    /// those for which a guest is paused, and those that free space.
     pub(super) async fn run_without_queueing(&self, step: &str, command: Invocation) -> Result<(), Error> {
         self.link.check_reachable()?;
         self.run_as_probe(step, command).await?.map(drop).ok_or_else(|| self.missing_file_error(step))
@@ -100,14 +101,15 @@ impl Directory {
         Ok(content.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
     }
 
-    /// Whether the directory has been used by a pool. The marker does not show that, because it is removed before a
-    /// recovery.
+    /// Whether the directory has been used by a pool. The marker cannot show this, because an administrator removes the
+    /// old cluster's marker before recovering the volumes into a new cluster.
     pub(super) async fn has_images(&self) -> Result<bool, Error> {
         Ok(self.run_as_probe("inspect pool", shell_command(r#"ls -d "$1/images""#, &[&self.root()])).await?.is_some())
     }
 
     /// Creates the marker, unless another member has done so. Returns the marker's text.
     pub(super) async fn create_marker(&self) -> Result<Option<String>, Error> {
+        // The marker is written under a random name and then hard-linked, which fails if it already exists.
         let script = r#"mkdir -p "$1/images" "$1/registers"; cd "$1"; printf '%s\n' "$2" >"$3"; sync "$3"
             ln "$3" owner || [ -e owner ]; rm "$3"; sync . .."#;
         self.run(

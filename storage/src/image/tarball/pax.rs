@@ -29,7 +29,7 @@ impl Records {
         Ok(Records(records))
     }
 
-    /// The value of a key; an empty value revokes the earlier ones.
+    /// Returns the last value of a key. An empty value unsets the key, even if an earlier record has set it.
     pub(super) fn get(&self, key: &str) -> Option<&[u8]> {
         let record = self.0.iter().rev().find(|(name, _)| name == key.as_bytes());
         record.map(|(_, value)| value.as_slice()).filter(|value| !value.is_empty())
@@ -64,7 +64,7 @@ impl Records {
             return Err(timestamp_error());
         }
         let nanos: u32 = format!("{fraction:0<9.9}").parse().map_err(|_| timestamp_error())?;
-        // In a negative pax time, the fraction counts away from zero.
+        // The returned nanoseconds are never negative, so -1.25 s becomes -2 s plus 0.75 s.
         let is_negative_with_fraction = integer_part.starts_with('-') && nanos > 0;
         Ok(Some(if is_negative_with_fraction {
             (seconds.saturating_sub(1), 1_000_000_000 - nanos)

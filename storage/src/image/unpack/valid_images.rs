@@ -59,7 +59,7 @@ const ARCHIVES: &[(&str, &str)] = &[
     // Absolute names.
     ("tar", "tar -P --transform='s,^,/,S' -cf $OUT $ALL"),
     ("tar", "tar -P --transform='s,^,//./,S' -cf $OUT $ALL"),
-    // Appended and repeated members: the last ones count.
+    // Appended and repeated entries: the last entry for a path takes effect.
     ("tar", "tar -cf $OUT $ALL; echo newer > rootfs/etc/issue; tar -rf $OUT rootfs/etc/issue"),
     ("tar", "tar -cf $OUT $ALL; echo 'architecture: riscv64' > metadata.yaml; tar -rf $OUT metadata.yaml"),
     ("tar", "tar -cf $OUT $ALL; rm rootfs/etc/link; echo file > rootfs/etc/link; tar -rf $OUT rootfs/etc"),
@@ -67,11 +67,11 @@ const ARCHIVES: &[(&str, &str)] = &[
     ("tar", "tar -cf $OUT $ALL; rmdir rootfs/empty; ln -s / rootfs/empty; tar -rf $OUT rootfs/empty"),
     ("tar", "tar -cf $OUT $ALL; touch -d 2100-01-01 rootfs/bin/su; tar -uf $OUT $ALL"),
     ("tar", "tar -cf $OUT $ALL rootfs/bin/su rootfs/etc rootfs"),
-    // Archives joined to one.
+    // Concatenated archives.
     ("tar", "tar -cf $OUT metadata.yaml; tar -cf a rootfs; tar -cf b templates; tar -Af $OUT a b"),
     ("tar", "tar -cf a metadata.yaml templates; tar -cf b rootfs; cat a b > $OUT"),
     ("tar", "tar -czf a metadata.yaml templates; tar -czf b rootfs; cat a b > $OUT"),
-    // Attributes, blocking, reproducible archives, lists of files.
+    // Attributes, blocking factors, reproducible archives, lists of files.
     ("tar", "tar --xattrs --acls --selinux -cf $OUT $ALL"),
     ("tar", "tar -b 1 -cf $OUT $ALL"),
     ("tar", "tar -b 500 -cf $OUT $ALL"),
@@ -109,7 +109,7 @@ async fn sh(directory: &Path, out: &Path, script: &str) -> String {
 }
 
 /// Describes each file of a tree with the attributes that an image preserves. Omits the times of directories, which the
-/// scripts change.
+/// scripts change. A file of more than 10 MiB, which is sparse, is described by its size instead of a checksum.
 fn describe_tree(tree: &Path) -> Vec<String> {
     let mut lines = Vec::new();
     let mut describe_node = |path: &Path, node: &Node, visit: Visit| {
@@ -152,6 +152,7 @@ async fn check_accepted(script: &str, is_split: bool) -> Result<(), Error> {
         import.write(&std::fs::read(dir.path().join("image.root")).unwrap()).await.unwrap();
     }
     let info = import.finish(None).await?;
+    // One script replaces `metadata.yaml` with a file that has another architecture and no release.
     let expected = if script.contains("riscv64") { ("riscv64", None) } else { ("x86_64", Some("22.10")) };
     assert_eq!((info.architecture.as_str(), info.properties.get("release").map(String::as_str)), expected, "{script}");
     let files: ImageFiles = store.get(&info.fingerprint).await.unwrap().unwrap();
@@ -173,7 +174,7 @@ async fn check_accepted(script: &str, is_split: bool) -> Result<(), Error> {
 }
 
 #[tokio::test]
-async fn honest_images_are_accepted() {
+async fn images_of_common_archivers_are_accepted() {
     if !nix::unistd::geteuid().is_root() {
         return basalt_facility::skip(module_path!(), "owners can only be set by root");
     }
@@ -191,7 +192,7 @@ async fn honest_images_are_accepted() {
 }
 
 #[tokio::test]
-async fn a_later_volume_is_refused_by_name() {
+async fn a_later_part_of_a_multi_volume_archive_is_refused_with_that_reason() {
     let dir = tempfile::tempdir().unwrap();
     let make_random_file = "head -c 300000 /dev/urandom > noise; ";
     for format in ["gnu", "posix"] {

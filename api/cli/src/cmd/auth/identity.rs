@@ -131,6 +131,7 @@ async fn create(context: &Context, identity: &str, file: Option<PathBuf>, groups
 
 /// Returns the text of the STATE column. The maker of an API token is the identity that created it.
 pub(super) fn state_text(identity: &Identity) -> &'static str {
+    // `format_date_time` returns an empty text for the time by which the API means "never".
     let expiry = identity.expires_at.as_deref().filter(|time| !output::format_date_time(time).is_empty());
     let expiry = expiry.and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
     if identity.disabled {

@@ -1,4 +1,5 @@
-//! Routes of the snapshots of volumes.
+//! Routes of the snapshots of volumes. The `{kind}` in a path selects a custom volume, the root volume of an instance,
+//! or an unpacked image. `wire` has the types of the API's requests and responses.
 
 use basalt_model::Timestamp;
 use basalt_service::filter::Filter;
@@ -14,8 +15,9 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/snapshots";
     const ITEM_PATH: &str = "/{kind}/{volume}/snapshots/{snapshot}";
-    // `Need::Protect` is the right to create and restore snapshots and backups. `VOLUME_EDITORS` lets a restricted
-    // client change the volumes of its own projects.
+    // `Need::Protect` is the right to create and restore snapshots and backups. `Access::Projects` admits callers that
+    // have the route's right in the request's project. `VOLUME_EDITORS` lets a restricted client change the volumes of
+    // its own projects.
     vec![
         Route::get(COLLECTION_PATH, Access::Projects, Need::View, list, "Snapshots of a volume.")
             .with_parameters(&[Parameter::Filter])
@@ -77,6 +79,7 @@ async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
     };
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
     let snapshots = snapshots.into_iter().filter(|snapshot| filter.matches(snapshot));
+    // With `recursion=0`, the response has only the URLs of the snapshots.
     match call.recursion() {
         0 => {
             let suffix = call.project()?.query_suffix();

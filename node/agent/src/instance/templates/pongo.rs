@@ -1,14 +1,17 @@
 //! The template language of LXD and Incus, pongo2, on top of MiniJinja.
 //!
-//! Both descend from Django's templates, and most images use only what they have in common. [`translate`] rewrites the
-//! syntax that differs, and [`configure`] adds the filters. Line numbers stay the same, so errors point to the original.
+//! The languages of pongo2 and MiniJinja both descend from Django's templates, and the templates in most images use
+//! only the common syntax. [`translate`] rewrites the syntax that differs, and [`configure`] adds the filters. Line
+//! numbers stay the same, so errors point to the original template.
 
 use minijinja::value::ValueKind;
 use minijinja::{Environment, Error, UndefinedBehavior, Value};
 
-/// Operators of pongo2, and their equivalents. `!=` precedes `!`, as the first match applies.
+/// Operators of pongo2, and their equivalents in MiniJinja. The first match is used, so `!=` is listed before `!` to
+/// keep it from becoming `not =`.
 const OPERATORS: [(&str, &str); 5] = [("&&", " and "), ("||", " or "), ("<>", "!="), ("!=", "!="), ("!", " not ")];
 
+/// Loop variables of pongo2, and their equivalents in MiniJinja.
 const LOOP_VARIABLES: [(&str, &str); 6] = [
     ("forloop.Counter", "loop.index"),
     ("forloop.Counter0", "loop.index0"),
@@ -166,7 +169,8 @@ fn translate_for_loop(arguments: &str) -> Option<String> {
     let items = items.trim_suffix(" sorted").trim_end();
     let is_reversed = items.ends_with(" reversed");
     let items = items.trim_suffix(" reversed");
-    // A condition applies to the items, so it stays outside the parentheses.
+    // Jinja's `for x in items if condition` filters the loop. The `if` clause is not part of the expression for the
+    // items, so it stays outside the parentheses.
     let (items, condition) = items.split_at(items.find(" if ").unwrap_or(items.len()));
     Some(format!("for {variables} in ({items})|loop_items({has_two_variables}, {is_sorted}, {is_reversed}){condition}"))
 }
@@ -196,7 +200,7 @@ fn translate_expression(content: &str) -> String {
     output
 }
 
-/// Translates `|filter:argument` at the start of `text`. Returns the rest, too.
+/// Translates `|filter:argument` at the start of `text`. Returns the translation and the remaining text.
 fn translate_filter_call(text: &str) -> Option<(String, &str)> {
     let text = text.strip_prefix('|')?.trim_start();
     let name = leading_token(text)?;

@@ -1,5 +1,9 @@
-//! Makes network forwards reach their targets on other members, through a relay (a tunnel between members), and lets a
-//! guest reach itself through a forward, with hairpin mode on its bridge port.
+//! Host settings for network forwards, which redirect traffic for a listen address to the address of a guest (the
+//! forward's target).
+//!
+//! A forward reaches a target on another member through a tunnel between the members. That tunnel is called the relay
+//! here, and is unrelated to the relays of Raft. A guest can reach itself through a forward if its bridge port is in
+//! hairpin mode.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,7 +21,7 @@ use crate::Context;
 use crate::network::acl;
 use crate::network::filter::Interface;
 
-/// The settings that were last applied; `None` forces them to be applied again.
+/// The settings that were last applied to the host. A field that is `None` is applied again in the next pass.
 #[derive(Debug, Default)]
 pub(super) struct AppliedForwarding {
     relay: Option<Relay>,
@@ -66,9 +70,11 @@ impl Networks {
         applied_forwarding: &mut AppliedForwarding,
     ) -> Result<(), basalt_net::Error> {
         if applied_forwarding.hairpins.as_ref() != Some(&hairpins) {
+            // Install the packet filters that the ports need in hairpin mode.
             self.host.ensure_hairpins(&hairpins).await?;
             applied_forwarding.hairpins = Some(hairpins.clone());
         }
+        // Set the mode in every pass, because a guest gets a new bridge port each time it starts.
         self.host.enable_hairpins(&hairpins).await
     }
 
@@ -125,6 +131,7 @@ fn build_relay(view: &StateView, local_member: NodeId) -> Relay {
     relay
 }
 
+/// Returns the bridge ports of the interfaces that may be the target of a forward or of a proxy device with `nat=true`.
 fn needed_hairpins(view: &StateView, interfaces: &[Interface<'_>]) -> Vec<Hairpin> {
     let forwards = defined_bridges(view).flat_map(|network| network.forwards.values());
     let targets: BTreeSet<IpAddr> = forwards

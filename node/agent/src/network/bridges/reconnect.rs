@@ -11,10 +11,10 @@ use super::Networks;
 use crate::Context;
 use crate::device::nic;
 
-/// An interface that belongs on a bridge.
+/// A guest's interface that should be attached to a bridge, but is not.
 #[derive(Debug, PartialEq, Eq)]
 struct DetachedInterface {
-    /// Its end on the host.
+    /// The interface on the host that is to be the bridge port: a tap, or one end of a veth pair.
     port: IfName,
     bridge: IfName,
     vlans: Vlans,
@@ -28,7 +28,7 @@ impl Networks {
         let unbridged_links = links.iter().filter(|link| link.up && link.master_index.is_none());
         let detached_interfaces =
             find_detached_interfaces(view, ctx.local_member, &unbridged_links.map(|link| link.name.as_str()).collect());
-        // An unmanaged bridge stays missing until the host's administrator recreates it.
+        // A bridge that Basalt does not manage stays missing until the host's administrator recreates it.
         let bridge_exists = |bridge: &IfName| {
             links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
         };
@@ -36,7 +36,8 @@ impl Networks {
             detached_interfaces.into_iter().filter(|interface| bridge_exists(&interface.bridge))
         {
             let result = if vlans.is_default() {
-                self.host.ensure_port(&bridge, &port, None).await
+                let new_mtu = None;
+                self.host.ensure_port(&bridge, &port, new_mtu).await
             } else {
                 self.host.attach_with_vlans(&bridge, &port, &vlans).await
             };
@@ -51,7 +52,7 @@ impl Networks {
     }
 }
 
-/// Returns the interfaces of guests here that are in `unbridged_names` but belong on a bridge.
+/// Returns the interfaces of this member's guests that are in `unbridged_names` but belong on a bridge.
 fn find_detached_interfaces(
     view: &StateView,
     local_member: NodeId,
@@ -77,7 +78,7 @@ fn find_detached_interfaces(
     detached_interfaces
 }
 
-/// Returns the bridge that an interface belongs on: that of a managed network, or one of the host.
+/// Returns the bridge that an interface belongs on: the bridge of a managed network, or an unmanaged host bridge.
 fn expected_bridge<'a>(view: &'a StateView, project: &ProjectName, nic: &'a Nic) -> Option<&'a str> {
     match &nic.parent {
         Parent::Network(name) => {
@@ -119,19 +120,21 @@ mod tests {
             guest.spec.devices.insert(device.into(), map(properties));
         }
         let ports = ["eth0", "eth1", "eth2", "eth3"].map(|device| nic::host_interface_name(guest.id, device));
-        let [first, second, third, alone] = ports.each_ref().map(String::as_str);
+        let [first, second, third, point_to_point] = ports.each_ref().map(String::as_str);
         state.instances.insert(guest.id, guest.clone());
         let view = StateView::new(Version(1), Arc::new(state));
-        let found = |me, loose: &[&str]| find_detached_interfaces(&view, NodeId(me), &loose.iter().copied().collect());
-        let lost = |port: &str, bridge: &str, vlans: Vlans| {
+        let find_on = |member, unbridged_names: &[&str]| {
+            find_detached_interfaces(&view, NodeId(member), &unbridged_names.iter().copied().collect())
+        };
+        let detached = |port: &str, bridge: &str, vlans: Vlans| {
             let [port, bridge] = [port, bridge].map(|name| IfName::new(name).unwrap());
             DetachedInterface { port, bridge, vlans }
         };
-        assert_eq!(found(1, &["lo", "bst0000000000", first]), [lost(first, "lab", Vlans::default())]);
+        assert_eq!(find_on(1, &["lo", "bst0000000000", first]), [detached(first, "lab", Vlans::default())]);
         let vlans = Vlans { untagged: Some(5), tagged: [10].into() };
-        let of_the_host = [lost(second, "br1", Vlans::default()), lost(third, "br1", vlans)];
-        assert_eq!(found(1, &[second, third, alone]), of_the_host);
-        assert_eq!(found(1, &["lo"]), []);
-        assert_eq!(found(2, &[first, second]), [], "they are guests of another member");
+        let on_unmanaged_bridge = [detached(second, "br1", Vlans::default()), detached(third, "br1", vlans)];
+        assert_eq!(find_on(1, &[second, third, point_to_point]), on_unmanaged_bridge);
+        assert_eq!(find_on(1, &["lo"]), []);
+        assert_eq!(find_on(2, &[first, second]), [], "they are guests of another member");
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use basalt_model::device::DiskLimits;
 use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE};
 
-/// The control file.
+/// The name of the cgroup's control file for these limits.
 pub(super) const FILE: &str = "io.max";
 const NO_LIMITS: &str = "rbps=max wbps=max riops=max wiops=max";
 
@@ -21,7 +21,7 @@ pub(super) fn io_max_content(disks: &BTreeMap<(u32, u32), DiskLimits>) -> String
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the configuration key to name in errors about these limits, judging by the first disk.
+/// Returns the configuration key to name in errors about these limits, based on the limits of the first disk.
 pub(super) fn config_key_for_errors(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
     let first_disk = disks.values().next().copied().unwrap_or_default();
     let read_limits = (first_disk.read_bytes, first_disk.read_requests);
@@ -57,9 +57,9 @@ mod tests {
     #[test]
     fn each_disk_has_a_line() {
         let slow = DiskLimits { read_bytes: Some(1_000_000), write_requests: Some(500), ..DiskLimits::default() };
-        let both = BTreeMap::from([((8, 0), slow), ((8, 16), DiskLimits { write_requests: None, ..slow })]);
+        let two_disks = BTreeMap::from([((8, 0), slow), ((8, 16), DiskLimits { write_requests: None, ..slow })]);
         let lines = ["8:0 rbps=1000000 wbps=max riops=max wiops=500", "8:16 rbps=1000000 wbps=max riops=max wiops=max"];
-        assert_eq!(io_max_content(&both), lines.join("\n"));
+        assert_eq!(io_max_content(&two_disks), lines.join("\n"));
         assert_eq!(io_max_content(&BTreeMap::new()), "");
         assert_eq!(lines_for_change("", &lines.join("\n")), lines);
         assert!(lines_for_change(&lines.join("\n"), &lines.join("\n")).is_empty());

@@ -14,15 +14,17 @@ use crate::confinement::{Group, GroupId, Policy, Port, Sources};
 use crate::{HwAddr, IfName};
 
 pub(super) const TABLE: &str = "basalt__tenants";
-/// The mark of group 0, which reaches only the internet.
+/// The packet mark of group 0, whose guests may reach only the internet. Group N has this mark plus N.
 const FIRST_MARK: u32 = 0xd000_0000;
 /// OVN's databases, and the ports on which their servers replicate them.
 const OVN_DATABASE_PORTS: [u16; 4] = [6641, 6642, 6643, 6644];
 const GENEVE_PORT: u16 = 6081;
-/// Members have addresses in this subnet on the relay, the tunnel that carries forwarded traffic between them.
+/// The IPv4 link-local subnet. Members have addresses in it on the tunnel that carries the traffic of network forwards
+/// between them.
 const LINK_LOCAL4: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16));
 const LINK_LOCAL6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
 
+/// The nftables address family of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Family {
     Bridge,
@@ -50,7 +52,7 @@ pub(super) enum Field {
     Port(u16),
     /// Bytes of a packet for which nft has no name.
     Raw(Vec<u8>),
-    /// A range or a keyword, which only nft can translate for the kernel.
+    /// A range or a keyword. Only the program `nft` can convert it to the kernel's binary form.
     Text(String),
 }
 
@@ -87,7 +89,7 @@ pub(super) struct Element {
     pub(super) family: Family,
     pub(super) set: &'static str,
     pub(super) key: Vec<Field>,
-    /// `None` in a set.
+    /// The value to which a map maps the key; `None` for an element of a set.
     pub(super) value: Option<Field>,
 }
 
@@ -129,7 +131,7 @@ fn group_mark(group_number: u32) -> Field {
 }
 
 /// Returns the elements of a guest's interface (a bridge port) in the group with this number. `is_enclosed` means that
-/// its bridge has only the cluster's own guests.
+/// only the cluster's own guests are on the bridge, and no other machines such as those of a LAN.
 pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -> Vec<Element> {
     let interface_element = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
     let mut elements =
@@ -242,6 +244,7 @@ pub(super) fn cluster_elements(policy: &Policy, host_subnets: &[IpNet]) -> BTree
         let ports = Field::Text(format!("{}-{}", service.first_port, service.last_port));
         add_element(set, vec![Field::Address(service.address), ports]);
     }
+    // Confined guests may also reach the TCP port of this member's web listener.
     if let Some(port) = policy.web_port {
         add_element("web_ports", vec![Field::Port(port)]);
     }

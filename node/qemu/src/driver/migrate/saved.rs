@@ -1,11 +1,12 @@
 //! Saves the memory of VMs on their volumes: see [`basalt_driver::Stateful`]. QEMU treats this as a migration.
 //!
 //! ```text
-//!   running VM == memory ==> file, and the VM is paused
-//!   file == memory ==> new VM, paused --> the file is deleted --> it runs
+//!   save:    the running VM sends its memory to a file --> the VM is paused
+//!   resume:  a new, paused VM loads the file --> the file is deleted --> the VM runs
 //! ```
-//! **Failure.** The VM runs while its file is written. If the stream is not read, because the disk is full or the agent
-//! was killed, QEMU lets the VM continue. A VM that fails to load its file has not run, and keeps the file.
+//! **Failure.** The VM runs while its file is written. If the agent stops reading the migration stream, because the
+//! disk is full or the agent was killed, QEMU lets the VM continue. A VM that fails to load its file has not run, and
+//! keeps the file.
 
 mod write;
 
@@ -39,7 +40,7 @@ use write::MemoryWriter;
 const SAVE_STEP: &str = "save its memory";
 const LOAD_STEP: &str = "restore its saved memory";
 const DELETE_STEP: &str = "delete its saved memory";
-/// What to do if a VM cannot use its memory.
+/// The advice in the error for a VM that cannot resume from its saved memory.
 const DISCARD_MEMORY_HINT: &str = "`start --stateless` discards its saved memory";
 /// Interval at which QEMU's progress is queried.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -73,7 +74,7 @@ fn writable_non_root_disk(devices: &Devices) -> Option<&str> {
     devices.plugged.iter().find(is_writable_non_root).map(|plugged| plugged.device.name())
 }
 
-/// Returns the directory of a VM's root volume, given its state directory.
+/// Returns the directory of a VM's root volume, given its state directory, in which QEMU's files for the VM are kept.
 fn root_volume_directory(state_directory: &Path) -> &Path {
     state_directory.parent().unwrap_or(state_directory)
 }
@@ -89,7 +90,8 @@ impl QemuDriver {
     async fn save_guest(&self, id: InstanceId, name: Uuid, max_bytes: Option<u64>) -> Result<(), Error> {
         let process = self.require_running(id).await?;
         let cannot_save_error = |reason: String| Error::Unsupported(format!("its memory cannot be saved: {reason}"));
-        if self.query_state(id, process).await.0 == State::Frozen {
+        let (state, _) = self.query_state(id, process).await;
+        if state == State::Frozen {
             return Err(cannot_save_error("it is paused: resume it first".into()));
         }
         let description = self.describe_guest(id, "its memory cannot be saved").await?;
@@ -102,16 +104,18 @@ impl QemuDriver {
         let directory = description.vm_record.state_directory.clone();
         let header_line = serde_json::to_string(&Header { name, vm_description: description })
             .map_err(|error| Error::Host(error.to_string()))?;
+        // Reading the guest's memory can make the host allocate it, so reserve host memory until the save has ended.
         let _allocation = self.reserve_memory(id).await?;
         let writer = MemoryWriter { id, directory: self.directory(id), process };
-        // Stop the task that could plug a new vsock device into the guest.
+        // The vsock helper's device cannot be migrated, and is unplugged for the save. Stop the task that listens to
+        // QEMU's events, because it could plug that device in again.
         self.event_listeners.stop(id);
         let write_result = writer.write(directory.clone(), header_line, max_bytes).await;
         if write_result.is_err() {
             if let Err(error) = remove_memory_file(directory).await {
                 tracing::warn!(instance = %id, %error, "cannot remove the saved memory that was written so far");
             }
-            // QEMU has resumed the VM, but a device that was unplugged may be missing.
+            // QEMU has resumed the VM, but the vsock device may still be unplugged.
             if let Err(error) = self.abort_migration(id, StateAfterAbort::Running).await {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
             }
@@ -119,7 +123,7 @@ impl QemuDriver {
         write_result
     }
 
-    /// Deletes the saved memory of a VM that is about to run: it would not match its disk any more.
+    /// Deletes the saved memory of a VM that is about to run. After that, the memory would not match the disk.
     pub(in crate::driver) async fn delete_saved_memory(&self, id: InstanceId) -> Result<(), Error> {
         let Ok(record) = self.host.read_vm_record(id) else { return Ok(()) };
         if memory::exists(&record.state_directory).map_err(step_error(id, DELETE_STEP))? {
@@ -142,7 +146,7 @@ impl QemuDriver {
             .map_err(|error| Error::Unsupported(refusal_message(error.to_string())))?;
         let Some(Header { vm_description: description, .. }) = header else { return Ok(None) };
         if let Some(reason) = self.find_resume_obstacle(&description).await? {
-            // This is a host error, because another member may be able to resume the VM.
+            // The error is `Host` and not `Unsupported`, because another member may be able to resume the VM.
             return Err(Error::Host(refusal_message(reason)));
         }
         let saved_devices = description
@@ -195,7 +199,8 @@ impl QemuDriver {
             let query = async { self.connect_qmp(id).await?.run(&QueryMigrate {}).await };
             match query.await {
                 Ok(migration) => {
-                    if progress_unless_in_state(migration, "completed")?.is_none() {
+                    let is_completed = progress_unless_in_state(migration, "completed")?.is_none();
+                    if is_completed {
                         return Ok(());
                     }
                 }

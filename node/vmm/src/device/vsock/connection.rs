@@ -1,4 +1,8 @@
-//! One stream between the guest and a host socket. Neither side is sent more than it can buffer.
+//! One vsock connection between the guest and a Unix socket of the host. "Input" flows from the host to the guest, and
+//! "output" from the guest to the host.
+//!
+//! Neither side is sent more than it can buffer. A side's credit is the number of bytes that it may still send, and
+//! `WINDOW_BYTES` is the size of the buffer for output.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -36,10 +40,11 @@ pub(super) struct Connection {
     sent_bytes: u32,
     /// Data from the guest that the host has not read yet.
     output: VecDeque<u8>,
-    /// Bytes that the host has read, and the value of that counter that was last reported to the guest.
+    /// Bytes of output that were passed on to the host's socket.
     forwarded_bytes: u32,
+    /// The value of `forwarded_bytes` that was last reported to the guest.
     reported_forwarded_bytes: u32,
-    /// The flags of the guest's shutdowns.
+    /// The directions that the guest has shut down: `RECEIVES_NO_MORE`, `SENDS_NO_MORE`, or both.
     shutdown_flags: u32,
 }
 
@@ -69,7 +74,8 @@ impl Connection {
         match (header.operation?, self.input == InputState::Connecting) {
             (Operation::Response, true) => {
                 self.input = InputState::Open;
-                // This fits in a new socket's buffer.
+                // Tell the program on the host that the guest has accepted. The write cannot block, because the line
+                // fits in the buffer of a new socket.
                 let line = format!("OK {}\n", header.ports.host);
                 return self.stream.write_all(line.as_bytes()).err().map(|_| Operation::Reset);
             }
@@ -116,7 +122,9 @@ impl Connection {
 
     /// Whether the host has closed both directions.
     fn has_hung_up(&self) -> bool {
-        sys::poll(&[(self.stream.as_raw_fd(), 0)], Some(Duration::ZERO))
+        // `poll` reports a hang-up even if no events are requested.
+        let no_events = 0;
+        sys::poll(&[(self.stream.as_raw_fd(), no_events)], Some(Duration::ZERO))
     }
 
     /// Passes output to the host, and calls `notify` with the operation and flags of each control packet for the guest.
@@ -155,8 +163,9 @@ impl Connection {
         true
     }
 
-    /// Returns the events to poll for. An empty set still reports a hang-up, and is returned only if
-    /// [`Self::flush_and_update`] would act on one.
+    /// Returns the socket and the events to poll it for, or `None` if it need not be polled. `poll` reports a hang-up
+    /// even for an empty set of events, so an empty set is returned only if [`Self::flush_and_update`] would act on a
+    /// hang-up.
     pub(super) fn poll_events(&self, guest_has_space: bool) -> Option<(RawFd, i16)> {
         let input = if guest_has_space && self.available_credit() > 0 { POLLIN } else { 0 };
         let events = input | if self.output.is_empty() { 0 } else { POLLOUT };

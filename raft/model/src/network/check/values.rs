@@ -53,7 +53,7 @@ pub fn parse_routes4(text: &str) -> Result<Vec<(Ipv4Net, Ipv4Addr)>, String> {
     routes.ok_or_else(|| format!("{text:?} is not a list of subnets and gateways such as 10.1.0.0/16,10.0.0.9"))
 }
 
-/// An interface of every member that is a port of a bridge.
+/// A host interface, such as a physical NIC, that each member attaches to the bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalInterface {
     pub name: NetworkName,
@@ -80,6 +80,7 @@ pub fn parse_external_interfaces(text: &str) -> Result<Vec<ExternalInterface>, S
 
 /// Checks the MTU of a bridge, with or without IPv6.
 pub fn check_mtu(mtu: u64, has_ipv6: bool) -> Result<(), String> {
+    // These are the smallest MTUs that IPv6 and IPv4 allow.
     let minimum = if has_ipv6 { 1280 } else { 68 };
     require((minimum..=65_535).contains(&mtu), || format!("MTU {mtu} is not between {minimum} and 65535"))
 }
@@ -88,8 +89,8 @@ fn require(condition: bool, describe_error: impl FnOnce() -> String) -> Result<(
     if condition { Ok(()) } else { Err(describe_error()) }
 }
 
-/// Checks the values of a bridge that differ from `old_network`, and the values that depend on them. Other values are not
-/// checked, because earlier releases may have accepted them.
+/// Checks the values of a bridge that differ from `old_network`, and the values that depend on them. Other values are
+/// not checked, because earlier releases may have stored values that these checks would refuse.
 pub(crate) fn check_changed(state: &ClusterState, network: &Network, old_network: Option<&Network>) -> Outcome {
     if state.feature_level < LEVEL_9 {
         return Ok(());
@@ -135,16 +136,19 @@ pub(crate) fn check_changed(state: &ClusterState, network: &Network, old_network
         let dhcp_key = &bridge::IPV6_DHCP;
         let stateful_key = &bridge::IPV6_DHCP_STATEFUL;
         if has_changed(&[address_key, dhcp_key.name(), stateful_key.name()]) {
-            with_key(address_key, check_subnet6(subnet, dhcp_key.of(config) && !stateful_key.of(config)))?;
+            let uses_slaac = dhcp_key.of(config) && !stateful_key.of(config);
+            with_key(address_key, check_subnet6(subnet, uses_slaac))?;
         }
         if has_changed(&[address_key, bridge::BRIDGE_MTU.name()]) {
-            with_key(bridge::BRIDGE_MTU.name(), check_mtu(bridge::BRIDGE_MTU.of(config), true))?;
+            let has_ipv6 = true;
+            with_key(bridge::BRIDGE_MTU.name(), check_mtu(bridge::BRIDGE_MTU.of(config), has_ipv6))?;
         }
     }
     Ok(())
 }
 
-/// Checks the keys for which the key table is too lenient: it accepts either address family, or any text.
+/// Checks the keys whose declared format in `keys::bridge` is too lenient, because it accepts either address family or
+/// any text.
 fn check_formats(network: &Network, has_changed: &impl Fn(&[&str]) -> bool) -> Outcome {
     let config = &network.config;
     let check_ipv4 =

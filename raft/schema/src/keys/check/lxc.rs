@@ -1,7 +1,8 @@
 //! Validation of `raw.lxc`, which holds lines for LXC's configuration file. An unknown key prevents the container from
 //! starting. Only the keys are checked here; LXC checks the values.
 
-/// Keys after `lxc.`, from lxc.container.conf(5). The empty values of `hook` and `net` remove what was set before.
+/// The keys of lxc.container.conf(5), without the prefix `lxc.`. The bare keys `hook` and `net` are valid too: with an
+/// empty value, they clear all hooks or networks that earlier lines have set.
 const KEYS: &[&str] = &[
     "apparmor.allow_incomplete",
     "apparmor.allow_nesting",

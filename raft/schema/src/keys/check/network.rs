@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use crate::keys::parse::parse_networks;
 
+/// Accepts `auto`, `none`, or an address with a prefix length of the type `T`. `example` is shown in the error.
 pub(super) fn check_subnet<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
     if matches!(value, "auto" | "none") || value.parse::<T>().is_ok() {
         Ok(())
@@ -13,6 +14,7 @@ pub(super) fn check_subnet<T: FromStr>(value: &str, example: &str) -> Result<(),
     }
 }
 
+/// Checks a comma-separated list of IPv4 address ranges.
 pub(super) fn check_ranges4(value: &str) -> Result<(), String> {
     for range in value.split(',') {
         let ends = range.trim().split_once('-');
@@ -25,6 +27,7 @@ pub(super) fn check_ranges4(value: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Like [`check_subnet`], but does not accept `auto`.
 pub(super) fn check_gateway<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
     if value == "none" || value.parse::<T>().is_ok() {
         Ok(())
@@ -48,6 +51,7 @@ pub(super) fn check_family(value: &str, is_ipv4: bool) -> Result<(), String> {
     }
 }
 
+/// Checks a comma-separated list of OVSDB remotes: the addresses at which an OVN database is reached.
 pub(super) fn check_remotes(value: &str) -> Result<(), String> {
     let is_valid_remote = |remote: &str| match remote.split_once(':') {
         Some(("unix", path)) => path.starts_with('/'),
@@ -63,6 +67,7 @@ pub(super) fn check_remotes(value: &str) -> Result<(), String> {
     }
 }
 
+/// Checks a DNS domain. DNS allows 63 characters in a label, and 253 in the whole name.
 pub(super) fn check_domain(value: &str) -> Result<(), String> {
     let is_label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     if value.len() < 254 && value.split('.').all(is_label) {
